@@ -72,7 +72,7 @@ def measure_path(
 
 def _run_turn(workload: Workload, clients: Clients, nodes: Sequence[Node], chance: random.Random) -> float:
     """Repeat the workload's request for one turn, and return the processor time of one, in milliseconds."""
-    started = {clock: time.clock_gettime(clock) for clock in map(_find_cpu_clock, nodes)}
+    started = {clock: time.clock_gettime(clock) for clock in map(find_cpu_clock, nodes)}
     request_count = 0
     spent_s = [0.0]
     while sum(spent_s) < _TURN_S:
@@ -91,7 +91,7 @@ def _count_statements(path: AccessPath, node: Node) -> float:
     return sum(map(float, re.findall(pattern, metrics, re.MULTILINE)))
 
 
-def _find_cpu_clock(node: Node) -> int:
+def find_cpu_clock(node: Node) -> int:
     """Return the id of the clock that counts a node's processor time. psutil counts only hundredths of a second."""
     clock = ctypes.c_int()
     if ctypes.CDLL(None).clock_getcpuclockid(node.list_processes()[0].pid, ctypes.byref(clock)):

@@ -26,6 +26,7 @@ from cratepy.execution.file_reports import FileReport
 from cratepy.execution.job_metrics import CompletionEvent, DurationHistogram, PathCounts
 from cratepy.execution.jobs_log import JobsLog
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
+from cratepy.execution.statement_totals import StatementTotals
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_error
@@ -46,7 +47,7 @@ _NEVER: Final = float("inf")
 
 #: The classification of subscribers' polling requests. They arrive many times a second, so only failures are logged.
 REPLICATION: Final = "REPLICATION"
-#: The classification of a query that runs for EXPLAIN ANALYZE.
+#: The classification of a statement that runs for EXPLAIN ANALYZE.
 _PROFILED: Final = "MANAGEMENT"
 
 
@@ -248,6 +249,7 @@ class JobRegistry:
         #: Duration statistics per statement classification, since the node started.
         self.durations: defaultdict[str, DurationHistogram] = defaultdict(DurationHistogram)
         self.path_counts = PathCounts()
+        self.totals = StatementTotals(clock)
         #: Callbacks that are invoked on the event loop when a statement or a phase ends.
         self.on_statement: list[Callable[[CompletionEvent], None]] = []
         self.on_phase: list[Callable[[CompletionEvent], None]] = []
@@ -321,6 +323,8 @@ class JobRegistry:
             error = mask_error(error, context.secrets)
         took_s, ended_ms = clock.monotonic() - started, clock.wall_ms()
         self.durations[classification].add(took_s, error is not None, rowcount)
+        if error is None and self.log.policy.counts_shapes:
+            self.totals.add(context, took_s, rowcount)
         for listener in self.on_statement:
             listener(CompletionEvent(context, classification, ended_ms, took_s, error is not None, rowcount, error))
         job_id, user, user_id, session_id = context.job_id, context.user, context.user_id, context.session_id
@@ -337,10 +341,13 @@ class JobRegistry:
         """Return the running job with this id, or None if there is none."""
         return self._jobs.get(job_id)
 
-    def add_path_notes(self, job_id: str, notes: PathNotes, warnings: tuple[str, ...] = ()) -> None:
-        """Add another node's notes of access paths and its warnings to a job, unless it has finished."""
+    def add_path_notes(
+        self, job_id: str, notes: PathNotes, warnings: tuple[str, ...] = (), *, rows_read: int = 0
+    ) -> None:
+        """Add another node's notes of access paths, warnings and rows read to a job, unless it has finished."""
         if (job := self._jobs.get(job_id)) is not None:
             add_notes(job.context.path_notes, notes)
+            job.context.tally.add_rows(rows_read)
             job.context.warnings.update(dict.fromkeys(warnings))
 
     def cancel(self, job_id: str, reason: CrateError | None) -> bool:

@@ -62,6 +62,8 @@ class JobsLogPolicy:
     """What the settings ask for. A filter that is the same for all statements is a boolean."""
 
     is_enabled: bool = True
+    #: True if statements are added up for ``pg_stat_statements``.
+    counts_shapes: bool = True
     size: int = limits.JOBS_LOG_SIZE
     #: If positive, the age at which entries are removed. ``size`` then does not apply.
     expiration_ms: int = 0

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from cratepy.execution.ingest_counts import IngestCount
 from cratepy.execution.job_metrics import PathOutcomes
+from cratepy.execution.statement_totals import NodeTotals
 from cratepy.model.cluster.node_health import NodeHealth
 from cratepy.model.cluster.rule_states import GroupState
 from cratepy.model.cluster.state import ClusterState, NodeInfo
@@ -206,6 +207,8 @@ class LocalView:
     cold_reader: ColdReader | None = None
     #: The files of shards that are deleted, but still open or mapped.
     deleted_files: Callable[[], DeletedFiles] = field(default_factory=lambda: partial(DeletedFiles, (), 0))
+    #: The totals of all nodes that the user may see. They are fetched only for a scan of ``pg_stat_statements``.
+    statement_totals: Sequence[NodeTotals] = ()
     #: True if the statement queries no other node, so this node answers for the whole cluster.
     is_only_node_queried: bool = False
 

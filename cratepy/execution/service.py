@@ -24,6 +24,7 @@ from cratepy.cluster.missing_nodes import MissingNodeTracker
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CLIENT_DISCONNECTED, CrateError, JobKilled, StaleRouting, TooManyRequests
 from cratepy.execution.abandoned_work import STOPPING_S_MAX
+from cratepy.execution.cluster_totals import ClusterTotals
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.key_updates import refuse_bulk_key_update
 from cratepy.execution.commands.statements import KillExecutor, classify_plan
@@ -140,6 +141,7 @@ class ExecutionService:
         self._jobs.log.expiry_ms = cluster.time.expiry_ms
         self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state, jobs=self._jobs)
         self._running_queries = running_queries
+        self.cluster_totals = ClusterTotals(cluster, self._jobs.totals)
         self._parts = NodeServices(
             node_id=cluster.node_id,
             engine=engine,
@@ -148,6 +150,7 @@ class ExecutionService:
             jobs=self._jobs,
             system_tables=system_tables,
             view=self.local_view,
+            cluster_totals=self.cluster_totals,
             spill_path=spill_path if spill_path is not None else Path(tempfile.gettempdir()),
             name_of=self._node_name,
             clock=clock,
@@ -260,6 +263,7 @@ class ExecutionService:
             self._fast_path.nursery = nursery
             self._queries.start(nursery)
             self._killer.start()
+            self.cluster_totals.register()
             self.alter_cluster.register()
             self._writes.register()
             self._admission.register()
@@ -419,7 +423,9 @@ class ExecutionService:
                 return done + rest if done else rest
 
         items = await self._run_job(job, compiled, context, write)
-        rowcount = sum(max(item.rowcount, 0) * count for item, count in run_length_encode(items))
+        runs = list(run_length_encode(items))
+        rowcount = sum(max(item.rowcount, 0) * count for item, count in runs)
+        context.tally.calls = sum(count for item, count in runs if item.error is None)
         self._jobs.finish(job, error=None, rowcount=rowcount)
         return items
 
@@ -466,6 +472,7 @@ class ExecutionService:
             return items
 
         items = await self._run_job(job, compiled, context, run_items)
+        context.tally.calls = sum(item.error is None for item in items)
         self._jobs.finish(job, error=None, rowcount=sum(item.rowcount for item in items))
         return items
 
@@ -494,6 +501,7 @@ class ExecutionService:
                 return await insert(current.plan, context, batch, flat)
 
         result = await self._run_job(job, compiled, context, write)
+        context.tally.calls = 0 if is_trial else 1
         self._jobs.finish(job, error=None, rowcount=result.written)
         return result
 
@@ -610,8 +618,8 @@ class ExecutionService:
         rows = await self._queries.keep(await self.run_query(plan, context), shares=2 + len(job.early_results))
         job.early_results.append((plan, rows))
 
-    async def collect_profile(self, job_id: str, plan: QueryPlan) -> list[str]:
-        """Return the figures of the phases of a query that ran for EXPLAIN ANALYZE, from all its nodes."""
+    async def collect_profile(self, job_id: str, plan: Plan) -> list[str]:
+        """Return the figures of the phases of a statement that ran for EXPLAIN ANALYZE, from all its nodes."""
         return await self._parts.profiles.collect(job_id, plan, self._cluster)
 
     async def count_rows(self, uuid: str, name: RelationName) -> int:

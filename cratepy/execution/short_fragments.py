@@ -130,7 +130,7 @@ class ShortFragments:
     ) -> tuple[Relation, OperatorResult] | Declined:
         if self.is_busy:
             return _BUSY
-        budget, notes = WorkBudget(), context.path_notes.copy()
+        budget, notes, rows_read = WorkBudget(), context.path_notes.copy(), context.tally.rows_read
         try:
             done = budget.run(self._read_and_run, program, read, context)
         except NeedsWorkerThread:
@@ -143,6 +143,7 @@ class ShortFragments:
             program.failures = min(program.failures + 1, INLINE_BACKOFF_DOUBLINGS_MAX)
             for key in context.path_notes.keys() - notes.keys():
                 context.path_notes.pop(key, None)  # The repetition makes its own notes.
+            context.tally.rewind(rows_read)
             return _TOO_LONG
         program.failures = max(program.failures - 1, 0)
         _record_outcome(program, done[1], context)

@@ -35,6 +35,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import (
     CompiledStatement,
     DeclarePlan,
+    ExplainedWrite,
     ExplainPlan,
     QueryPlan,
     SessionCallsPlan,
@@ -64,6 +65,7 @@ from cratepy.statements.session.added_columns import hide_added_columns
 from cratepy.statements.session.compiling import Compiler, run_compiler
 from cratepy.statements.session.created_tables import hide_created, keep_created
 from cratepy.statements.session.dump_holds import DumpHolds
+from cratepy.statements.session.explain import unwrap_write
 from cratepy.statements.session.nested_statements import run_text
 from cratepy.statements.session.session import Session, SessionServices
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
@@ -250,6 +252,8 @@ class StatementServices:
         work = partial(self._compile, compiled.text, view, compiled.parameter_types, hide_created(compiled.plan, state))
         (again,) = await self.for_sessions.compiler.run(compiled.text, work)
         again = msgspec.structs.replace(again, plan=keep_created(compiled.plan, again.plan, state))
+        if isinstance(again.plan, ExplainPlan) and isinstance(again.plan.analyze, ExplainedWrite):
+            again = unwrap_write(again, again.plan.analyze)
         if session is not None:
             session.record_written_tables(bind_statement(again.plan))  # A rewrite gives a table another uuid.
         for outdated in compiled.path_notes:

@@ -21,7 +21,7 @@ from cratepy.model.plan.plans import ChangeHistoryPlan, CopyFromPlan, CopyToPlan
 from cratepy.model.plan.relations import ColumnOrigin, Item, OutputColumn, Relation
 from cratepy.model.plan.row_conversions import RowUpdate
 from cratepy.model.settings.access_paths import PathNotes
-from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, DataType
+from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, TIMESTAMPTZ, DataType
 from cratepy.types.display_scales import Scales
 
 #: CrateDB's messages (``VersioningValidationException``) for misuse of version columns in an UPDATE or DELETE.
@@ -43,6 +43,7 @@ SESSION_CALLS: Final[dict[str, tuple[tuple[str, ...], int, DataType]]] = {
     "set_config": (("text", "text", "boolean"), 3, TEXT),
     "pg_cancel_backend": (("integer",), 1, BOOLEAN),
     "pg_terminate_backend": (("integer", "bigint"), 1, BOOLEAN),
+    "pg_stat_statements_reset": (("bigint", "bigint", "bigint"), 0, TIMESTAMPTZ),
 }
 
 
@@ -164,6 +165,8 @@ class AnalyzedExplain(msgspec.Struct, frozen=True, kw_only=True):
     text: str = ""
     is_verbose: bool = False
     is_analyze: bool = False
+    #: The command tag of ``statement``.
+    tag: str = ""
     shows_costs: bool = False
     #: True if a view hides rows from the user, so that no figure may be shown which counts them.
     has_hidden_rows: bool = False
@@ -231,6 +234,8 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     #: The queries that the statement's MaterializedScans read, by their numbers.
     materialized: tuple[Relation, ...] = ()
     path_notes: PathNotes = {}
+    #: True if the statement reads a view that hides rows from its user.
+    has_hidden_rows: bool = False
 
 
 def wrap_plan(plan: Plan, tag: str) -> tuple[AnalyzedStatement, str]:

@@ -25,12 +25,14 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.system_tables import needs_postgres_types
+from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.audit_events import changes_audit_log
 from cratepy.model.plan.authorization import authorize_plan
-from cratepy.model.plan.plans import CompiledStatement
+from cratepy.model.plan.plans import CompiledStatement, DeletePlan, ExplainedWrite, ExplainPlan, Plan, UpdatePlan
 from cratepy.model.plan.relations import PartitionColumn
+from cratepy.model.plan.statement_tally import StatementShape
 from cratepy.model.plan.statistics import Statistics, no_statistics
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
 from cratepy.model.settings.session_settings import CATALOG_TYPES, DUMP, DUMP_MODE
@@ -40,7 +42,9 @@ from cratepy.sql.analyze.catalog import CatalogView, list_rollups
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.stored_expressions import partition_columns
 from cratepy.sql.analyze.query.rollups import describe_rollup
+from cratepy.sql.parse.normalizing import normalize_statement
 from cratepy.sql.parse.parser import parse
+from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.planner import PlannerContext, plan_statement
 from cratepy.sql.plan.rollups.reading import RollupCatalog
@@ -154,9 +158,23 @@ def compile_text(
                 is_ingest=session.is_ingest,
                 changes_audit_log=changes_audit_log(planned.plan),
                 path_notes=own_paths.path_notes,
+                shape=_describe_shape(parsed, planned.plan, session, has_hidden_rows=analysis.has_hidden_rows),
             )
         )
     return compiled
+
+
+def _describe_shape(
+    parsed: ParsedStatement, plan: Plan, session: SessionView, *, has_hidden_rows: bool
+) -> StatementShape:
+    """Return the shape of a statement. It stays with the plan, so that no execution has to look at the text."""
+    query_id, text = normalize_statement(parsed, [schema for schema in session.search_path if not is_temporary(schema)])
+    if isinstance(plan, ExplainPlan) and isinstance(plan.analyze, ExplainedWrite):
+        plan = plan.analyze.plan
+    changes_rows = isinstance(plan, UpdatePlan) or (isinstance(plan, DeletePlan) and not plan.drops_partitions)
+    return StatementShape(
+        query_id=query_id, text=text, has_hidden_rows=has_hidden_rows, reads_changed_rows=changes_rows
+    )
 
 
 def compile_partition_columns(

@@ -23,6 +23,7 @@ from cratepy.model.cluster import commands
 from cratepy.model.plan import plans, promql
 from cratepy.model.plan.external import FileCall
 from cratepy.model.settings import cluster_settings, session_settings
+from cratepy.model.settings.declarations import STATEMENTS_ENABLED
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.sql.analyze.expression.summary_calls import SUMMARY_CALLS
 from cratepy.sql.parse import statement_tree, tree
@@ -102,6 +103,7 @@ _CLUSTER_SETTINGS: Final = {
     cluster_settings.SHARDS_OF_SCHEMA: Capability.SCHEMA_ISOLATION,
     cluster_settings.TIME_AHEAD: Capability.SCHEMA_ISOLATION,
     cluster_settings.SCHEMA_ORDER: Capability.SCHEMA_ISOLATION,
+    STATEMENTS_ENABLED: Capability.STATEMENT_TOTALS,
     **dict.fromkeys(cluster_settings.AUDIT_SETTINGS, Capability.AUDIT_LOG),
 }
 _USER_SETTINGS: Final = {

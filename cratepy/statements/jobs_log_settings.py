@@ -27,6 +27,7 @@ from cratepy.model.settings.declarations import (
     JOBS_LOG_PERSISTENT_FILTER,
     JOBS_LOG_SETTINGS,
     JOBS_LOG_SIZE,
+    STATEMENTS_ENABLED,
     STATS_ENABLED,
 )
 from cratepy.runtime.background import Task
@@ -68,6 +69,7 @@ class JobsLogSettings:
         memory, persistent = filters.values()
         policy = JobsLogPolicy(
             is_enabled=bool(values[STATS_ENABLED]),
+            counts_shapes=bool(values[STATS_ENABLED] and values[STATEMENTS_ENABLED]),
             size=int(str(values[JOBS_LOG_SIZE])),
             expiration_ms=int(str(values[JOBS_LOG_EXPIRATION])),
             memory_filter=True if memory is None else memory,

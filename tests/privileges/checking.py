@@ -19,7 +19,14 @@ from tests.privileges.statements import PROTECTED, STATEMENTS
 from tests.privileges.users import User
 
 #: AL shows other users' statements and errors in these tables, and those name tables.
-_STATEMENT_LOGS = ("sys.jobs", "sys.jobs_log", "sys.operations_log", "sys.sessions", "pg_catalog.pg_stat_activity")
+_STATEMENT_LOGS = (
+    "sys.jobs",
+    "sys.jobs_log",
+    "sys.operations_log",
+    "sys.sessions",
+    "pg_catalog.pg_stat_activity",
+    "pg_catalog.pg_stat_statements",
+)
 
 
 def find_leaks(user: User, script: str, reply: str) -> list[str]:

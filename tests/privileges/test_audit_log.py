@@ -130,6 +130,8 @@ async def test_each_statement_gets_one_entry_with_its_outcome():
         ("schema", "TRUNCATE audit_log", False),
         ("administration", "DROP REPOSITORY store", False),
         ("log_change", f"DELETE FROM {LOG} WHERE event = 'start'", False),
+        ("log_change", f"EXPLAIN ANALYZE DELETE FROM {LOG} WHERE event = 'start'", False),
+        ("administration", "SELECT pg_stat_statements_reset()", False),
         ("log_change", f"MERGE INTO {LOG} l USING (SELECT 1 AS a) s ON l.id = 'x' WHEN MATCHED THEN DELETE", False),
         ("settings", "SET GLOBAL audit.slow_statement_threshold = '300ms'", False),
         ("slow", "SELECT pg_sleep(0.3)", False),

@@ -118,9 +118,11 @@ def _make_compact_reply(batches: Sequence[pa.RecordBatch], plan: RunPlan) -> Col
 def _make_reply(batches: Sequence[pa.RecordBatch], plan: RunPlan) -> Collected:
     """Return the batches as an Arrow IPC stream, or as no bytes if there are none."""
     if not batches:
-        return Collected(b"", plan.context.path_notes, list(plan.context.warnings))
+        return Collected(b"", plan.context.path_notes, list(plan.context.warnings), plan.context.tally.rows_read)
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, batches[0].schema) as writer:
         for batch in batches:
             writer.write_batch(batch)
-    return Collected(sink.getvalue().to_pybytes(), plan.context.path_notes, list(plan.context.warnings))
+    return Collected(
+        sink.getvalue().to_pybytes(), plan.context.path_notes, list(plan.context.warnings), plan.context.tally.rows_read
+    )

@@ -70,8 +70,17 @@ class InlinePhases:
         """
         if self.is_busy:
             return None
+        rows_read = context.tally.rows_read
         if plan.by_key is None and plan.lookups is None:
-            return self._run_single_phase(plan, context, {}, rows_max)
+            result = self._run_single_phase(plan, context, {}, rows_max)
+        else:
+            result = self._try_steps(plan, context, rows_max)
+        if result is None:
+            context.tally.rewind(rows_read)
+        return result
+
+    def _try_steps(self, plan: QueryPlan, context: StatementContext, rows_max: float) -> OperatorResult | None:
+        """Run a query of several steps within one budget, unless that has failed recently."""
         backoff = derive(plan, Backoff)
         if (
             _needs_task(context)
@@ -163,12 +172,13 @@ class InlinePhases:
         if _must_wait_for_shards(phase, program, shards):
             return None
 
-        started_ms = self._services.clock.wall_ms()
+        started_ms, rows_read = self._services.clock.wall_ms(), context.tally.rows_read
         result = self._try_program(phase, program, shards, materialized, received, context)
         if result is None:
             return None
         row_count = result.count_rows()
         if row_count is None:
+            context.tally.rewind(rows_read)
             return None  # The inputs were read, but an operator needs the engine.
         if rows_max < math.inf and count_reply_rows(result, context) > rows_max:
             return None

@@ -93,6 +93,7 @@ class Collected(msgspec.Struct, frozen=True):
     rows: bytes | None
     path_notes: PathNotes = {}
     warnings: list[str] = []
+    rows_read: int = 0
 
 
 class PathsTried(msgspec.Struct, frozen=True):
@@ -102,6 +103,8 @@ class PathsTried(msgspec.Struct, frozen=True):
     path_notes: PathNotes
     #: The warnings that have arisen on that node. A handler of an earlier version ignores them.
     warnings: tuple[str, ...] = ()
+    #: The rows that it has read since its last such message. That handler ignores them too.
+    rows_read: int = 0
 
 
 class RunFailed(msgspec.Struct, frozen=True, kw_only=True):

@@ -16,6 +16,7 @@ with its traceback.
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import field
@@ -36,6 +37,7 @@ from cratepy.errors import (
     first_cause,
 )
 from cratepy.execution.batches import batch_bytes
+from cratepy.execution.cluster_totals import ClusterTotals
 from cratepy.execution.distributed.exchange import (
     Outbox,
     Receiver,
@@ -69,7 +71,9 @@ from cratepy.execution.scan.reduction import reduce_scans
 from cratepy.execution.scan.sources import LocalSources, Shards, read_leaf
 from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.execution.short_fragments import ShortFragments
+from cratepy.execution.statement_totals import NodeTotals
 from cratepy.limits import MIB
+from cratepy.model.catalog.system_tables import TABLES_OF_TOTALS
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output, Phase, StatementContext
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -121,6 +125,7 @@ class NodeServices:
     name_of: Callable[[str], str]
     external: ExternalData
     short_fragments: ShortFragments
+    cluster_totals: ClusterTotals | None = None
     profiles: Profiles = field(default_factory=Profiles)
     clock: Clock = field(default_factory=SystemClock)
     exchange_memory_bytes: int = field(default_factory=lambda: min(EXCHANGE_MEMORY_BYTES_MAX, bulk.run_bytes()))
@@ -225,6 +230,7 @@ class PhaseExecution:
         )
         self._context, self._leaves = query.plan.context, leaves(phase.relation)
         self._has_series = has_series(phase.relation)
+        self._totals: Sequence[NodeTotals] = ()
 
     async def run_short(self, received: Sequence[FragmentInput] = ()) -> OperatorResult:
         """Return the phase's complete result, or only its inputs if they have too many rows for one call.
@@ -235,6 +241,7 @@ class PhaseExecution:
         best = as_top_k_plan(relation) if self._phase.output is None else None
         if best is not None and (search := await workers.compute(self._start_search, best)) is not None:
             result = OperatorResult(rows=await search.finish(workers) if search.unread_shards else search.merge_rows())
+            self._context.tally.add_rows(result.count_rows() or 0)
         else:
             result = await self._read_and_compute(received)
         self._operation.record_result(result.count_rows())
@@ -250,6 +257,7 @@ class PhaseExecution:
         if self._has_series and not received:
             if stale := list_stale_shards(relation, self._list_sources().shards.values()):
                 await services.workers.compute(refresh_stale_shards, stale)
+        await self._fetch_totals()
         read = (lambda: received) if received else self._read_local
         return await services.short_fragments.run(relation, read, context)
 
@@ -300,7 +308,18 @@ class PhaseExecution:
 
     def _list_sources(self) -> LocalSources:
         """Return the local data sources that the phase can read."""
-        return self._services.list_sources(self._query.shards, self._query.materialized)
+        sources = self._services.list_sources(self._query.shards, self._query.materialized)
+        if not self._totals:
+            return sources
+        return dataclasses.replace(
+            sources, view=lambda: dataclasses.replace(sources.view(), statement_totals=self._totals)
+        )
+
+    async def _fetch_totals(self) -> None:
+        """Ask the other nodes if the phase scans ``pg_stat_statements``, so that no worker thread waits for them."""
+        is_needed = any(type(leaf) is SystemScan and leaf.table in TABLES_OF_TOTALS for leaf in self._leaves)
+        if is_needed and self._services.cluster_totals is not None:
+            self._totals = await self._services.cluster_totals.collect(self._context)
 
     def _read_local(self) -> list[FragmentInput]:
         """Read the inputs of the leaves that scan local shards or system tables. This may take long."""
@@ -327,6 +346,7 @@ class PhaseExecution:
         """
         if self._query.ready_inputs is not None:
             return self._query.ready_inputs
+        await self._fetch_totals()
         has_local = not all(isinstance(leaf, ExchangeInput | ExternalScan) for leaf in self._leaves)
         local = iter(await self._services.workers.compute(self._read_local) if has_local else ())
         buffers = {source: self._create_buffer() for source in receivers}

@@ -14,7 +14,8 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
 from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES, profile_lines
 from cratepy.execution.jobs import Operation
-from cratepy.model.plan.plans import QueryPlan, list_all_forms
+from cratepy.model.plan.plans import KeyUpdatePlan, Plan, list_all_forms
+from cratepy.model.plan.scanned_tables import list_queries
 from cratepy.runtime.clock import Clock
 from cratepy.storage.cold.reader import PROFILED_FETCHES, FetchCounts
 
@@ -76,13 +77,14 @@ class Profiles:
             if len(self._lines) > PROFILES_MAX:
                 del self._lines[next(iter(self._lines))]
 
-    async def collect(self, job_id: str, plan: QueryPlan, cluster: ClusterService) -> list[str]:
+    async def collect(self, job_id: str, plan: Plan, cluster: ClusterService) -> list[str]:
         """Fetch and return a job's profile lines from all nodes that ran its phases, including this one.
 
         The nodes then forget them. A node that does not answer gets a line that says so.
         """
         lines: list[str] = []
-        queries = (plan, *(subplan.plan for subplan in plan.subplans))
+        queries = list(list_queries(plan.update if isinstance(plan, KeyUpdatePlan) else plan))
+        queries += [subplan.plan for query in queries for subplan in query.subplans]
         phases = [phase for query in queries for part in list_all_forms(query) for phase in part.phases]
         for node_id in sorted({node_id for phase in phases for node_id in phase.nodes} - {cluster.node_id}):
             try:

@@ -130,14 +130,17 @@ class RemoteExecution:
                 )
 
     def _report_paths(self, handler_id: str, context: StatementContext, known_warnings: set[str]) -> None:
-        """Send the handler node the notes of access paths and the warnings that it does not have yet."""
+        """Send the handler node the notes of access paths, the warnings and the counts that it does not have yet."""
         warnings = tuple(warning for warning in context.warnings.copy() if warning not in known_warnings)
         known_warnings.update(warnings)
-        if (notes := take_notes(context.path_notes)) or warnings:
-            self._transport.notify(handler_id, messages.PATHS, PathsTried(context.job_id, notes, warnings))
+        rows_read = context.tally.take_rows()
+        if (notes := take_notes(context.path_notes)) or warnings or rows_read:
+            self._transport.notify(handler_id, messages.PATHS, PathsTried(context.job_id, notes, warnings, rows_read))
 
     def _on_paths(self, _: str, request: PathsTried) -> None:
-        self._services.jobs.add_path_notes(request.job_id, request.path_notes, request.warnings)
+        self._services.jobs.add_path_notes(
+            request.job_id, request.path_notes, request.warnings, rows_read=request.rows_read
+        )
 
     def _on_cancel(self, source: str, request: CancelRun) -> None:
         """Stop this node's phases of the query execution that the request names."""

@@ -90,6 +90,8 @@ class ShortQueries:
                 query = replace(query, id=job.next_execution_id(), scope=trio.CancelScope())
             case _:
                 return Declined("the nodes may have many rows to exchange")
+        tally = query.plan.context.tally
+        rows_read = tally.rows_read
         self._registry.add(query)
         try:
             *senders, last = query.plan.phases
@@ -97,6 +99,7 @@ class ShortQueries:
             if senders:
                 batches = await self._gather(whole or senders[0], query, state_version)
                 if batches is None:
+                    tally.rewind(rows_read)
                     return _NO_REPLY
                 if whole is not None:
                     return OperatorResult(batches=batches)
@@ -106,6 +109,8 @@ class ShortQueries:
             self._registry.end(query)
         if result.is_complete:
             return result
+        if senders:
+            tally.rewind(rows_read)
         query.ready_inputs = list(result.inputs)
         return TOO_MANY_ROWS
 
@@ -162,6 +167,7 @@ class ShortQueries:
             for reply in replies.values():
                 collected = await reply.wait()
                 add_notes(query.plan.context.path_notes, collected.path_notes)
+                query.plan.context.tally.add_rows(collected.rows_read)
                 query.plan.context.warnings.update(dict.fromkeys(collected.warnings))
                 batches += pa.ipc.open_stream(collected.rows) if collected.rows else ()
             return batches

@@ -163,7 +163,8 @@ class BoundSelector:
                 rows = InputRows(self._given, reader.select_series(), self._columns)
         except UndecidedCondition:
             return None
-        row_count = rows.row_count if context.is_profiled else None
+        row_count = rows.row_count
+        context.tally.add_rows(row_count)
         for path in (AccessPath.SERIES_DIRECTORIES, AccessPath.ROW_SELECTION):
             note_path(path, context, rows=row_count, blocks=len(rows.parts))
         return FragmentInput(self._program.whole.columns, [], remaining_scan=self._unfiltered, found=rows)

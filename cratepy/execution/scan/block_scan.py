@@ -13,9 +13,11 @@ first rows (:mod:`leading_rows`) never looks at most shards. An EngineIndex is a
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
+from itertools import accumulate
 from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
@@ -55,6 +57,8 @@ class BlockScan:
         self.has_peers = has_peers
         #: The conditions of the filter that all kept rows are known to satisfy, as a mask.
         self.decided = 0
+        #: The rows that a search for the first rows has looked at, or None if the scan is no such search.
+        self.visited_rows: int | None = None
         self.notes = IndexNotes(request)
         self._indexes = list_open_indexes(request.context)
         #: The rows that are kept so far, or None until they are listed.
@@ -86,6 +90,24 @@ class BlockScan:
             self.decided = selection.decided & self.program.all_conditions
         self.notes.publish()
         return blocks
+
+    def count_rows_read(self, kept: Sequence[BlockRows], limit: int | None) -> int:
+        """Return the rows that had to be tested or returned, because no index or statistic ruled them out.
+
+        A scan that has found ``limit`` rows counts up to the block of the last one.
+        """
+        if self.visited_rows is not None:
+            return self.visited_rows
+        listed = [rows for number in sorted(self._listed) for rows in self._listed[number]]
+        if limit is not None and row_count(kept) >= limit:
+            if not limit or row_count(kept) == row_count(listed):
+                return limit
+            last = kept[bisect_left(list(accumulate(rows.row_count for rows in kept)), limit)].block
+            while len(listed) > 1 and listed[-1].block is not last:
+                listed.pop()
+        if matches := self.request.text_matches:
+            return min(row_count(listed), sum(of_shard.count for of_shard in matches))
+        return row_count(listed)
 
     def list_blocks(self) -> Sequence[BlockRows]:
         """Return the rows that are kept so far, in scan order. The first call lists all shards."""

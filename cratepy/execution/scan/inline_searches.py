@@ -88,7 +88,9 @@ class InlineSearches:
             if cost > SEARCH_INLINE_ENTRIES:
                 return None
             found.append(short)
-        return run_if_warm(_merge_hits, found, best, reader, slice(offset, offset + count))
+        rows = run_if_warm(_merge_hits, found, best, reader, slice(offset, offset + count))
+        context.tally.add_rows(len(rows or ()))
+        return rows
 
     def _search_of(self, plan: QueryPlan) -> _Search | None:
         """Return the cached analysis of the plan, or None if it is not a local top-k search."""

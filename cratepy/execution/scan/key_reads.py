@@ -111,13 +111,14 @@ class KeyReads:
             if found is None:
                 return None
             rows = [] if found[0] is None else [found[0]]
-            return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
+            if prepared.relation is not None:
+                return self._apply_operators(prepared, rows, context)
+            context.tally.rows_read += len(rows)  # No thread works for this statement, so it can do without the lock.
+            return rows
         if _min_key_count(prepared, context) > limits.GET_INLINE_KEYS:
             return None  # too much work for the event loop
         found_rows = self._fetch_rows_nowait(prepared, self._evaluate_keys(prepared, context))
-        if found_rows is None or prepared.relation is None:
-            return found_rows
-        return self._apply_operators(prepared, found_rows, context)
+        return None if found_rows is None else self._apply_operators(prepared, found_rows, context)
 
     def read_few_nowait(
         self, plan: QueryPlan, context: StatementContext, key_values: Sequence[tuple[Any, ...]]
@@ -131,7 +132,9 @@ class KeyReads:
         keys = self._evaluate_for_rows(prepared, context, key_values)
         if keys is None or len(keys.ids) > limits.GET_INLINE_KEYS:
             return None
-        return self._fetch_rows_nowait(prepared, self._skip_closed(prepared.definition, keys))
+        rows = self._fetch_rows_nowait(prepared, self._skip_closed(prepared.definition, keys))
+        context.tally.add_rows(len(rows or ()))
+        return rows
 
     def _fetch_rows_nowait(self, prepared: _PreparedLookup, keys: _Keys) -> list[Row] | None:
         ids = keys.ids
@@ -166,7 +169,7 @@ class KeyReads:
                 return None
             rows = [tuple(row) for row in found.rows if row is not None]
             try:
-                return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
+                return self._apply_operators(prepared, rows, context)
             except CrateError:
                 return None
 
@@ -176,13 +179,18 @@ class KeyReads:
         self, prepared: _PreparedLookup, rows: list[Row], context: StatementContext
     ) -> list[Row] | None:
         """Apply the plan's operators to the rows in Python, or return None if the row executor cannot run them."""
-        assert prepared.relation is not None
-        return try_run_in_python(prepared.relation, (RowInput(output_columns(prepared.leaf), rows),), context)
+        result: list[Row] | None = rows
+        if prepared.relation is not None:
+            result = try_run_in_python(prepared.relation, (RowInput(output_columns(prepared.leaf), rows),), context)
+        if result is not None:
+            context.tally.add_rows(len(rows))
+        return result
 
     async def read(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
         """Return the plan's rows, in key order unless the plan sorts them. A key without a row is skipped."""
         prepared = self._prepare(plan)
         found = await self._fetch_rows(prepared, self._evaluate_keys(prepared, context), for_change=False)
+        context.tally.add_rows(len(found))
         return await self._run_operators(prepared, found, context)
 
     async def read_few(
@@ -202,7 +210,9 @@ class KeyReads:
         keys = evaluate() if is_quick else await run_in_thread(evaluate)
         if keys is None or len(keys.ids) > limits.PRIMARY_KEY_GETS_MAX:  # An id may have to be sought in every shard.
             return None
-        return await self._fetch_rows(prepared, self._skip_closed(prepared.definition, keys), for_change=False)
+        rows = await self._fetch_rows(prepared, self._skip_closed(prepared.definition, keys), for_change=False)
+        context.tally.add_rows(len(rows))
+        return rows
 
     def _evaluate_for_rows(
         self, prepared: _PreparedLookup, context: StatementContext, key_values: Sequence[tuple[Any, ...]]
@@ -236,6 +246,7 @@ class KeyReads:
         prepared = self._prepare(plan)
         keys = self._evaluate_keys(prepared, context)
         found = await self._fetch_rows(prepared, keys, for_change=True)
+        context.tally.add_rows(len(found))
         try:
             matching = await self._run_operators(prepared, found, context)
         except CrateError:

@@ -138,6 +138,7 @@ def _search_first_rows(scan: BlockScan, orders: Sequence[_FirstRows]) -> list[Bl
             return found
         for block_key, rows in found.items():
             kept[block_key] = _unite(rows, kept.get(block_key))
+    scan.visited_rows = sum(search.visited_rows.values())
     if search.has_applied_filter and not scan.is_filtered:
         scan.decided = scan.program.all_conditions
         if search.comparisons is not None:
@@ -382,6 +383,8 @@ class _Search:
         self.term_tests = plan_term_tests(scan.request)
         #: False once rows were kept that have not been tested against the scan's filter.
         self.has_applied_filter = True
+        #: The rows of each visited block before the filter.
+        self.visited_rows: dict[_BlockKey, int] = {}
 
     def run(self, cutoff: Cutoff | GroupCutoffs, spare_blocks: int) -> _RowsByBlock | Declined:
         """Return the rows that pass the filter and do not rank behind the cutoff, which tightens as they are read.
@@ -416,12 +419,14 @@ class _Search:
                     # The engine cannot test a MATCH, so this block cannot be left to it.
                     return Declined("the first rows that match lie in too many blocks")
                 visited[shard_index, block_number] = rows, None
+                self.visited_rows[shard_index, block_number] = rows.row_count
                 self.has_applied_filter = False
                 continue
             if matches:
                 # Asking the index about a block costs as much as testing all its rows.
                 budget_rows -= rows.row_count
                 rows = UnsearchedRows(rows, matches[shard_index]).search()
+            self.visited_rows[shard_index, block_number] = rows.row_count
             if rows.row_count:
                 tested = self._test_block(rows, cutoff)
                 rows = tested.rows

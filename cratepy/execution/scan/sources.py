@@ -176,6 +176,7 @@ def _read_kept(scan: BlockScan, blocks: Sequence[BlockRows]) -> FragmentInput:
     blocks = narrow_blocks(rest.plan, rest.schema, blocks)
     remaining = rest.plan if scan.decided else None
     limit = scan.request.find_limit(scan.decided)
+    scan.context.tally.add_rows(scan.count_rows_read(blocks, limit))
     return _as_input(rest.columns, blocks, limit, scan.context, remaining, is_pipelined=scan.program.is_pipelined)
 
 
@@ -196,7 +197,7 @@ def _read_by_index(
         if all(map(reader.bypasses_index, shards)):
             return None  # The index knows `level = 'info'`, but in every shard too many rows have that value.
         # For `SELECT _score … WHERE MATCH (…)`, the shards return whole rows.
-        return FragmentInput(output_columns(scan), [_read_shards(scan, reader, shards, limit)])
+        return _count_input(scan, _read_shards(scan, reader, shards, limit), context)
 
     # `SELECT msg … WHERE MATCH (…)` needs only to know which rows match.
     shards = choose_shards_to_search(shards, ranges)
@@ -205,11 +206,17 @@ def _read_by_index(
     if not request.sources:
         # `SELECT count(*) … WHERE MATCH (…)` needs no column, and so no position of a row.
         batches = _match_flag_batches(scan, match_count if limit is None else min(match_count, limit))
-        return FragmentInput(output_columns(scan), [batches])
+        return _count_input(scan, batches, context)
     if not shards:
         return FragmentInput(output_columns(scan), [[]])
     searched = BlockScan(ScanRequest(program, context, text_matches=matches), shards, has_peers=has_peers)
     return _read_matches(searched, match_count)
+
+
+def _count_input(scan: Scan, batches: list[pa.RecordBatch], context: StatementContext) -> FragmentInput:
+    """Return the rows that an index has found as an input, and count them as read."""
+    context.tally.add_rows(sum([batch.num_rows for batch in batches]))
+    return FragmentInput(output_columns(scan), [batches])
 
 
 def count_late_values(phase: Phase, context: StatementContext) -> int | None:
@@ -243,6 +250,7 @@ def _read_matches(scan: BlockScan, match_count: int) -> FragmentInput:
     are_many = not is_limited and pays(scan.context, min(match_count, row_count(scan.list_blocks())) > eager_max)
     if are_many or is_closed(AccessPath.TEXT_INDEX, scan.context):
         # The matches of a block are listed on the worker threads, and only if the statement gets to that block.
+        scan.context.tally.add_rows(scan.count_rows_read((), None))
         unsearched = defer_search(scan.request, scan.list_blocks())
         scan.notes.publish()
         return FragmentInput(scan.program.whole.columns, [], unsearched, is_streamed=True)

@@ -42,6 +42,10 @@ PER_NODE_TABLES: Final = frozenset(
     )
 )
 
+STATEMENT_STATISTICS: Final = RelationName("pg_catalog", "pg_stat_statements")
+#: The tables for which the handler node first fetches the totals of statements from all nodes.
+TABLES_OF_TOTALS: Final = (STATEMENT_STATISTICS, RelationName("pg_catalog", "pg_stat_statements_info"))
+
 #: The hidden column of pg_catalog's tables by which tools notice changes. It has the version of the cluster state.
 XMIN: Final = "xmin"
 #: Matches the queries for indexes of SQLAlchemy and Rails, which leave out primary keys, and that of pgjdbc.

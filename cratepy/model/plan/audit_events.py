@@ -38,8 +38,8 @@ _ADMINISTRATION_COMMANDS: Final = (
     *(commands.DropSnapshotPolicy, commands.CreatePublication, commands.AlterPublication, commands.DropPublication),
     *(commands.EnableSubscription, commands.DropSubscription, commands.RerouteShard, commands.MovePartition),
 )
-#: The functions that do what KILL does.
-_SIGNALS: Final = ("pg_cancel_backend", "pg_terminate_backend")
+#: The functions that do what KILL does, or that erase a record of statements.
+_ADMINISTRATION_CALLS: Final = ("pg_cancel_backend", "pg_terminate_backend", "pg_stat_statements_reset")
 #: The event of each kind of plan but CommandPlan. A script's steps and a prepared statement are recorded as they run.
 EVENTS_BY_PLAN: Final[dict[type, AuditEvent]] = {
     plans.RolePlan: AuditEvent.PRIVILEGES,
@@ -65,7 +65,7 @@ def find_audit_event(compiled: plans.CompiledStatement) -> AuditEvent | None:
     """Return the kind of change that a statement makes, or None if it is recorded only when refused or slow."""
     plan = compiled.plan
     if isinstance(plan, plans.SessionCallsPlan):
-        return AuditEvent.ADMINISTRATION if any(name in _SIGNALS for _, name in plan.calls) else None
+        return AuditEvent.ADMINISTRATION if any(name in _ADMINISTRATION_CALLS for _, name in plan.calls) else None
     if not isinstance(plan, plans.CommandPlan):
         is_truncate = compiled.tag == "TRUNCATE TABLE" and not isinstance(plan, plans.ScriptPlan | plans.ExecutePlan)
         return AuditEvent.SCHEMA if is_truncate else EVENTS_BY_PLAN.get(type(plan))
@@ -83,6 +83,8 @@ def changes_audit_log(plan: plans.Plan) -> bool:
             return plan.table == AUDIT_LOG
         case plans.KeyUpdatePlan():
             return changes_audit_log(plan.update)
+        case plans.ExplainPlan(analyze=plans.ExplainedWrite() as write):
+            return changes_audit_log(write.plan)
         case plans.MultiStepPlan():
             return any(map(changes_audit_log, plan.steps))
         case _:

@@ -51,6 +51,8 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
     if access.is_superuser:
         return
     match plan:
+        case plans.ExplainPlan(analyze=plans.ExplainedWrite() as write):
+            authorize_plan(write.plan, state, access)
         case plans.QueryPlan() | plans.DeclarePlan() | plans.ExplainPlan():
             pass  # These only read.
         case plans.InsertPlan():

@@ -46,6 +46,7 @@ from cratepy.model.plan.lookup_steps import LookupStep
 from cratepy.model.plan.relations import Item, KeyRead, Limit, OutputColumn, Project, Relation, RowCount, Sort
 from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.row_conversions import RowConversion
+from cratepy.model.plan.statement_tally import StatementShape, Tally
 from cratepy.model.settings.access_paths import PathNotes, add_former_names
 from cratepy.types.data_types import DataType, Field
 
@@ -772,14 +773,22 @@ class ClosePlan(msgspec.Struct, frozen=True, tag_field="$", tag="close", kw_only
     name: str | None
 
 
+class ExplainedWrite(msgspec.Struct, frozen=True, tag_field="$", tag="explained_write", kw_only=True):
+    """The write that EXPLAIN ANALYZE runs, with the result columns and the command tag that it would have alone."""
+
+    plan: InsertPlan | UpdatePlan | KeyUpdatePlan | DeletePlan | MultiStepPlan
+    columns: tuple[OutputColumn, ...] | None
+    tag: str
+
+
 class ExplainPlan(msgspec.Struct, frozen=True, tag_field="$", tag="explain", kw_only=True):
     """The plan of EXPLAIN, with the lines that the compiler rendered.
 
-    ``analyze`` is the plan of the query to run and measure, if any, and ``text`` is its SQL.
+    ``analyze`` is the query or write to run and measure, if any, and ``text`` is its SQL.
     """
 
     lines: tuple[tuple[str, ...], ...]
-    analyze: QueryPlan | None = None
+    analyze: QueryPlan | ExplainedWrite | None = None
     text: str = ""
     #: True if a view hides rows from the user, so that no figure may be shown which counts them.
     has_hidden_rows: bool = False
@@ -974,6 +983,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     path_notes: PathNotes = {}
     #: If the plan is that of a template, the values of its parameters, which the text has as literals.
     literals: tuple[Any, ...] = ()
+    #: What ``pg_stat_statements`` counts the statement under, or None if it is not counted.
+    shape: StatementShape | None = None
 
 
 class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
@@ -1027,6 +1038,8 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     changes_audit_log: bool = False
     #: The access paths that the statement took or declined. All copies of the context on one node share them.
     path_notes: PathNotes = {}
+    #: The counts for ``pg_stat_statements``, which those copies share too.
+    tally: Tally = msgspec.field(default_factory=Tally)
 
     @property
     def author(self) -> Author:
@@ -1034,9 +1047,9 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
         return Author(user=self.user, node_id=self.handler_id, session_id=self.session_id)
 
     def for_other_node(self) -> StatementContext:
-        """Return the context to send to another node, which makes its own notes."""
+        """Return the context to send to another node, which makes its own notes and counts."""
         return msgspec.structs.replace(
-            self, settings=add_former_names(self.settings), path_notes={}, written_settings={}
+            self, settings=add_former_names(self.settings), path_notes={}, written_settings={}, tally=Tally()
         )
 
     def with_parameters(self, parameters: Sequence[Any]) -> StatementContext:

@@ -15,6 +15,7 @@ from cratepy.model.settings.declarations import (
     JOBS_LOG_FILTER,
     JOBS_LOG_PERSISTENT_FILTER,
     JOBS_LOG_SIZE,
+    STATEMENTS_ENABLED,
     STATS_ENABLED,
     Setting,
     SettingScope,
@@ -456,6 +457,10 @@ _DECLARATIONS: Final = (
         STATS_ENABLED, "boolean", "true",
         "Whether sys.jobs, sys.operations, their logs and sys.jobs_metrics have rows, and the persistent filter "
         "applies.",
+    ),
+    _declare(
+        STATEMENTS_ENABLED, "boolean", "true",
+        f"Whether statements are counted in pg_stat_statements. That also needs {STATS_ENABLED}.",
     ),
     _declare(
         JOBS_LOG_EXPIRATION, "time", "0s",

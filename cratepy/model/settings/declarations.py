@@ -12,6 +12,7 @@ from typing import Final
 from cratepy.support.records import dataclass
 
 STATS_ENABLED: Final = "stats.enabled"
+STATEMENTS_ENABLED: Final = "stats.statements_enabled"
 JOBS_LOG_SIZE: Final = "stats.jobs_log_size"
 JOBS_LOG_EXPIRATION: Final = "stats.jobs_log_expiration"
 JOBS_LOG_FILTER: Final = "stats.jobs_log_filter"
@@ -20,6 +21,7 @@ JOBS_LOG_PERSISTENT_FILTER: Final = "stats.jobs_log_persistent_filter"
 #: is read before Arrow may be imported.
 JOBS_LOG_SETTINGS: Final = (
     STATS_ENABLED,
+    STATEMENTS_ENABLED,
     JOBS_LOG_SIZE,
     JOBS_LOG_EXPIRATION,
     JOBS_LOG_FILTER,

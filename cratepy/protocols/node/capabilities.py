@@ -116,6 +116,7 @@ class Capability(IntEnum):
     THIRD_REVISION = 25  # Obeys the comment ``revised rules 3`` in stored SQL, and has the functions of those rules.
     SORTED_INDEXES = 26  # Keeps ``TableDefinition.sorted_indexes``, and builds those indexes.
     UNIQUE_CONSTRAINTS = 27  # Keeps unique indexes, and refuses their duplicates as a primary.
+    STATEMENT_TOTALS = 27  # Answers ``statements/totals`` and ``statements/reset``.
 
 
 #: The protocol level of this node.

@@ -131,6 +131,7 @@ def analyze(
         notices=tuple(dict.fromkeys(context.notices)),
         materialized=tuple(context.materialized),
         path_notes=context.paths.path_notes,
+        has_hidden_rows=context.has_hidden_rows,
     )
 
 
@@ -255,10 +256,12 @@ def _analyze_explain(
         if node.is_analyze and is_given:
             raise SQLParseError(f"The ANALYZE and {other} options are not allowed together")
     context.is_postgres = is_postgres_sql(node.text, default=context.is_postgres)
-    statement, _ = _analyze_statement(context, node.statement, parsed)
+    context.stores_rows = isinstance(node.statement, statement_tree.InsertNode)
+    statement, tag = _analyze_statement(context, node.statement, parsed)
     return AnalyzedExplain(
         statement=statement,
         text=node.text,
+        tag=tag,
         is_verbose=node.is_verbose,
         is_analyze=node.is_analyze,
         shows_costs=node.shows_costs and not context.has_hidden_rows,

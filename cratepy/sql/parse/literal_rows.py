@@ -59,6 +59,13 @@ def scan_insert(text: str) -> statement_tree.InsertNode | None:
     return statement_tree.InsertNode(name=name, columns=tuple(tree.Name((target,)) for target in targets), rows=rows)
 
 
+def find_first_row(text: str) -> int:
+    """Return the offset of the first row in a text that :func:`scan_insert` has accepted."""
+    head = _HEAD.match(text)
+    assert head is not None
+    return head.end()
+
+
 def _parse_identifiers(text: str) -> tuple[str, ...] | None:
     """Split text into identifiers, removing the quotes of quoted ones and folding the others to lower case.
 

@@ -11,6 +11,7 @@ COPY cannot be explained.
 from __future__ import annotations
 
 import itertools
+import textwrap
 from collections.abc import Callable, Iterator
 from dataclasses import field, replace
 from functools import partial
@@ -30,6 +31,7 @@ from cratepy.model.plan.plans import (
     CreateTableAsPlan,
     DeclarePlan,
     DeletePlan,
+    ExplainedWrite,
     ExplainPlan,
     InsertPlan,
     KeyUpdatePlan,
@@ -489,77 +491,102 @@ def _plan_partition_drop(statement: AnalyzedDelete, context: PlannerContext) -> 
 # --- EXPLAIN ---------------------------------------------------------------------------------------------------------
 
 
-def _plan_explain(statement: AnalyzedExplain, context: PlannerContext) -> PlannedStatement:
-    if isinstance(statement.statement, AnalyzedInsert) and statement.statement.query is None:
-        insert = statement.statement.plan
-        return _explain_without_query(
-            statement, "INSERT", f"InsertFromValues[{insert.table} | {', '.join(insert.targets)}]"
-        )
-    if isinstance(statement.statement, AnalyzedCopyFrom):
-        copy = statement.statement.plan
-        options = ", ".join(f"{name} = {value!r}" for name, value in copy.options.items())
-        return _explain_without_query(
-            statement, "COPY", mask_secrets(f"CopyFrom[{copy.table} | {expression_text(copy.uris)} | {options}]")
-        )
-    match statement.statement:
+_COLUMNS: Final = (OutputColumn(1, "QUERY PLAN", TEXT),)
+_JSON_COLUMNS: Final = (OutputColumn(1, "QUERY PLAN", JSON),)
+_VERBOSE_COLUMNS: Final = (OutputColumn(1, "STEP", TEXT), OutputColumn(2, "QUERY PLAN", TEXT))
+
+
+@dataclass(frozen=True, slots=True)
+class _Explanation:
+    """The plan of a statement or step, as the ``tree`` of FORMAT JSON or else as the ``lines`` of the result."""
+
+    tree: JsonPlan = field(default_factory=dict)
+    lines: tuple[tuple[str, ...], ...] = ()
+    #: Set if it is a query, which ANALYZE runs as it is.
+    query: QueryPlan | None = None
+
+
+def _plan_explain(explain: AnalyzedExplain, context: PlannerContext) -> PlannedStatement:
+    explained = _explain(explain.statement, explain, context)
+    analyzed = (explained.query or _plan_explained_write(explain, context)) if explain.is_analyze else None
+    # As in PostgreSQL, the JSON is an array of one object.
+    lines = ((msgspec.json.encode([{"Plan": explained.tree}]).decode(),),) if explain.is_json else explained.lines
+    plan = ExplainPlan(lines=lines, analyze=analyzed, text=explain.text, has_hidden_rows=explain.has_hidden_rows)
+    if explain.is_json:
+        return PlannedStatement(plan, _JSON_COLUMNS)
+    return PlannedStatement(plan, _VERBOSE_COLUMNS if explain.is_verbose else _COLUMNS)
+
+
+def _plan_explained_write(explain: AnalyzedExplain, context: PlannerContext) -> ExplainedWrite:
+    """Plan the write that EXPLAIN ANALYZE runs. Raises UnsupportedFeature for any other statement."""
+    planned = plan_statement(explain.statement, context)
+    plan = planned.plan
+    is_truncate = isinstance(plan, DeletePlan) and plan.refreshes
+    if is_truncate or not isinstance(plan, InsertPlan | UpdatePlan | KeyUpdatePlan | DeletePlan | MultiStepPlan):
+        raise UnsupportedFeature("EXPLAIN ANALYZE is supported for queries, INSERT, UPDATE, DELETE and MERGE only")
+    return ExplainedWrite(plan=plan, columns=planned.columns, tag=explain.tag)
+
+
+def _explain(statement: AnalyzedStatement, options: AnalyzedExplain, context: PlannerContext) -> _Explanation:
+    """Describe the plan of a statement, or of one step of it."""
+    match statement:
+        case AnalyzedInsert(query=None, plan=insert):
+            text = f"InsertFromValues[{insert.table} | {', '.join(insert.targets)}]"
+        case AnalyzedCopyFrom(plan=copy):
+            settings = ", ".join(f"{name} = {value!r}" for name, value in copy.options.items())
+            text = mask_secrets(f"CopyFrom[{copy.table} | {expression_text(copy.uris)} | {settings}]")
         case AnalyzedDirect(plan=CommandPlan(command=PutObjects(objects=(RuleGroup() as group,)))):
             # The analyzer has checked all rules, so this validates a group without storing it.
-            names = ", ".join(rule.name for rule in group.rules)
-            return _explain_without_query(statement, "rules", f"RuleGroup[{group.name} | {names}]")
-    head, query = _find_explained_query(statement.statement)
-    if statement.is_analyze and head is not None:
-        raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {head.split('[')[0].upper()}")
-    may_be_direct = not isinstance(statement.statement, AnalyzedInsert)
-    planned = plan_analyzed_query(query, context, may_be_direct=may_be_direct)
-    analyzed = planned.plan if statement.is_analyze else None
-    if statement.is_json:
-        estimates, is_counted = context.estimates, statement.shows_costs and direct_leaf(planned.plan) is None
+            text = f"RuleGroup[{group.name} | {', '.join(rule.name for rule in group.rules)}]"
+        case AnalyzedMultiStep():
+            return _explain_steps(statement, options, replace(context, is_step=True))
+        case _:
+            return _explain_query(statement, options, context)
+    return _Explanation(operator_node(text), (("Final logical plan", text) if options.is_verbose else (text,),))
+
+
+def _explain_steps(statement: AnalyzedMultiStep, options: AnalyzedExplain, context: PlannerContext) -> _Explanation:
+    """Describe a MERGE, or a WITH that writes, by its steps in the order in which they run."""
+    head = f"{'With' if statement.merge is None else 'Merge'}[steps={len(statement.steps)}]"
+    steps = [_explain(step, options, context) for step in statement.steps]
+    if options.is_json:
+        return _Explanation(operator_node(head, [step.tree for step in steps]))
+    numbered = [(f"Step {number}", line) for number, step in enumerate(steps, 1) for line in step.lines]
+    if options.is_verbose:
+        return _Explanation(lines=tuple((f"{name}: {stage}", text) for name, (stage, text) in numbered))
+    texts = [f"{name}\n{textwrap.indent(text, '  ')}" for name, (text,) in numbered]
+    return _Explanation(lines=(("\n".join([head, *texts]),),))
+
+
+def _explain_query(statement: AnalyzedStatement, options: AnalyzedExplain, context: PlannerContext) -> _Explanation:
+    """Describe a query, or a write with the query that provides its rows."""
+    head, query = _find_explained_query(statement)
+    planned = plan_analyzed_query(
+        query,
+        context,
+        may_be_direct=not isinstance(statement, AnalyzedInsert),
+        is_for_change=isinstance(statement, AnalyzedUpdate | AnalyzedDelete),
+    )
+    runnable = planned.plan if head is None else None
+    if options.is_json:
+        estimates, is_counted = context.estimates, options.shows_costs and direct_leaf(planned.plan) is None
         tree = logical_tree(
             planned.plan,
             planned.optimized,
             lambda operator: _estimate_rows(operator, estimates) if is_counted else None,
         )
-        tree = tree if head is None else operator_node(head, [tree])
-        return _explain_as_json(statement, tree, analyzed)
-    note = _rows_note(context.estimates) if statement.shows_costs else no_note
+        return _Explanation(tree if head is None else operator_node(head, [tree]), query=runnable)
+    note = _rows_note(context.estimates) if options.shows_costs else no_note
     # The phases name the partitions that a condition selects, which may hold nothing but hidden rows.
-    placement = "" if statement.has_hidden_rows else phases_text(planned.plan, context.state)
+    placement = "" if options.has_hidden_rows else phases_text(planned.plan, context.state)
     phases = "\n".join(filter(None, (placement, row_by_row_text(planned.plan))))
     text = "\n".join([logical_text(planned.plan, planned.optimized, note), *describe_reads(planned.plan)])
     if head is not None:
         text = "\n".join([head, *("  " + line if i else f"  └ {line}" for i, line in enumerate(text.split("\n")))])
-    columns: tuple[OutputColumn, ...]
-    lines: tuple[tuple[str, ...], ...]
-    if statement.is_verbose:
+    if options.is_verbose:
         lines = _verbose_lines(with_unique_columns(query.relation), planned.optimized.steps, text, phases, note)
-        columns = _VERBOSE_COLUMNS
-    else:
-        lines = (("\n".join(part for part in (text, phases) if part),),)
-        columns = _COLUMNS
-    plan = ExplainPlan(lines=lines, analyze=analyzed, text=statement.text, has_hidden_rows=statement.has_hidden_rows)
-    return PlannedStatement(plan, columns)
-
-
-_COLUMNS: Final = (OutputColumn(1, "QUERY PLAN", TEXT),)
-_VERBOSE_COLUMNS: Final = (OutputColumn(1, "STEP", TEXT), OutputColumn(2, "QUERY PLAN", TEXT))
-
-
-def _explain_as_json(statement: AnalyzedExplain, tree: JsonPlan, analyzed: QueryPlan | None = None) -> PlannedStatement:
-    """Return the result of EXPLAIN (FORMAT JSON), which is an array of one object, as in PostgreSQL."""
-    lines = ((msgspec.json.encode([{"Plan": tree}]).decode(),),)
-    plan = ExplainPlan(lines=lines, analyze=analyzed, text=statement.text, has_hidden_rows=statement.has_hidden_rows)
-    return PlannedStatement(plan, (OutputColumn(1, "QUERY PLAN", JSON),))
-
-
-def _explain_without_query(statement: AnalyzedExplain, kind: str, text: str) -> PlannedStatement:
-    """Return the one-line EXPLAIN result of a statement without a query, such as INSERT … VALUES or COPY FROM."""
-    if statement.is_analyze:
-        raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {kind}")
-    if statement.is_json:
-        return _explain_as_json(statement, operator_node(text))
-    if statement.is_verbose:
-        return PlannedStatement(ExplainPlan(lines=(("Final logical plan", text),)), _VERBOSE_COLUMNS)
-    return PlannedStatement(ExplainPlan(lines=((text,),)), _COLUMNS)
+        return _Explanation(lines=lines, query=runnable)
+    return _Explanation(lines=(("\n".join(part for part in (text, phases) if part),),), query=runnable)
 
 
 def _find_explained_query(statement: AnalyzedStatement) -> tuple[str | None, AnalyzedQuery]:
@@ -580,7 +607,9 @@ def _find_explained_query(statement: AnalyzedStatement) -> tuple[str | None, Ana
         case AnalyzedDelete():
             return f"Delete[{statement.table}]", statement.find
         case _:
-            raise UnsupportedFeature("EXPLAIN is supported for queries, INSERT, UPDATE, DELETE, COPY and rules only")
+            raise UnsupportedFeature(
+                "EXPLAIN is supported for queries, INSERT, UPDATE, DELETE, MERGE, COPY and rules only"
+            )
 
 
 def _estimate_rows(relation: Relation, estimates: Estimates) -> float | None:

@@ -1,7 +1,7 @@
-"""Executes EXPLAIN, and measures the query of EXPLAIN ANALYZE.
+"""Executes EXPLAIN, and measures the statement of EXPLAIN ANALYZE.
 
-That query is compiled and executed like one that a client sends, so it takes the same access paths. The only difference
-is that its context has ``is_profiled`` set, which makes the nodes keep their figures.
+That statement is compiled and executed like one that a client sends, so it takes the same access paths. The only
+difference is that its context has ``is_profiled`` set, which makes the nodes keep their figures. A write really writes.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from cratepy.execution.results import Result
 from cratepy.model.catalog.stored_compatibility import find_mark_end
-from cratepy.model.plan.plans import CompiledStatement, ExplainPlan, QueryPlan
+from cratepy.model.plan.plans import CompiledStatement, ExplainedWrite, ExplainPlan, QueryPlan
 from cratepy.model.settings.access_paths import PathWork
 from cratepy.types.data_types import JSON
 
@@ -23,25 +23,27 @@ if TYPE_CHECKING:
 
 
 async def run_explain(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
-    """Return the text of a plan. With ANALYZE, run the query and add its row count, time, phases and access paths."""
+    """Return the text of a plan. With ANALYZE, run it and add its row count, time, phases and access paths."""
     plan, columns = compiled.plan, compiled.columns
     assert isinstance(plan, ExplainPlan)
     assert columns is not None
     if plan.analyze is None:
         return Result(columns=columns, rows=list(plan.lines))
-    query = await _compile_query(session, compiled, plan)
-    assert isinstance(query.plan, QueryPlan)
-    context = replace(session.make_context(compiled, parameters), is_profiled=True, path_notes=query.path_notes.copy())
+    inner = await _compile_inner(session, compiled, plan)
+    context = replace(session.make_context(compiled, parameters), is_profiled=True, path_notes=inner.path_notes.copy())
     execution, clock = session.services.execution, session.services.clock
     started = clock.monotonic()
-    result = await execution.execute(query, context, timeout_s=session.settings.statement_timeout_s)
+    if isinstance(inner.plan, QueryPlan):
+        result = await execution.execute(inner, context, timeout_s=session.settings.statement_timeout_s)
+    else:
+        result = await session.execute_explained(inner, context)
     try:
-        while result.rows is None and await result.receive() is not None:
+        while result.columns is not None and result.rows is None and await result.receive() is not None:
             pass
     finally:
         await result.aclose()
     took_ms, rowcount = (clock.monotonic() - started) * 1000, max(result.rowcount, 0)
-    profile = await execution.collect_profile(context.job_id, query.plan)
+    profile = await execution.collect_profile(context.job_id, inner.plan)
     paths = [_describe_path(*key, work or PathWork()) for key, work in context.path_notes.copy().items()]
     if plan.has_hidden_rows:
         profile = ["The figures of phases and access paths are left out, because they count rows that a view hides"]
@@ -54,12 +56,19 @@ async def run_explain(session: Session, compiled: CompiledStatement, parameters:
     else:
         figures = [f"Execution: rows={rowcount}, total={took_ms:.3f} ms", *profile, *map(_format_path, paths)]
         rows = [(plan.lines[0][0],), ("\n".join(figures),)]
-    return Result(columns=columns, rows=[*rows], warnings=result.warnings)
+    return Result(columns=columns, rows=[*rows], warnings=result.warnings, notices=result.notices)
 
 
-async def _compile_query(session: Session, compiled: CompiledStatement, plan: ExplainPlan) -> CompiledStatement:
-    """Return the compiled query of EXPLAIN ANALYZE, by way of the plan cache and the templates if it could use them."""
+def unwrap_write(compiled: CompiledStatement, write: ExplainedWrite) -> CompiledStatement:
+    """Return the write of a compiled EXPLAIN ANALYZE as a statement of its own. It keeps the whole text."""
+    return replace(compiled, plan=write.plan, columns=write.columns, tag=write.tag, is_described=False)
+
+
+async def _compile_inner(session: Session, compiled: CompiledStatement, plan: ExplainPlan) -> CompiledStatement:
+    """Return the statement of EXPLAIN ANALYZE. A query comes from the plan cache or a template if it could use them."""
     assert plan.analyze is not None
+    if isinstance(plan.analyze, ExplainedWrite):
+        return unwrap_write(compiled, plan.analyze)
     # Otherwise the query's text might mean something else on its own.
     is_separable = session.settings.dump_mode == "off" and not find_mark_end(compiled.text)
     if compiled.is_cacheable and not compiled.parameter_types and is_separable:

@@ -379,6 +379,7 @@ def _set_plan(template: PlanTemplate, generic: CompiledStatement) -> None:
         lossy_parameters=literal.lossy_parameters,
         cuts_intervals=literal.cuts_intervals,
         path_notes=literal.path_notes,
+        shape=literal.shape,
     )
 
 

@@ -36,6 +36,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.execution.bound_statement import BoundStatement, StatementKind, bind_statement
+from cratepy.execution.cluster_totals import ClusterTotals
 from cratepy.execution.commands.verifications import Verifications
 from cratepy.execution.distributed.freshness import Freshness
 from cratepy.execution.distributed.rollup_reads import RollupReads
@@ -72,6 +73,7 @@ from cratepy.model.plan.plans import (
     FetchPlan,
     InsertPlan,
     NoOperationPlan,
+    Plan,
     PreparePlan,
     PutRepositoryPlan,
     QueryPlan,
@@ -83,6 +85,7 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.plan.statement_tally import Tally
 from cratepy.model.settings.access_paths import CLOSED_PATHS, FORCE_OPTIMIZATIONS, close_inline_paths
 from cratepy.model.settings.session_settings import (
     CATALOG_TYPES,
@@ -168,6 +171,7 @@ _PLANNING_SETTINGS: Final = frozenset(
 class Execution(Protocol):
     """The subset of ``execution.service.ExecutionService`` that sessions use."""
 
+    cluster_totals: ClusterTotals
     rollup_reads: RollupReads
     row_statements: RowStatements
     verifications: Verifications
@@ -248,8 +252,8 @@ class Execution(Protocol):
     def progress(self, job_id: str) -> JobProgress | None:
         """Return the progress of a COPY FROM on this node, or None for any other job."""
 
-    async def collect_profile(self, job_id: str, plan: QueryPlan) -> list[str]:
-        """Return the figures of the phases of a query that ran for EXPLAIN ANALYZE."""
+    async def collect_profile(self, job_id: str, plan: Plan) -> list[str]:
+        """Return the figures of the phases of a statement that ran for EXPLAIN ANALYZE."""
 
     @property
     def freshness(self) -> Freshness:
@@ -736,8 +740,18 @@ class Session:
             return nullcontext()
         return self.services.audit.record_change(event, self.actor, compiled.text, parameters)
 
+    async def execute_explained(self, compiled: CompiledStatement, context: StatementContext) -> Result:
+        """Run the write of an EXPLAIN ANALYZE under the rules of any other, in the context that measures it."""
+        return await self._execute(compiled, context.parameters, is_refreshed=False, is_export=False, context=context)
+
     async def _execute(
-        self, compiled: CompiledStatement, parameters: Sequence[Any], *, is_refreshed: bool, is_export: bool
+        self,
+        compiled: CompiledStatement,
+        parameters: Sequence[Any],
+        *,
+        is_refreshed: bool,
+        is_export: bool,
+        context: StatementContext | None = None,
     ) -> Result:
         """Run one statement as :meth:`execute` describes."""
         plan_type, bound = type(compiled.plan), bind_statement(compiled.plan)
@@ -754,7 +768,7 @@ class Session:
         if handler is not None:
             result = await handler(self, compiled, parameters)
         else:
-            context, timeout_s = self.make_context(compiled, parameters), self.settings.statement_timeout_s
+            context, timeout_s = context or self.make_context(compiled, parameters), self.settings.statement_timeout_s
             dumps = self.get_dump_holds()
             try:
                 result = await self.services.execution.execute(compiled, context, timeout_s=timeout_s)
@@ -1016,6 +1030,7 @@ class Session:
             is_background=bool(self.maintained_uuid),
             changes_audit_log=compiled.changes_audit_log,
             path_notes=compiled.path_notes.copy(),
+            tally=Tally(compiled.shape),
             duration_ms_max=ceilings.statement_ms_max,
             memory_bytes_max=ceilings.statement_bytes_max,
         )

@@ -1,7 +1,8 @@
 """Evaluates the functions that executors cannot, because they wait for the master or act on other sessions.
 
-These are ``nextval``, ``setval``, ``pg_cancel_backend`` and ``pg_terminate_backend``, planned as a
-:class:`SessionCallsPlan`. So is ``set_config`` with the values of a table, whose rows may be on other nodes.
+These are ``nextval``, ``setval``, ``pg_cancel_backend``, ``pg_terminate_backend`` and ``pg_stat_statements_reset``,
+planned as a :class:`SessionCallsPlan`. So is ``set_config`` with the values of a table, whose rows may be on other
+nodes.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
 from cratepy.functions.catalog.pg_functions import resolve_sequence, visible_catalog
 from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.oids import DATABASE_OID
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.plan.plans import CompiledStatement, SessionCallsPlan, StatementContext
@@ -61,7 +63,9 @@ def _set_config(
 
 
 async def _call(session: Session, context: StatementContext, name: str, arguments: list[Any]) -> Any:
-    """Evaluate ``nextval``, ``setval``, ``pg_cancel_backend`` or ``pg_terminate_backend``."""
+    """Evaluate one of the functions other than ``set_config``."""
+    if name == "pg_stat_statements_reset":
+        return await _reset_statistics(session, context, *arguments)
     if name not in ("nextval", "setval"):
         return await _signal(session, arguments[0], terminates=name == "pg_terminate_backend")
     if session.settings.is_read_only:
@@ -73,6 +77,16 @@ async def _call(session: Session, context: StatementContext, name: str, argument
         return (await sequences.allocate(sequence, 1, session.sequence_values))[0]
     await sequences.set(sequence, arguments[1], session.sequence_values, is_taken=all(arguments[2:]))
     return arguments[1]
+
+
+async def _reset_statistics(
+    session: Session, context: StatementContext, user_oid: int = 0, database_oid: int = 0, query_id: int = 0
+) -> int:
+    """Remove the rows of ``pg_stat_statements`` with these ids, of which 0 matches any, and return the time."""
+    Access(session.services.cluster.state.roles, session.user).require("AL")
+    if database_oid in (0, DATABASE_OID):
+        await session.services.execution.cluster_totals.reset(context, user_oid=user_oid, query_id=query_id)
+    return context.now_ms
 
 
 def _find_sequence(session: Session, context: StatementContext, name: str | int) -> SequenceDefinition:

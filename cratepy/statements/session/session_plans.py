@@ -149,6 +149,7 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
         is_cacheable=False,
         state_version=compiled.state_version,
         reads_catalog=compiled.reads_catalog,
+        shape=compiled.shape,
     )
     context = session.make_context(query, parameters)
     # The job has no timeout, because it outlives its DECLARE. The user's ceiling does apply.

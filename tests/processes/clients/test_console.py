@@ -248,6 +248,24 @@ def test_partitions_are_dates_and_the_slowest_statement_is_listed_first(page, no
     sees(page, "Finished", "finished")
 
 
+def test_the_costliest_shapes_are_listed_and_analyze_asks_before_it_writes(page, node):
+    node.sql("CREATE TABLE costly AS SELECT 1 AS a")
+    node.sql("SELECT pg_stat_statements_reset()")
+    for value in range(3):
+        node.sql(f"SELECT a FROM costly WHERE a = {value}")
+    page.goto(f"{node.url}/#statements")
+    press(page, "Most calls")
+    shapes = page.get_by_role("group", name="Costliest")
+    expect(shapes).to_contain_text("SELECT a FROM costly WHERE a = $1")
+    expect(shapes).not_to_contain_text("sys.")
+    press(page, "SQL", "link")
+    page.locator(".cm-content").fill("DELETE FROM costly")
+    press(page, "Analyze")  # The browser dismisses the question.
+    page.once("dialog", lambda dialog: dialog.accept())
+    press(page, "Analyze")
+    expect(page.locator("body")).to_contain_text("rows=1, total=")
+
+
 @pytest.mark.long
 def test_a_table_shows_the_tiers_of_its_partitions_and_the_caches(page, tmp_path):
     with Cluster(tmp_path, 1, (f"path.repo={tmp_path / 'repos'}",)) as cluster:

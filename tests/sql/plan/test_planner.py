@@ -179,15 +179,15 @@ def test_explain_shows_an_insert_from_values_in_one_line() -> None:
     verbose = _explained(_insert(None), is_verbose=True).plan
     assert isinstance(verbose, ExplainPlan)
     assert verbose.lines == (("Final logical plan", "InsertFromValues[doc.tc | id]"),)
-    with pytest.raises(UnsupportedFeature, match="EXPLAIN ANALYZE is not supported for INSERT"):
-        _explained(_insert(None), is_analyze=True)
+    assert planned.plan.analyze is None
+    assert _explained(_insert(None), is_analyze=True).plan.analyze.plan == _insert(None).plan
 
 
 def test_explain_of_anything_else_is_refused() -> None:
     with pytest.raises(UnsupportedFeature):
         _explained(AnalyzedDirect(plan=NoOperationPlan(), columns=None, tag="SET"))
     with pytest.raises(UnsupportedFeature):
-        _explained(_delete(_by_key()), is_analyze=True)
+        _explained(msgspec.structs.replace(_delete(_by_key()), refreshes=True), is_analyze=True)  # TRUNCATE
 
 
 def test_the_same_statement_gives_the_same_plan() -> None:

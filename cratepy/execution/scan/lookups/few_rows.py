@@ -98,6 +98,7 @@ def look_up_rows(program: ScanProgram, shards: Sequence[Shard], context: Stateme
     blocks = len({id(row[0]) for row in found.rows}) if context.is_profiled else None
     for path in (*found.paths, AccessPath.ROW_SELECTION):
         note_path(path, context, rows=found.examined, blocks=blocks)
+    context.tally.add_rows(found.examined)
     rows = RowInput(rest.columns, list(zip(*columns, strict=True)))
     return rows.to_lazy_input(rest.plan if found.decided else None)
 

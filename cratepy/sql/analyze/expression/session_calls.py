@@ -17,7 +17,7 @@ from cratepy.sql.parse import tree
 def extract_session_calls(context: Context, query: tree.Query) -> tuple[tree.Query, tuple[tuple[int, str], ...]]:
     """Replace each session-level call in the select list by a JSON array of its arguments.
 
-    These are calls of ``nextval``, ``setval``, ``pg_cancel_backend`` and ``pg_terminate_backend``. Only whole items
+    These are calls of the functions in ``SESSION_CALLS``, such as ``nextval`` and ``setval``. Only whole items
     before any ``*`` are replaced, and none in a SELECT DISTINCT or a set operation. Return the rewritten query, and the
     select list index and function name of each replaced call.
 

@@ -213,6 +213,11 @@ def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> Rel
             source = _analyze_table_name(context, table, scope)
         case tree.DerivedTable():
             source = _analyze_derived_table(context, table, scope)
+        case tree.FunctionTable(tree.Function((*_, "pg_stat_statements" as name), (_,))):
+            # Monitoring tools call the function behind PostgreSQL's view. Here, it always returns the texts.
+            source = _analyze_table_name(
+                context, tree.TableName(("pg_catalog", name), table.alias, table.columns), scope
+            )
         case tree.FunctionTable() if makes_records(context, table):
             source = expand_records(context, table, _analyze_function_table(context, replace(table, columns=()), scope))
         case tree.FunctionTable():

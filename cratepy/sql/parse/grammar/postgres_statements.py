@@ -6,6 +6,7 @@ from typing import Final
 
 from cratepy.errors import UnsupportedFeature
 from cratepy.model.catalog.dump_hints import NO_OWNERS
+from cratepy.model.catalog.extensions import EXTENSIONS
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.expressions import parse_list
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
@@ -46,6 +47,8 @@ def parse_no_op_statement(cursor: Cursor) -> Statement | None:
         if cursor.take_words(*words.split()):
             cursor.skip_rest()
             return NoOperation(words.upper(), notice=f"{words.upper()} does nothing: {reason}")
+    if (extension := _parse_built_in_extension(cursor)) is not None:
+        return extension
     for kind, advice in _UNSUPPORTED_OBJECTS.items():
         if cursor.take_words("create", *kind.split()):
             raise UnsupportedFeature(f"CREATE {kind.upper()} is not supported: {advice}")
@@ -68,6 +71,19 @@ def parse_no_op_statement(cursor: Cursor) -> Statement | None:
         record_unenforced_lock(cursor, "LOCK TABLE")
         cursor.skip_rest()
         return NoOperation("LOCK TABLE")
+    return None
+
+
+def _parse_built_in_extension(cursor: Cursor) -> Statement | None:
+    """Parse CREATE, ALTER or DROP EXTENSION for a built-in extension. Return None for any other statement."""
+    start, verb = cursor.index, cursor.key
+    if verb in ("create", "alter", "drop") and cursor.take_words(verb, "extension"):
+        if not cursor.take_words("if", "not", "exists"):
+            cursor.take_words("if", "exists")
+        if (name := cursor.text) in EXTENSIONS:
+            cursor.skip_rest()
+            return NoOperation(f"{verb.upper()} EXTENSION", notice=f'extension "{name}" is built in, skipping')
+    cursor.rewind(start)
     return None
 
 

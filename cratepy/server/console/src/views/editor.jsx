@@ -82,6 +82,8 @@ export function Editor({ isShown }) {
       { from, to } = state.selection.main;
     const script = state.sliceDoc(from, to) || state.doc.toString();
     if (running.current || !script.trim()) return;
+    const mayWrite = prefix.includes("ANALYZE") && /\b(insert|update|delete|merge)\b/i.test(script);
+    if (mayWrite && !confirm("Analyze runs the statement, and its changes stay. Run it?")) return;
     const { signal } = (running.current = new AbortController());
     addToHistory(script);
     setResults([]);

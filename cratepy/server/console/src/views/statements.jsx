@@ -1,4 +1,4 @@
-// The Statements view: running, recent and slow statements.
+// The Statements view: running, recent and slow statements, and the shapes that cost the most.
 import { useState } from "preact/hooks";
 import { NOT_FROM_CONSOLE, run, useRows } from "../api.js";
 import { Bar, ErrorMessage, numeric, Section, Table } from "../components.jsx";
@@ -14,6 +14,52 @@ const JOB_COLUMNS = {
   Node: (job) => job.node,
 };
 
+const SHAPE_ROWS = 20;
+const SHAPE_ORDERS = { "Most time": "total_exec_time", "Most rows read": "rows_read", "Most calls": "calls" };
+// Shapes have no comments, so the console's own queries are recognized by the system tables that they read.
+const READS_SYSTEM_TABLE = ["sys.", "information_schema.", "pg\\_"].map((name) => `query ILIKE '%FROM ${name}%'`);
+
+const Orders = ({ orders, chosen, choose }) => (
+  <div class="bar">
+    {Object.keys(orders).map((name) => (
+      <button aria-pressed={name == chosen} onClick={() => choose(name)}>
+        {name}
+      </button>
+    ))}
+  </div>
+);
+
+function Costliest() {
+  const [order, setOrder] = useState("Most time");
+  const shapes = useRows(
+    `SELECT query, pg_get_userbyid(userid) AS username, calls, total_exec_time, mean_exec_time, rows, rows_read
+    FROM pg_catalog.pg_stat_statements WHERE NOT (${READS_SYSTEM_TABLE.join(" OR ")})
+    ORDER BY ${SHAPE_ORDERS[order]} DESC NULLS LAST LIMIT ${SHAPE_ROWS}`,
+    [],
+    LOG_POLL_MS,
+  );
+  return (
+    <>
+      <h2>Costliest</h2>
+      <Orders orders={SHAPE_ORDERS} chosen={order} choose={setOrder} />
+      <Table
+        name="Costliest"
+        {...shapes}
+        empty="No statement has been counted yet."
+        columns={{
+          "Total time": numeric((shape) => `${formatNumber(shape.total_exec_time)} ms`),
+          Statement: (shape) => <code>{shape.query}</code>,
+          User: (shape) => shape.username,
+          Calls: numeric((shape) => formatNumber(shape.calls)),
+          "Mean time": numeric((shape) => `${formatNumber(shape.mean_exec_time)} ms`),
+          Rows: numeric((shape) => formatNumber(shape.rows)),
+          "Rows read": numeric((shape) => (shape.rows_read == null ? "" : formatNumber(shape.rows_read))),
+        }}
+      />
+    </>
+  );
+}
+
 function Finished() {
   const [order, setOrder] = useState("Most recent");
   const jobs = useRows(
@@ -25,13 +71,7 @@ function Finished() {
   return (
     <>
       <h2>Finished</h2>
-      <div class="bar">
-        {Object.keys(LOG_ORDERS).map((name) => (
-          <button aria-pressed={name == order} onClick={() => setOrder(name)}>
-            {name}
-          </button>
-        ))}
-      </div>
+      <Orders orders={LOG_ORDERS} chosen={order} choose={setOrder} />
       <Table
         name="Finished"
         {...jobs}
@@ -91,6 +131,7 @@ function Running() {
 export const Statements = ({ user }) => (
   <>
     <Running />
+    <Costliest />
     {user.reads.jobs_log && <Finished />}
   </>
 );

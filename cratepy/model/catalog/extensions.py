@@ -1,0 +1,19 @@
+"""Lists the extensions of PostgreSQL that are built in. They always count as installed, in ``pg_catalog``."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+
+class Extension(NamedTuple):
+    """What the catalogs say about an extension. Tools choose their queries by its version."""
+
+    #: It is below 16384, so that pg_dump takes the extension for a part of the system and leaves it out.
+    oid: int
+    version: str
+    comment: str
+
+
+EXTENSIONS: Final = {
+    "pg_stat_statements": Extension(13_200, "1.10", "the totals of the statements of the whole cluster"),
+}

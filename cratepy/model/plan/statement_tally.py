@@ -1,0 +1,47 @@
+"""Defines what a statement carries for ``pg_stat_statements``: its shape, and the counts of one execution."""
+
+from __future__ import annotations
+
+import threading
+from typing import Final
+
+import msgspec
+
+_LOCK: Final = threading.Lock()
+
+
+class StatementShape(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """What the statements of one user have in common if they differ only in values, comments and spelling."""
+
+    query_id: int
+    #: The statement with placeholders, such as ``SELECT name FROM users WHERE id = $1``.
+    text: str
+    #: True if a view hides rows from the user, who must then not learn how many were read.
+    has_hidden_rows: bool = False
+    #: True for an UPDATE or DELETE, which reads each row that it changes, even if a primary does that on its behalf.
+    reads_changed_rows: bool = False
+
+
+class Tally(msgspec.Struct, gc=False, omit_defaults=True):
+    """The counts of one execution on one node. Only the handler node's tally has the shape."""
+
+    shape: StatementShape | None = None
+    rows_read: int = 0
+    #: A bulk request is one call for each row of parameters.
+    calls: int = 1
+
+    def add_rows(self, count: int) -> None:
+        """Count rows that were read from a table. Any thread may call this."""
+        with _LOCK:
+            self.rows_read += count
+
+    def take_rows(self) -> int:
+        """Return the rows that were read since the last call, to report them to the handler node."""
+        with _LOCK:
+            count, self.rows_read = self.rows_read, 0
+        return count
+
+    def rewind(self, rows_read: int) -> None:
+        """Return to an earlier count, because a shortcut has given up and its rows will be read again."""
+        with _LOCK:
+            self.rows_read = min(self.rows_read, rows_read)
