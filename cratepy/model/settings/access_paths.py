@@ -208,6 +208,12 @@ class AccessPath(StrEnum):
         "A LIMIT above left joins and subqueries, and an ordered page of an inner join, which is read in rounds",
         "All rows are joined first.",
     )
+    JOIN_RULES = (
+        "join_rules", _READS, "sql.plan.join_rules.rewriting",
+        "[Joins that would test many pairs](join-rules.md): EXISTS on keys that repeat, joins on OR and on arrays, "
+        "and long lists of row values",
+        "All pairs with equal keys are tested.",
+    )
     JOIN_FILTERS = (
         "join_filters", _READS, "execution.scan.runtime_filters, execution.distributed.key_summaries",
         "Runtime filters for scans below a join whose other side is small, and for the larger side of a partitioned "

@@ -306,6 +306,7 @@ def _plan_phases(
     slots = None if reads else context.slots
     if may_be_direct and not optimized.subqueries:
         direct = _rewrite_as_direct_read(optimized.relation, columns, context, key_paths)
+    changes = list(optimized.steps)
     plan = plan_query(
         optimized if direct is None else replace(optimized, relation=direct),
         columns=columns,
@@ -314,11 +315,13 @@ def _plan_phases(
         handler_id=context.handler_id,
         estimates=context.estimates,
         paths=context.paths,
+        steps=changes,
         slots=slots,
         split_keys=partial(_split_keys, context, key_paths, slots, query.written_tables),
         fresh_tables=query.fresh_tables,
         first_slot=first_slot,
     )
+    optimized = replace(optimized, steps=tuple(changes))
     if query.scales:
         pairs = zip(columns, query.scales, strict=True)
         columns = tuple(

@@ -14,6 +14,7 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import CircuitBreaking
@@ -27,6 +28,8 @@ from cratepy.types.value_sizes import value_bytes
 
 #: Constant arrays with more elements are kept out of the engine's SQL and plan, which cost 10 µs per element.
 ITEMS_INLINE_MAX: Final = 256
+#: Arrow hashes a set anew for each batch, so a set with more values gets an index that is built once.
+REHASHED_ITEMS_MAX: Final = 16_384
 #: The most elements that repeating a constant array may produce in one batch.
 _REPEATED_ITEMS_MAX: Final = 20_000_000
 
@@ -48,18 +51,35 @@ def membership_kernel(values: Sequence[Any], data_type: DataType, *, is_all: boo
     """
     has_null = None in values
     known = _comparable(encode_values(list({value for value in values if value is not None}), data_type), data_type)
-    is_empty = not values
+    is_empty, find = not values, _prepare_search(known)
 
     def kernel(operand: Any) -> Any:
         if is_empty:
             return pa.repeat(is_all, len(operand))
-        found = pc.is_in(_comparable(operand, data_type), value_set=known)
+        found = find(_comparable(operand, data_type))
         if has_null:
             found = pc.if_else(found, found, pa.scalar(None, pa.bool_()))
         found = pc.if_else(operand.is_valid(), found, pa.scalar(None, pa.bool_()))
         return pc.invert(found) if is_all else found
 
     return kernel
+
+
+def _prepare_search(known: pa.Array) -> Callable[[pa.Array], pa.Array]:
+    """Return a function that tells which values of a batch are known. Its answer for a NULL is arbitrary."""
+    if len(known) <= REHASHED_ITEMS_MAX:
+        return lambda batch: pc.is_in(batch, value_set=known)
+    if known.type == pa.string():
+        has_text = set(known.to_pylist()).__contains__
+        return lambda batch: pa.array(map(has_text, batch.to_pylist()), pa.bool_())
+    bits = pa.from_numpy_dtype(np.dtype(f"int{known.type.bit_width}"))
+    ordered = np.sort(known.view(bits).to_numpy())
+
+    def search(batch: pa.Array) -> pa.Array:
+        numbers = batch.view(bits).fill_null(0).to_numpy()
+        return pa.array(ordered.take(ordered.searchsorted(numbers), mode="clip") == numbers)
+
+    return search
 
 
 def _comparable(array: Any, data_type: DataType) -> Any:

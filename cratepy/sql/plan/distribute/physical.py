@@ -90,9 +90,10 @@ from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
 from cratepy.sql.plan.distribute.placement import Placement, system_nodes
 from cratepy.sql.plan.distribute.series import distribute_series
 from cratepy.sql.plan.distribute.windows import distribute_window
+from cratepy.sql.plan.join_rules.rewriting import rewrite_joins
 from cratepy.sql.plan.lookups.joins import split_lookups
 from cratepy.sql.plan.lookups.parts import KeySplit, Part
-from cratepy.sql.plan.optimizer import Optimized
+from cratepy.sql.plan.optimizer import Optimized, Step
 from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.sql.plan.subqueries import is_self_contained
 
@@ -106,6 +107,7 @@ def plan_query(
     handler_id: str,
     estimates: Estimates,
     paths: PlanningScope,
+    steps: list[Step],
     slots: Iterator[int] | None = None,
     split_keys: Callable[[Relation], KeySplit | None] = lambda _: None,
     fresh_tables: Collection[str] = (),
@@ -115,7 +117,8 @@ def plan_query(
 
     With ``slots``, the inputs of lookup joins and the first rows of tables with cold partitions get subplans under
     those numbers. ``split_keys`` takes the reads by key out of a tree. The ``fresh_tables`` are refreshed before they
-    are scanned. ``first_slot`` is that of the first subquery. Raises ShardUnavailable.
+    are scanned. ``first_slot`` is that of the first subquery. The changes of the join rules are appended to ``steps``.
+    Raises ShardUnavailable.
     """
 
     has_older_nodes = not state.all_nodes_have(Capability.MEAN_REFINEMENTS)
@@ -126,6 +129,7 @@ def plan_query(
         return msgspec.structs.replace(phase, relation=map_all_expressions(phase.relation, without_refinements))
 
     def phases_of(relation: Relation, wanted: tuple[OutputColumn, ...], estimates: Estimates) -> QueryPlan:
+        relation = rewrite_joins(relation, estimates, paths, steps)
         new_id = unused_ids(relation).__next__
         relation = split_mixed_distinct(relation, estimates, new_id, is_single_node=len(state.nodes) == 1)
         relation = add_size_hints(apply_eager_aggregation(relation, estimates, new_id), estimates)

@@ -1,0 +1,50 @@
+"""Turns an aggregate subquery that is correlated by OR or by an array into a join, which can then be hashed.
+
+``(SELECT count(*) FROM calls c WHERE p.id IN (c.caller, c.callee))`` becomes a left join of the numbered people with
+their calls, which is grouped by that number.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from cratepy.model.plan.expressions import Aggregate, Expression, conjuncts
+from cratepy.model.plan.relations import Aggregation, Apply, Item, Join, Project, Relation, output_columns
+from cratepy.model.plan.walk import column_ids, conjunction, output_ids, reference, substitute
+from cratepy.plan_analysis.dependent_join import default_for_empty_group
+from cratepy.plan_analysis.repeatability import is_volatile_relation
+from cratepy.sql.plan.decorrelation import is_joinable, localize_outer_columns, pull_up_predicates
+from cratepy.sql.plan.join_rules.context import RuleContext
+from cratepy.sql.plan.join_rules.expansion import find_expansion
+
+
+def join_aggregate_subquery(apply: Relation, context: RuleContext) -> Relation | None:
+    """Rewrite such a subquery, unless its outer values repeat. The engine computes it only once for each of them."""
+    if not isinstance(apply, Apply) or apply.kind != "scalar" or apply.guard is not None:
+        return None
+    top, outer = apply.right, output_ids(apply.left)
+    groups = top.child if isinstance(top, Project) else top
+    if not isinstance(groups, Aggregation) or groups.keys or is_volatile_relation(top):
+        return None
+    if not is_joinable(groups, outer) or (pulled := pull_up_predicates(groups.child, outer)) is None:
+        return None
+    join = Join("left", apply.left, pulled.relation, conjunction(pulled.predicates))
+    columns, named = list(map(reference, output_columns(apply.left))), column_ids(*pulled.predicates)
+    if not find_expansion(join, context) or all(context.repeats(c, apply.left) for c in columns if c.id in named):
+        return None
+    numbered, number = context.number_rows(apply.left)
+    pairs, is_matched = context.join_with_marker(replace(join, left=numbered))
+    items: list[Item] = []
+    results: dict[int, Expression] = {
+        column.id: context.add_item(items, column.name, Aggregate("any_value", (column,), column.type))
+        for column in columns
+    }
+    for item in groups.aggregates:
+        call = localize_outer_columns(item.expression, outer)
+        assert isinstance(call, Aggregate)
+        call = replace(call, filter=conjunction([is_matched, *conjuncts(call.filter)]))
+        results[item.id] = default_for_empty_group(context.add_item(items, item.name, call), call)
+    value = top.items[0].expression if isinstance(top, Project) else reference(output_columns(top)[0])
+    results[apply.id] = substitute(localize_outer_columns(value, outer), results)
+    grouped = Aggregation(pairs, (Item(number.id, number.name, number),), tuple(items))
+    return Project(grouped, tuple(Item(column.id, column.name, results[column.id]) for column in output_columns(apply)))

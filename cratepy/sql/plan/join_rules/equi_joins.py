@@ -1,0 +1,92 @@
+"""Turns joins on OR, on arrays and on equalities that match NULLs into joins that can be hashed.
+
+An outer join of repeated rows pads every repetition that finds no partner. The rows are therefore numbered before they
+are repeated. Afterwards they are sorted by that number with their matches first, and a padded row stays only if it is
+the first of its number.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from cratepy.model.plan.expressions import TRUE, Call, Column, Expression, SortKey, Window, conjuncts, disjuncts
+from cratepy.model.plan.relations import Filter, Item, Join, Relation, WindowCalculation
+from cratepy.model.plan.walk import conjunction, disjunction, item_reference, with_items
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.sql.plan.join_rules.conditions import LEFT, RIGHT, Sides, is_null, negate
+from cratepy.sql.plan.join_rules.context import Marked, RuleContext
+from cratepy.sql.plan.join_rules.expansion import find_expansion
+from cratepy.sql.plan.join_rules.extremes import reduce_right_side
+from cratepy.types.data_types import BOOLEAN
+
+
+def hash_null_matches(join: Relation, context: RuleContext) -> Relation | None:
+    """Rewrite equalities that match NULLs as ordinary ones. The engine does that only for two plain columns."""
+    if not isinstance(join, Join):
+        return None
+    kept: list[Expression] = []
+    added: list[Expression] = []
+    for term in conjuncts(join.condition):
+        key = Sides(join).find_key(term) if isinstance(term, Call) and term.function != "op_=" else None
+        if key is None or (len(disjuncts(term)) == 1 and all(isinstance(value, Column) for value in key[:2])):
+            kept.append(term)
+        elif may_fail(term) and len(conjuncts(join.condition)) > 1:
+            kept.append(term)  # Another term may guard it.
+        else:
+            added += [part.as_term() for part in key.without_nulls()]
+    if not added or not context.has_many_pairs(replace(join, condition=conjunction(kept))):
+        return None
+    return replace(join, condition=conjunction([*added, *kept]))
+
+
+def hash_alternatives(join: Relation, context: RuleContext) -> Relation | None:
+    """Rewrite an inner or outer join on OR or on arrays as an equi-join of repeated rows."""
+    if not isinstance(join, Join) or join.kind not in ("inner", "left", "right", "full"):
+        return None
+    if (expansion := find_expansion(join, context)) is None:
+        return None
+    is_kept = join.kind in ("left", "full"), join.kind in ("right", "full")
+    padded = [side for side in (LEFT, RIGHT) if is_kept[side] and expansion.sets[side]]
+    inputs: list[Relation] = []
+    numbers: list[Expression] = []
+    for side, given in enumerate((join.left, join.right)):
+        if side in padded or expansion.repeats_pairs:
+            rows, number = context.number_rows(given)
+        else:  # It is enough to see whether this side has a row in a pair.
+            marker = Item(context.new_id(), "matched", TRUE)
+            rows, number = with_items(given, [marker]), item_reference(marker)
+        inputs.append(expansion.repeat_rows(side, rows, keeps_all=is_kept[side]))
+        numbers.append(number)
+    rows = Join(join.kind, inputs[LEFT], inputs[RIGHT], conjunction(expansion.terms))
+    for side in padded or ([LEFT] if expansion.repeats_pairs else []):
+        own, other = numbers[side], numbers[1 - side]
+        rows, (is_first, is_new_partner) = _compare_with_previous(rows, own, other, context)
+        is_match = conjunction([negate(is_null(other)), *([is_new_partner] if expansion.repeats_pairs else [])])
+        rows = Filter(rows, disjunction([is_null(own), is_first, is_match]))
+    return rows
+
+
+def mark_by_expansion(join: Join, context: RuleContext) -> Marked | None:
+    """Mark the left rows that have a partner by a condition on OR or on arrays."""
+    if (expansion := find_expansion(join, context)) is None:
+        return None
+    right, condition = expansion.repeat_rows(RIGHT, join.right), conjunction(expansion.terms)
+    if not expansion.sets[LEFT] and (reduced := reduce_right_side(Join("semi", join.left, right, condition), context)):
+        return context.join_with_marker(reduced)
+    left, number = context.number_rows(join.left)
+    repeated = Join("semi", expansion.repeat_rows(LEFT, left, keeps_all=True), right, condition)
+    rows, is_matched = context.join_with_marker(reduce_right_side(repeated, context) or repeated)
+    rows, (is_first, _) = _compare_with_previous(rows, number, negate(is_matched), context)
+    return Marked(Filter(rows, is_first), is_matched)
+
+
+def _compare_with_previous(
+    rows: Relation, first: Expression, second: Expression, context: RuleContext
+) -> tuple[Relation, list[Expression]]:
+    """Sort the rows by two values with NULLs last. Return for each whether it differs from that of the previous row."""
+    items: list[Item] = []
+    changes: list[Expression] = []
+    for value in (first, second):
+        previous = Window("lag", (value,), value.type, order_by=(SortKey(first), SortKey(second)))
+        changes.append(Call("op_is_distinct_from", (value, context.add_item(items, "previous", previous)), BOOLEAN))
+    return WindowCalculation(rows, tuple(items)), changes

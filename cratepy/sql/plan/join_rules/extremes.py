@@ -1,0 +1,101 @@
+"""Reduces the right side of a test for existence to one row for each key.
+
+``EXISTS (SELECT FROM b WHERE b.k = a.k AND b.t > a.t)`` is true exactly if the greatest ``t`` of that key is above
+``a.t``. A value differs from some ``t`` if it differs from the least or the greatest. Two comparisons that must hold
+for the same row cannot be decided in this way.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.model.plan.expressions import Aggregate, Call, Expression, conjuncts, disjuncts
+from cratepy.model.plan.relations import Aggregation, Item, Join, Relation
+from cratepy.model.plan.walk import column_ids, conjunction, disjunction, replace_subexpressions, substitute
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.sql.plan.join_rules.conditions import RIGHT, Sides, are_key_types, keep_rows, make_filler
+from cratepy.sql.plan.join_rules.context import RuleContext, may_copy
+from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind
+
+_BOTH: Final = ("min", "max")
+#: For each comparison, the extremes of its first and of its second operand that are most likely to satisfy it.
+_EXTREMES: Final = {
+    **dict.fromkeys(("op_<", "op_<="), (("min",), ("max",))),
+    **dict.fromkeys(("op_>", "op_>="), (("max",), ("min",))),
+    "op_<>": (_BOTH, _BOTH),
+}
+_OF_BOOLEANS: Final = {"min": "bool_and", "max": "bool_or"}
+
+
+def reduce_right_side(join: Join, context: RuleContext, *, may_read_left: bool = True) -> Join | None:
+    """Return a join in which the same left rows have a partner, but none has two. Return None if there is no such."""
+    sides = Sides(join)
+    terms = sides.classify(join.condition)
+    if context.is_unique(join.right, [key.right for key in terms.keys]):
+        return join
+    aggregates: list[Item] = []
+    alternatives = [part for term in terms.mixed for part in disjuncts(term)]
+    tests = [test for part in alternatives if (test := _test_group(part, sides, aggregates, context))]
+    if len(terms.mixed) > 1 or len(tests) < len(alternatives) or any(map(may_fail, alternatives[1:])):
+        return None
+    rows: Relation | None = keep_rows(join.right, terms.right)
+    values = [
+        value for item in aggregates if isinstance(item.expression, Aggregate) for value in item.expression.arguments
+    ]
+    if any(map(may_fail, [*terms.right, *values])):
+        guards = [term for term in conjuncts(join.condition) if term not in terms.mixed or not may_fail(term)]
+        rows = _keep_matched_rows(join, guards, context) if may_read_left else None
+    if rows is None:
+        return None
+    keys: list[Item] = []
+    kept = [key._replace(right=context.add_item(keys, "key", key.right)).as_term() for key in terms.keys]
+    if not keys:  # There is a group even if there are no rows.
+        count = context.add_item(aggregates, "count", Aggregate("count", (), BIGINT))
+        kept.append(Call("op_>", (count, make_filler(BIGINT)), BOOLEAN))
+    # The order stays, because a term may guard a later one.
+    remaining = (term for term in conjuncts(join.condition) if term in terms.left + terms.mixed)
+    kept += [term if term in terms.left else disjunction(tests) for term in remaining]
+    return Join(join.kind, join.left, Aggregation(rows, tuple(keys), tuple(aggregates)), conjunction(kept))
+
+
+def _test_group(test: Expression, sides: Sides, aggregates: list[Item], context: RuleContext) -> Expression | None:
+    """Return whether some row of a group passes the test, in terms of aggregates that are added to the list."""
+
+    def aggregate(function: str, value: Expression) -> Expression:
+        function = _OF_BOOLEANS[function] if value.type == BOOLEAN else function
+        return context.add_item(aggregates, function, Aggregate(function, (value,), value.type))
+
+    if column_ids(test).isdisjoint(sides.ids[RIGHT]):
+        return test
+    if sides.find_side(test) == RIGHT:
+        return aggregate("max", test)
+    if not isinstance(test, Call) or test.function not in _EXTREMES:
+        return None
+    value = _find_monotonic_operand(test, sides)
+    if value is None or not are_key_types(value.type, value.type) or value.type.kind in (TypeKind.UUID, TypeKind.IP):
+        return None
+
+    def test_extreme(function: str) -> Expression:
+        return replace_subexpressions(test, lambda node: aggregate(function, node) if node is value else None)
+
+    functions = _EXTREMES[test.function][test.arguments.index(value)] if value in test.arguments else _BOTH
+    return disjunction(list(map(test_extreme, functions)))
+
+
+def _find_monotonic_operand(call: Call, sides: Sides) -> Expression | None:
+    """Return the only value of the right side in a comparison. It may be within sums, as in ``b.t - a.t > 60``."""
+    match [operand for operand in call.arguments if not column_ids(operand).isdisjoint(sides.ids[RIGHT])]:
+        case [operand] if sides.find_side(operand) == RIGHT:
+            return operand
+        case [Call("op_+" | "op_-", parts) as operand] if all(p.type.is_integer or p.type.is_timestamp for p in parts):
+            return _find_monotonic_operand(operand, sides)
+    return None
+
+
+def _keep_matched_rows(join: Join, terms: list[Expression], context: RuleContext) -> Relation | None:
+    """Return the right rows that have a partner by these terms. Only for those may ``100 / b.n`` be computed."""
+    if not may_copy(join.left):
+        return None
+    left, columns = context.copy(join.left)
+    mirrored = Join("semi", join.right, left, substitute(conjunction(terms), columns))
+    return reduce_right_side(mirrored, context, may_read_left=False)
