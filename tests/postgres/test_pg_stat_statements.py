@@ -5,6 +5,7 @@ import pytest
 
 def test_each_way_in_is_counted(cluster, connect):
     session = connect()
+    session.execute("SELECT pg_stat_statements_reset()")
     session.execute("CREATE TABLE counted (id int PRIMARY KEY, a int)")
     session.cursor().executemany("INSERT INTO counted VALUES (%s, 0)", [(key,) for key in range(20)])
     with session.cursor().copy("COPY counted FROM STDIN") as copy:
@@ -21,7 +22,7 @@ def test_each_way_in_is_counted(cluster, connect):
     session.execute("DROP TABLE counted")
     found = connect(1).execute(
         "SELECT split_part(query, ' ', 1), calls, rows, rows_read FROM pg_stat_statements "
-        "WHERE query LIKE '% counted%' AND query NOT LIKE '%TABLE%' ORDER BY 1, 2"
+        "WHERE query LIKE '%counted%' AND query NOT LIKE '%TABLE%' ORDER BY 1, 2"
     )
     assert found.fetchall() == [
         ("DECLARE", 1, 22, 22),

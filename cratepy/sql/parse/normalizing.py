@@ -22,7 +22,7 @@ from cratepy.model.catalog.keywords import RESERVED
 from cratepy.model.masking import mask_secrets
 from cratepy.sql.parse.literal_rows import find_first_row
 from cratepy.sql.parse.statement_tree import InsertNode, LiteralRows, LongValues, ParsedStatement
-from cratepy.sql.parse.tokens import BITS, NUMBER, PARAMETER, QUOTED, STRING, Cursor, tokenize_statements
+from cratepy.sql.parse.tokens import BITS, END, NUMBER, PARAMETER, QUOTED, STRING, Cursor, tokenize_statements
 
 #: The bytes of a statement's text that ``pg_stat_statements`` keeps. Its id is made from the whole text.
 NORMALIZED_BYTES_MAX: Final = 8_192
@@ -103,7 +103,9 @@ def _read_pieces(cursor: Cursor) -> Iterator[_Piece]:
         follows_space = source[start - 1 : start].isspace() or source.endswith("*/", 0, start)
         # The numbers of `GROUP BY 1, 2` name columns.
         is_position = is_in_positions and key == NUMBER and len(cursor.text) <= _POSITION_DIGITS_MAX
-        is_in_positions = key == "by" or is_position or (is_in_positions and key in _AFTER_POSITION)
+        is_position = is_position and (cursor.peek() in (",", ")", END) or cursor.peek().isalpha())
+        begins_positions = key == "by" and previous in ("group", "order")
+        is_in_positions = begins_positions or is_position or (is_in_positions and key in _AFTER_POSITION)
         if is_position:
             key = text = cursor.advance()
         elif _take_value(cursor, previous):

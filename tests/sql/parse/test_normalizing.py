@@ -23,6 +23,9 @@ def normalize(text: str, schema: str = "doc") -> tuple[int, str]:
         ("SELECT a, b FROM t ORDER BY 2 DESC, 1 LIMIT 5", "SELECT a, b FROM t ORDER BY 2 DESC, 1 LIMIT $1"),
         ("DELETE FROM t WHERE a IN (1, b, 2) OR f(1, 2)", "DELETE FROM t WHERE a IN ($1, b /*, ... */) OR f($2, $3)"),
         ("CREATE TABLE t (a text DEFAULT 'x')", "CREATE TABLE t (a text DEFAULT $1)"),
+        ("CREATE SEQUENCE s INCREMENT BY 5", "CREATE SEQUENCE s INCREMENT BY $1"),
+        ("SELECT a FROM t ORDER BY 42 - a", "SELECT a FROM t ORDER BY $1 - a"),
+        ("UPDATE u SET password = 'x', a = 1 WHERE b = 2", "UPDATE u SET password = $1, a = $2 WHERE b = $3"),
         ("COMMENT ON TABLE t IS 'x'", "COMMENT ON TABLE t IS $1"),
     ],
 )
