@@ -76,6 +76,7 @@ class CrateError(Exception):
         obstacle: Obstacle | None = None,
         fault: Fault | None = None,
         subject: str | None = None,
+        detail: str | None = None,
     ) -> None:
         super().__init__(message)
         self.message = message
@@ -83,6 +84,8 @@ class CrateError(Exception):
         self.obstacle = obstacle
         self.fault = fault
         self.subject = subject
+        #: Stored values that explain the error. Only the client gets them, and neither other nodes nor the logs.
+        self.detail = detail
         if fault is Fault.WRONG_LENGTH:
             # This has no class of its own, because older nodes know a row's errors only by the classes that they have.
             self.sqlstate = "22001"
@@ -101,8 +104,8 @@ class CrateError(Exception):
         self.args, self.line_and_column = (self.message,), (line, column)
 
     def with_message(self, message: str) -> Self:
-        """Return an error of the same class, fault and subject, for adding context to the message."""
-        return type(self)(message, fault=self.fault, subject=self.subject)
+        """Return an error of the same class, fault, subject and detail, for adding context to the message."""
+        return type(self)(message, fault=self.fault, subject=self.subject, detail=self.detail)
 
     def copy(self) -> Self:
         """Return an equal error without a traceback or causes, which can be kept while this one is still raised."""
@@ -136,7 +139,9 @@ class CrateError(Exception):
     @property
     def labelled(self) -> str:
         """Return ``Name[message]``, as CrateDB prints the error over HTTP."""
-        return f"{self.label}[{self.message}]"
+        # A duplicate primary key has no subject, and keeps the message that CrateDB's clients know.
+        detail = f": {self.detail}" if self.detail and self.subject else ""
+        return f"{self.label}[{self.message}{detail}]"
 
 
 # --- 400: the statement or its values --------------------------------------------------------------------------------
@@ -291,6 +296,12 @@ class NotNullViolation(SQLParseError):
 
 class CheckViolation(SQLParseError):
     sqlstate = "23514"
+
+
+class InvalidConflictTarget(SQLParseError):
+    """The columns of ON CONFLICT are neither the primary key nor those of a unique index."""
+
+    sqlstate = "42P10"
 
 
 class UnsupportedFeature(CrateError):
@@ -490,6 +501,13 @@ class DocumentMissing(CrateError):
 
 class DuplicateKey(CrateError):
     code, sqlstate, label = 4091, "23505", "DuplicateKeyException"
+    #: The schema and the name of the table, if a unique index of it has refused the row.
+    table: tuple[str, str] | None = None
+
+    def with_message(self, message: str) -> Self:
+        error = super().with_message(message)
+        error.table = self.table
+        return error
 
 
 class VersionConflict(CrateError):

@@ -9,20 +9,66 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Literal
 
+import msgspec
 import pyarrow as pa
 
 from cratepy.model.catalog.full_text import TextQuery
+from cratepy.model.plan.plans import PRIMARY_KEY
 from cratepy.model.series_rows import SeriesRows
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.support.records import dataclass
 
 #: The reason why a row was not written. "duplicate": an ``insert`` of an existing id. "conflict": the row does not have
 #: the ``expected`` (seq_no, primary_term). "missing": a ``delete`` or an ``expected`` version for a row that does not
-#: exist.
+#: exist. In a table with unique indexes, "conflict" also marks any row that the sender may offer again.
 Refusal = Literal["duplicate", "conflict", "missing"]
 #: The ``expected`` version of a row that may replace only what an earlier row of its batch has written. No stored row
 #: has this primary term.
 EARLIER_IN_BATCH: Final = (0, -1)
+#: The rows of a write that stay unwritten if one violates a key: only that, also those after it, or all of them.
+FailureScope = Literal["row", "rest", "all"]
+
+
+class KeyRefusal(msgspec.Struct, frozen=True, array_like=True):
+    """The reason why a unique index, which has this number and name, has refused a row."""
+
+    number: int
+    name: str
+    #: The id of the row that has the key.
+    owner: str = ""
+    #: The key as an error shows it. It is empty if the index is an arbiter.
+    key: str = ""
+    #: The class and the message of the error, if the key could not be computed.
+    error: tuple[str, str] | None = None
+
+
+def has_key_refusal(failures: Sequence[tuple[int, str | KeyRefusal]]) -> bool:
+    """Return True if a unique index has refused the only row of a write, which the general path has to handle."""
+    return bool(failures) and isinstance(failures[0][1], KeyRefusal)
+
+
+class ConflictRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """How a write to a table with unique indexes treats keys that exist."""
+
+    #: As in ``ConflictAction``. A conflict in any other key is a violation.
+    arbiters: tuple[int, ...] | None = ()
+    scope: FailureScope = "row"
+    #: The signatures of the keys that each row has in common with the ``expected`` version, and that need no check.
+    unchanged: tuple[str, ...] = ()
+    #: If True, the rows are only checked, and none is written.
+    is_trial: bool = False
+
+    def handles(self, number: int) -> bool:
+        return self.arbiters is None or number in self.arbiters
+
+    def is_violation(self, refusal: str | KeyRefusal) -> bool:
+        """Return True if a refused row makes its statement fail."""
+        if isinstance(refusal, KeyRefusal):
+            return refusal.error is not None or not self.handles(refusal.number)
+        return refusal == "duplicate" and not self.handles(PRIMARY_KEY)
+
+
+DEFAULT_RULE: Final = ConflictRule()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +98,8 @@ class WriteBatch:
     checked_at: int | None = None
     #: The id under which the writer has reserved rows, if any. Storage does not look at it.
     holder: str = ""
+    #: None unless the writer knows of a unique index. The shard checks those that it has in either case.
+    rule: ConflictRule | None = None
 
     def __post_init__(self) -> None:
         assert len(self.ids) > 0, "an empty batch is the caller's to skip"
@@ -67,7 +115,7 @@ class WriteResult:
 
     position: int
     #: The (row index, reason) of each refused row, ascending. All other rows were written.
-    failures: Sequence[tuple[int, Refusal]]
+    failures: Sequence[tuple[int, Refusal | KeyRefusal]]
     #: The seq_no of the first written row. The others follow consecutively, in batch order.
     first_seq_no: int
     #: The new version of each row of the batch, or 0 if the row was refused.

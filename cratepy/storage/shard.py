@@ -29,6 +29,7 @@ from cratepy.errors import CopiesBehind, DiskFull, SegmentBuildFailed, ShardFail
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.resources.work_budget import TOO_SLOW, run_if_warm, spend_bytes
 from cratepy.runtime.clock import Clock
 from cratepy.storage.buffer.buffered_segment import BufferedSegment, LiveRange, SearchableSegment
@@ -72,6 +73,7 @@ from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.text.top_k import ShortSearch
 from cratepy.storage.tombstones import read_tombstones
+from cratepy.storage.unique.duplicates import find_duplicate
 from cratepy.storage.write.writer import ShardWriter
 from cratepy.types.time_spans import Spans, cover
 
@@ -324,10 +326,10 @@ class Shard:
         """
         return self._writer.write_row(id, row, primary_term=primary_term, is_awaited=is_awaited, operation=operation)
 
-    def write_rows(self, rows: TupleRows, *, primary_term: int, is_awaited: bool) -> list[bool]:
+    def write_rows(self, rows: TupleRows, *, primary_term: int, is_awaited: bool) -> list[bool] | None:
         """Insert a few rows like :meth:`write_row`, and return for each whether it was written.
 
-        If this raises, none was.
+        If this raises or returns None, none was.
         """
         return self._writer.write_rows(rows, primary_term=primary_term, is_awaited=is_awaited)
 
@@ -1103,6 +1105,16 @@ class Shard:
             self._maintainer.flush()
         if was_idle:
             self.make_idle(is_early=True)  # Otherwise, all old partitions of a table would be active at once.
+
+    def find_duplicate(self, index: SortedIndexDefinition) -> str | None:
+        """Return a key that two of the primary's rows have in an index, such as ``(a, b)=(1, 2)``, or None.
+
+        Writes go on meanwhile. The answer holds once :attr:`position` is durable. Call on a worker thread.
+        """
+        try:
+            return find_duplicate(self._core, index)
+        except SegmentDamaged as error:
+            raise self._core.health.fail_with(error) from error
 
     def update_indexes(self) -> None:
         """Build the sorted indexes that segments lack, remove those that were dropped, and flush.

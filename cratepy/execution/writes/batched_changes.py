@@ -6,7 +6,8 @@ The items are computed here and not on their primaries, because one that fails m
 A *group* of items ends before the first that fails or is declined, and that one runs as a single statement.
 
 The reservation keeps other writers from changing a row before the group is written. If it is lost, as in a failover,
-the write finds another version, and the items of that row run again one by one.
+the write finds another version, and the items of that row run again one by one. So do all items from the first
+that violates a unique index.
 """
 
 from __future__ import annotations
@@ -38,9 +39,11 @@ from cratepy.execution.writes.rows.key_change import (
     find_key_change,
 )
 from cratepy.execution.writes.rows.layout import LayoutCache
+from cratepy.execution.writes.rows.program import update_changes
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.sent_changes import HAS_OLDER_NODES
+from cratepy.execution.writes.unique_conflicts import make_update_rule
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import StatementContext, UpdatePlan
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path_async
@@ -162,6 +165,7 @@ class BatchedChanges:
                 shards=[shards[item] for item in group.items],
                 rows=group.rows,
                 expected=group.expected,
+                rule=make_update_rule(update_changes(plan), change.layout, "rest"),
             )
             try:
                 report = await self.router.write(writes)

@@ -46,17 +46,19 @@ from cratepy.execution.writes.rows.program import WriteProgram
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.steps import SequenceValuesNeeded, add_sequence_values
 from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of, preview_change
+from cratepy.execution.writes.unique_conflicts import describe_primary_key, make_insert_rule, make_key_error
 from cratepy.execution.writes.updater import Candidates, Updater
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, Keys
 from cratepy.model.catalog.table_blocks import check_insert_need_not_wait
 from cratepy.model.cluster.partitions import partitions_of, resolve_shard_key
 from cratepy.model.cluster.routing import IdGenerator
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.plans import PRIMARY_KEY, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, take_path
 from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.clock import Clock
 from cratepy.storage.head.series_keys import SeriesIds
+from cratepy.storage.operations import KeyRefusal
 from cratepy.storage.rows.ids import IdArray, ids_at
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import stored_type
@@ -376,7 +378,7 @@ class BlockWriter:
         if started is None:
             await self._assign_shards(block)
         if block.returning_errors:
-            await self._check_returning(block)
+            await self._check_returning(program, block)
         outcome = BlockOutcome(block.count, block.layout, dict(block.errors))
         good = block.good_rows()
         block_rows: Sequence[int] = range(block.count) if good is None else good.tolist()
@@ -406,13 +408,13 @@ class BlockWriter:
             for row, error in report.errors.items():
                 if pending[row] not in others:
                     outcome.errors[block_rows[pending[row]]] = error
-            duplicates = [pending[row] for row in sorted(report.refused)]
-            gone: list[int] = []
+            refused = {pending[row]: reason for row, reason in sorted(report.refused.items())}
+            duplicates, again = self._fail_violations(program, block, refused, block_rows, context, outcome)
             if duplicates:
-                gone = await self._handle_duplicates(
+                again += await self._handle_duplicates(
                     program, block, valid, block_rows, duplicates, context, outcome, wants_rows
                 )
-            if not gone and not dropped:
+            if not again and not dropped:
                 if block.conflicts:
                     self._conflicts.add(block, outcome.errors.keys() | outcome.skipped)
                 return outcome
@@ -420,13 +422,46 @@ class BlockWriter:
                 # Their partition was dropped before they were written, so create it again.
                 await self._assign_shards(block)
                 valid = replace(valid, shards=block.shards if good is None else block.shards[good])
-            # The conflicting rows were deleted concurrently after the insert was rejected, so insert again.
-            pending = sorted([*gone, *dropped])
+            pending = sorted([*again, *dropped])
             writes = take_rows(valid, np.array(pending, np.int64))
         raise VersionConflict(f"Rows of {program.table} were deleted by other writers again and again")
 
-    async def _check_returning(self, block: RowBlock) -> None:
+    def _fail_violations(
+        self,
+        program: WriteProgram,
+        block: RowBlock,
+        refused: Mapping[int, str | KeyRefusal],
+        block_rows: Sequence[int],
+        context: StatementContext,
+        outcome: BlockOutcome,
+    ) -> tuple[dict[int, str | KeyRefusal], list[int]]:
+        """Record the errors of refused rows. Return those that ON CONFLICT handles, and those to offer again."""
+        rule, state = make_insert_rule(program), self._cluster.state
+        duplicates, again, error = {}, [], None
+        for row, reason in refused.items():
+            if reason == "conflict":
+                again.append(row)
+            elif not rule.is_violation(reason):
+                duplicates[row] = reason
+            elif isinstance(reason, KeyRefusal):
+                outcome.errors[block_rows[row]] = error = make_key_error(reason, block.layout, state, context.user)
+            else:
+                is_shown = error is None and rule.scope != "row"  # A load can have millions of duplicates.
+                detail = describe_primary_key(block, block_rows[row], state, context.user) if is_shown else None
+                outcome.errors[block_rows[row]] = error = DuplicateKey(DUPLICATE_KEY_MESSAGE, detail=detail)
+        if error is None or rule.scope == "row":
+            return duplicates, again
+        first_failing = min(outcome.errors) if rule.scope == "rest" else 0
+        outcome.errors.update({block_rows[row]: error for row in again if block_rows[row] >= first_failing})
+        return duplicates, [row for row in again if block_rows[row] < first_failing]
+
+    async def _check_returning(self, program: WriteProgram, block: RowBlock) -> None:
         """Raise the error of RETURNING for a row that an upsert would insert, because no row has its key yet."""
+        if block.layout.unique_keys:
+            refused = await self._router.try_write(_make_row_writes(program, block))
+            if inserted := block.returning_errors.keys() - refused.keys():
+                raise block.returning_errors[min(inserted)]
+            return
         ids = list(ids_at(block.ids, range(block.count)))
         firsts = {key: row for row, key in reversed(list(enumerate(ids)))}
         rows = sorted(row for row in block.returning_errors if firsts[ids[row]] == row)
@@ -468,34 +503,39 @@ class BlockWriter:
         block: RowBlock,
         valid: RowWrites,
         block_rows: Sequence[int],
-        duplicates: list[int],
+        reasons: Mapping[int, str | KeyRefusal],
         context: StatementContext,
         outcome: BlockOutcome,
         wants_rows: bool,
     ) -> list[int]:
-        """Fail, skip or update the rows whose key already exists, according to ON CONFLICT.
+        """Skip or update the rows whose key already exists, according to ON CONFLICT.
 
-        Return the rows whose conflicting row has since been deleted, which must be inserted again.
+        Return the rows whose conflicting row has since been deleted or given up the key, which must be inserted again.
         """
-        conflict = program.conflict
-        if conflict is None and program.ids is None:
-            outcome.errors.update({block_rows[i]: DuplicateKey(DUPLICATE_KEY_MESSAGE) for i in duplicates})
-            return []
+        conflict, duplicates = program.conflict, list(reasons)
         if conflict is None or not conflict.assignments:
             outcome.skipped.update(block_rows[i] for i in duplicates)
             return []
         assert isinstance(valid.rows, pa.RecordBatch), "rows of series are never updated on a conflict"
         rows = valid.rows.take(pa.array(duplicates, type=pa.int64()))
+        proposed = _excluded_columns(program, block.layout, rows)
+        owners = [
+            (reason.owner, reason.number) if isinstance(reason, KeyRefusal) else (row_id, PRIMARY_KEY)
+            for row_id, reason in zip(ids_at(valid.ids, duplicates), reasons.values(), strict=True)
+        ]
+        arbiters = [number for _, number in owners]
         changed = await self._updater.update(
             Candidates(
                 definition=block.layout.definition,
-                ids=list(ids_at(valid.ids, duplicates)),
+                ids=[row_id for row_id, _ in owners],
+                key_conflicts=None if set(arbiters) == {PRIMARY_KEY} else (arbiters, proposed),
                 shards=[int(valid.shards[i]) for i in duplicates],
                 computed={key: values.take([block_rows[i] for i in duplicates]) for key, values in conflict.parameters},
             ),
             conflict,
             context,
-            proposed=_excluded_columns(program, block.layout, rows),
+            proposed=proposed,
+            scope=program.failure_scope,
             wants_rows=wants_rows,
         )
         for position, error in changed.errors.items():
@@ -535,6 +575,7 @@ def _make_row_writes(program: WriteProgram, block: RowBlock) -> RowWrites:
         ids=block.ids,
         shards=block.shards,
         rows=block.ids.rows if isinstance(block.ids, SeriesIds) else block.batch(),
+        rule=make_insert_rule(program) if block.layout.unique_keys else None,
     )
 
 
@@ -558,7 +599,7 @@ def _collect_returning_rows(
     writes: RowWrites,
     block_rows: Sequence[int],
     pending: Sequence[int],
-    refused: dict[int, str],
+    refused: Mapping[int, object],
     errors: dict[int, CrateError],
     versions: Sequence[tuple[int, int, int] | None],
 ) -> None:

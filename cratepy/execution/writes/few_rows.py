@@ -38,6 +38,7 @@ from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.settings.access_paths import Declined
 from cratepy.shards.primary.writer import PrimaryWriter
+from cratepy.storage.operations import ConflictRule, FailureScope
 from cratepy.storage.rows.tuple_rows import TupleRows, tuples_to_batch
 from cratepy.storage.shard import Shard
 from cratepy.support.records import dataclass
@@ -53,6 +54,7 @@ class StartedRows:
     rows: TupleRows
     #: True if the caller has given the ids, in place of generated ones.
     has_given_ids: bool
+    failure_scope: FailureScope
     #: The local primaries without replicas that have decided some rows, each with the translog position to wait for.
     positions: list[tuple[Shard, int]] = field(default_factory=list)
     #: The rows that they have decided, and those of them whose key exists.
@@ -116,11 +118,16 @@ class FewRowsWriter:
         state = self._cluster.state
         if may_be_dropped_by_another(state, insert.layout.definition.uuid):
             return MUST_WAIT
-        started = StartedRows(plan, context, insert, rows, ids is not None)
+        scope: FailureScope = "all" if len(parameter_rows) == 1 else "row"
+        # The shard takes all rows or none, and then the block finds out what a conflict means.
+        rule = ConflictRule(scope="all") if insert.layout.unique_keys else None
+        if rule is not None and scope == "all" and len(shards) > 1:
+            return NEEDS_COLUMNS
+        started = StartedRows(plan, context, insert, rows, ids is not None, scope)
         for definition, shard, indexes in shards:
             copy, term = self._router.local_primary(state, definition, shard)
             if copy is None or copy.global_checkpoint is not None:
-                started.batches.append(_make_shard_batch(rows, definition, shard, indexes))
+                started.batches.append(_make_shard_batch(rows, definition, shard, indexes, rule))
             else:
                 self._write_locally(started, copy, term, indexes)
         return started
@@ -189,7 +196,9 @@ class FewRowsWriter:
 
     def _record_report(self, started: StartedRows, report: WriteReport) -> None:
         """Sort the rows that their shards have not written. Those of a dropped partition will create it again."""
-        started.duplicates += report.refused
+        for row, reason in report.refused.items():
+            is_decided = reason == "duplicate" and not started.insert.layout.unique_keys
+            (started.duplicates if is_decided else started.unwritten).append(row)
         for batch in started.batches if report.errors else ():
             definition = batch.writes.definition
             is_dropped = definition.partition is not None and self._cluster.state.current(definition.uuid) is None
@@ -233,7 +242,7 @@ class FewRowsWriter:
         block.paths = started.context
         set_ids(block, lambda _: list(rows.ids))
         ids = pa.array(rows.ids, pa.string()) if started.has_given_ids else None
-        program = replace(insert_program(started.plan), ids=ids)
+        program = replace(insert_program(started.plan, scope=started.failure_scope), ids=ids)
         try:
             rest = await self._blocks.write(program, block, started.context)
         except CrateError as error:  # The caller has to learn that the other rows were written.
@@ -245,9 +254,11 @@ class FewRowsWriter:
             outcome.skipped.update(indexes[row] for row in rest.skipped)
 
 
-def _make_shard_batch(rows: TupleRows, definition: TableDefinition, shard: int, indexes: list[int]) -> ShardBatch:
+def _make_shard_batch(
+    rows: TupleRows, definition: TableDefinition, shard: int, indexes: list[int], rule: ConflictRule | None
+) -> ShardBatch:
     """Return the batch of one shard's rows. Several rows need Arrow, because one record must hold a request's rows."""
     taken = rows.take(indexes)
     values = taken.at(0)[1] if len(taken) == 1 else tuples_to_batch(taken.schema, taken.values)
-    writes = RowWrites(definition=definition, kind="insert", ids=taken.ids, shards=(shard,), rows=values)
+    writes = RowWrites(definition=definition, kind="insert", ids=taken.ids, shards=(shard,), rows=values, rule=rule)
     return ShardBatch(shard, indexes, writes)

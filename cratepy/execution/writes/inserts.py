@@ -1,6 +1,6 @@
 """Executes INSERT. Each form has its own policy for rows that fail:
 - VALUES: every row is validated before any is written. Rows rejected at write time (duplicate keys) cause an error that
-  says how many rows were written. CrateDB drops them silently.
+  says how many rows were written. CrateDB drops them silently. In a table with unique indexes, none is written.
 - A query: the statement stops at the first error, which says how many rows were written. CrateDB drops the rows.
 - A bulk request: an unconvertible value or a NULL key fails the request before anything is written. Any other error
   affects only its own item.
@@ -58,6 +58,7 @@ from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_t
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.sent_changes import ChangeSender
 from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS, SingleRowChanges, count_unless_refused
+from cratepy.execution.writes.unique_conflicts import may_upsert_change_keys
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Cast, Expression, Literal
 from cratepy.model.plan.parameter_columns import ParameterColumns
@@ -165,7 +166,7 @@ class InsertExecutor:
     async def _insert_values(self, plan: InsertPlan, context: StatementContext) -> Result:
         """Execute INSERT … VALUES. Write nothing if a row is invalid, and raise the first error if a write fails.
 
-        A failed write, such as a duplicate key, does not undo the other rows; the error says how many were written.
+        A failed write, such as a duplicate key, does not undo rows that were written, and the error counts them.
         """
         layout, may_send = self._layout(plan), plan.conflict is not None
         if may_send and (writes := self._sender.build_tuple(plan, layout, context)) is not None:
@@ -176,7 +177,7 @@ class InsertExecutor:
         columns, count = await (
             trio.to_thread.run_sync(evaluate) if plan.computed else compute_inline_or_in_thread(context, evaluate)
         )
-        program = insert_program(plan)
+        program = insert_program(plan, scope="all")
         # Parameters come as the client sent them.
         block, started = await self._blocks.build_and_start_write(
             program, lambda _: columns, count, context, is_raw=plan.rows is not None or bool(plan.computed)
@@ -217,7 +218,7 @@ class InsertExecutor:
         An error stops further batches and is raised, but rows already written remain. A query that only unnests arrays
         into a single batch is not run; the arrays' elements are written directly.
         """
-        program = insert_program(plan)
+        program = insert_program(plan, scope="all")
         in_order = plan.conflict is not None or bool(plan.returning)
         gate = BatchGate(1 if in_order else limits.WRITE_BATCHES_IN_FLIGHT_MAX)
         pieces: list[WrittenRows] = []
@@ -324,7 +325,7 @@ class InsertExecutor:
         may_be_refused = plan.returning and has_refusing_partition(
             self._cluster.state, self._layout(plan).definition.uuid
         )
-        if has_query or plan.computed or may_be_refused:
+        if has_query or plan.computed or may_be_refused or _needs_turns(plan, self._layout(plan), stops_at_error):
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
         if plan.returning and stops_at_error:
             return await self._insert_returning(plan, context, parameter_rows)
@@ -345,6 +346,8 @@ class InsertExecutor:
             program = await trio.to_thread.run_sync(bind)
         if program is None:
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
+        if stops_at_error:
+            program = replace(program, failure_scope="rest")
         build = partial(self._build_bulk, plan, program, context, stops_at_error)
         if isinstance(parameter_rows, ParameterColumns) and not stops_at_error:
             if may_join(parameter_rows, context, is_combinable=derive(plan, can_combine, layout)):
@@ -356,7 +359,8 @@ class InsertExecutor:
         self, plan: InsertPlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]]
     ) -> list[BulkItem]:
         """Write a pipelined batch that ``can_return_together`` accepts, and give each item its row of RETURNING."""
-        program, read = insert_program(plan), partial(self._read_bulk, plan, context, parameter_rows, True)
+        program = insert_program(plan, scope="rest")
+        read = partial(self._read_bulk, plan, context, parameter_rows, True)
         try:
             block, _ = await self._blocks.build_and_start_write(
                 program, read, len(parameter_rows), context, is_raw=True, starts_write=False
@@ -389,7 +393,8 @@ class InsertExecutor:
         """Write a small bulk INSERT … VALUES as tuples. Return None if nothing was written and it needs a block."""
         if plan.rows is None or (plan.conflict is not None and plan.conflict.assignments):
             return None
-        if stops_at_error and plan.conflict is None and self._layout(plan).key:
+        layout = self._layout(plan)
+        if stops_at_error and (layout.unique_keys or (plan.conflict is None and layout.key)):
             return None  # The rows after a duplicate key must not be written.
         if isinstance(parameter_rows, ParameterColumns) and not _has_few_values(parameter_rows):
             return None
@@ -431,7 +436,8 @@ class InsertExecutor:
                 raise block.errors[row]
 
         async def finish() -> list[BulkItem]:
-            return _list_bulk_items(await self._blocks.write(program, block, context, started=started), width)
+            items = _list_bulk_items(await self._blocks.write(program, block, context, started=started), width)
+            return _report_later_writes(items) if stops_at_error and block.layout.unique_keys else items
 
         return finish
 
@@ -453,6 +459,18 @@ class InsertExecutor:
             raise first_error(errors)
         refused.update(errors)
         return columns
+
+
+def _needs_turns(plan: InsertPlan, layout: TableLayout, stops_at_error: bool) -> bool:
+    """Return True if unique indexes would give the items of a bulk INSERT other results in one write than in turn."""
+    if not layout.unique_keys:
+        return False
+    program = insert_program(plan)
+    if len(plan.rows or ()) != 1 or may_upsert_change_keys(program, layout):
+        return True
+    # A rehearsal finds the rows to update only by their primary keys.
+    is_by_index = plan.conflict is not None and not plan.conflict.handles_primary_key
+    return stops_at_error and is_by_index and program.conflict is not None and can_update_fail(program.conflict, layout)
 
 
 class _NeedsQuery(Exception):

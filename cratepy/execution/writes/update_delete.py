@@ -58,6 +58,7 @@ from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_t
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.sent_changes import ChangeSender
 from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key
+from cratepy.execution.writes.unique_conflicts import list_changed_keys
 from cratepy.execution.writes.updater import Candidates, Decision, ReadRows, UpdateOutcome, Updater
 from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn
@@ -150,7 +151,7 @@ class UpdateDeleteExecutor:
                     changed = read = 1
                     return UpdateOutcome(written={0})
             outcome = await self._updater.update(
-                candidates, changes, context, wants_rows=bool(plan.returning), sizer=sizer
+                candidates, changes, context, wants_rows=bool(plan.returning), sizer=sizer, scope="all"
             )
             changed += len(outcome.written)
             pieces.extend(piece.keep_columns_of(plan.returning).shift_positions(read) for piece in outcome.pieces)
@@ -497,9 +498,9 @@ class UpdateDeleteExecutor:
         omitted.
         """
         values = [item.expression for item in plan.assignments]
-        if not is_by_one_key(plan) or not all(
-            is_constant(value) and not is_undetermined(value.type) for value in values
-        ):
+        are_constants = all(is_constant(value) and not is_undetermined(value.type) for value in values)
+        # An item may take a unique key that an earlier one has freed, so those items have to keep their order.
+        if not is_by_one_key(plan) or not are_constants or list_changed_keys(update_changes(plan), self._layout(plan)):
             items = await self._batched.update(
                 self.update, plan, context, parameter_rows, stops_at_error=stops_at_error
             )

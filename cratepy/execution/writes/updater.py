@@ -53,12 +53,15 @@ from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, evaluate
 from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of
+from cratepy.execution.writes.unique_conflicts import list_still_conflicting, make_key_error, make_update_rule
 from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
 from cratepy.model.plan.plans import Recheck, StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns
 from cratepy.resources import bulk
 from cratepy.resources.memory import LEDGER, Use
+from cratepy.resources.work_budget import run_if_warm
+from cratepy.storage.operations import ConflictRule, FailureScope, KeyRefusal
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
 from cratepy.types.value_sizes import value_bytes
@@ -85,6 +88,9 @@ class Candidates:
     is_pinned: bool = False
     #: The subquery results that the search computed for the new values, keyed by column id.
     computed: Mapping[int, pa.Array] = field(default_factory=dict)
+    #: For an upsert by unique indexes: the arbiter of each candidate, and the proposed rows. A row that no longer has
+    #: the proposed key counts as missing.
+    key_conflicts: tuple[Sequence[int], Mapping[int, pa.Array]] | None = None
 
 
 @dataclass(slots=True)
@@ -208,6 +214,7 @@ class Updater:
         wants_rows: bool = False,
         stops_at_error: bool = False,
         sizer: bulk.BatchSizer | None = None,
+        scope: FailureScope = "row",
     ) -> UpdateOutcome:
         """Apply the changes to all candidates, and return the outcome of each.
 
@@ -216,7 +223,7 @@ class Updater:
         ``excluded`` columns of an upsert, and ``assigned`` the precomputed values of the assignments; their arrays have
         one entry per candidate. ``refused`` has the errors of rows that must not be changed. With ``stops_at_error``,
         no row after the first failure is changed. Each round takes as many rows as ``sizer`` says, and tells it their
-        size.
+        size. ``scope`` says which rows fail along with one that violates a unique index.
         """
         outcome = UpdateOutcome(errors=dict(refused or {}))
         pending = [position for position in range(len(candidates.ids)) if position not in outcome.errors]
@@ -280,7 +287,18 @@ class Updater:
                 if size_bytes > found.size_bytes:
                     sizer.record(rows=batch.num_rows, size_bytes=size_bytes)
                 with LEDGER.accounts[Use.BULK_WRITES].hold_nowait(bulk.BATCH_COPIES * size_bytes):
-                    conflicts = await self._write(candidates, found, batch, outcome, wants_rows=wants_rows)
+                    rule = make_update_rule(changes, found.layout, scope)
+                    reasons = await self._write(candidates, found, batch, outcome, rule, wants_rows=wants_rows)
+                conflicts = [position for position, reason in reasons.items() if isinstance(reason, str)]
+                violations = {
+                    position: make_key_error(reason, found.layout, self._cluster.state, context.user)
+                    for position, reason in reasons.items()
+                    if isinstance(reason, KeyRefusal)
+                }
+                outcome.errors |= violations
+                if violations and scope == "all":
+                    outcome.errors |= dict.fromkeys(conflicts + pending, violations[min(violations)])
+                    conflicts, pending = [], []
                 if block.conflicts:
                     written = {row for row, at in zip(keep, found.positions, strict=True) if at in outcome.written}
                     self._conflict_counts.add(block, set(range(block.count)) - written)
@@ -501,7 +519,7 @@ class Updater:
         if not present:
             return ReadRows(layout=layout, positions=[], versions=[], counts=[], columns={}, unread_count=unread_count)
         columns = list(zip(*values, strict=True))
-        return ReadRows(
+        found = ReadRows(
             layout=layout,
             positions=present,
             versions=list(zip(columns[0], columns[1], strict=True)),
@@ -513,6 +531,13 @@ class Updater:
                 for i, column in enumerate(layout.columns)
             },
         )
+        if candidates.key_conflicts is None:
+            return found
+        arbiters, proposed = candidates.key_conflicts
+        pairs = [arbiters[position] for position in present], _take_columns(proposed, present), found.columns
+        if (kept := run_if_warm(list_still_conflicting, *pairs, layout)) is None:
+            kept = await trio.to_thread.run_sync(list_still_conflicting, *pairs, layout)
+        return replace(found.take(kept), unread_count=unread_count)
 
     async def _read_whole_rows(
         self, definition: TableDefinition, ids: list[str], shards: list[int], must_be_durable: bool, *, may_stop: bool
@@ -618,17 +643,24 @@ class Updater:
         found: ReadRows,
         batch: pa.RecordBatch,
         outcome: UpdateOutcome,
+        rule: ConflictRule | None,
         *,
         wants_rows: bool,
-    ) -> list[int]:
-        """Write the new rows conditionally on the versions read, and return the positions that had a
-        version conflict.
-        """
+    ) -> dict[int, str | KeyRefusal]:
+        """Write the new rows if they still have the versions read, and return the refusals by position."""
         positions, definition = found.positions, found.layout.definition
         ids = [candidates.ids[i] for i in positions]
         shards = np.asarray([candidates.shards[i] for i in positions], dtype=np.int64)
         report = await self._router.write(
-            RowWrites(definition=definition, kind="index", ids=ids, shards=shards, rows=batch, expected=found.versions),
+            RowWrites(
+                definition=definition,
+                kind="index",
+                ids=ids,
+                shards=shards,
+                rows=batch,
+                expected=found.versions,
+                rule=rule,
+            ),
             wants_versions=wants_rows,
         )
         for row, error in report.errors.items():
@@ -645,7 +677,7 @@ class Updater:
                     versions=[report.versions[i] for i in done],
                 )
             )
-        return [positions[i] for i in sorted(report.refused)]
+        return {positions[i]: report.refused[i] for i in sorted(report.refused)}
 
 
 @contextmanager

@@ -39,6 +39,11 @@ def is_implied_by_key(table: TableDefinition, index: SortedIndexDefinition) -> b
     )
 
 
+def repeats_primary_key(table: TableDefinition, index: SortedIndexDefinition) -> bool:
+    """Return True if two rows conflict in an index exactly when they have the same primary key."""
+    return index.condition is None and len(index.keys) == len(table.primary_key) and is_implied_by_key(table, index)
+
+
 def find_single_shard_index(table: TableDefinition) -> SortedIndexDefinition | None:
     """Return a unique index that holds only while the table has one shard, or None."""
     return next((index for index in table.unique_indexes if not follows_routing(table, index)), None)

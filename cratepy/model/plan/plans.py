@@ -253,6 +253,10 @@ def key_read(plan: Plan) -> KeyRead | None:
 CONFLICT_ROWS: Final = -1
 
 
+#: Stands for the primary key among the numbers of a table's unique indexes.
+PRIMARY_KEY: Final = -1
+
+
 class ConflictAction(msgspec.Struct, frozen=True, kw_only=True):
     """The ON CONFLICT clause of an INSERT. No assignments means DO NOTHING.
 
@@ -268,6 +272,12 @@ class ConflictAction(msgspec.Struct, frozen=True, kw_only=True):
     #: the indexes of the rows to update with the subqueries' columns.
     query: QueryPlan | None = None
     query_inputs: tuple[Column, ...] = ()
+    #: The numbers of the unique indexes whose conflicts the clause handles, or None for all and the primary key.
+    arbiters: tuple[int, ...] | None = None
+
+    @property
+    def handles_primary_key(self) -> bool:
+        return self.arbiters is None or PRIMARY_KEY in self.arbiters
 
 
 class ComputedValues(msgspec.Struct, frozen=True):

@@ -137,6 +137,8 @@ def error_response(
 ) -> bytes:
     """Encode ErrorResponse. ``names`` are the objects that the error is about, by the letters of their fields."""
     about = b"".join(_string(letter + name, encoding) for letter, name in names.items())
+    if error.detail is not None:
+        about += _string("D" + error.detail, encoding)
     return _message(
         b"E", _fields(severity, error.sqlstate, error.message, error.position, encoding)[:-1] + about + b"\0"
     )

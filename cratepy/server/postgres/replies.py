@@ -40,13 +40,17 @@ def format_command_tag(session: Session, compiled: CompiledStatement, count: int
 def encode_error(session: Session, error: CrateError) -> bytes:
     """Encode the error of the session's statement. A violated constraint comes with its table and name or column."""
     encoding = session.settings.encoding
+    if isinstance(error, DuplicateKey) and error.table is not None and error.subject is not None:
+        # A MERGE or a WITH query has no single target.
+        names = {"s": error.table[0], "t": error.table[1], "n": error.subject}
+        return encoder.error_response(error, names=names, encoding=encoding)
     table = session.services.cluster.state.tables.get(session.target_uuid)
     if table is None or not isinstance(error, CheckViolation | DuplicateKey | NotNullViolation):
         return encoder.error_response(error, encoding=encoding)
     definition = table.definition
     names = {"s": definition.name.schema, "t": definition.name.name}
     if isinstance(error, DuplicateKey):
-        names["n"] = primary_key_name(definition)
+        names["n"] = error.subject or primary_key_name(definition)
     elif error.subject is not None:
         names["n" if isinstance(error, CheckViolation) else "c"] = error.subject
     return encoder.error_response(error, names=names, encoding=encoding)

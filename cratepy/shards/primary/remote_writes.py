@@ -378,6 +378,7 @@ def _make_batch(
         expected=request.expected,
         operation=request.op_id,
         holder=request.holder,
+        rule=request.rule,
     )
 
 

@@ -21,7 +21,7 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.storage.head.series_keys import SeriesKey
-from cratepy.storage.operations import WriteResult
+from cratepy.storage.operations import ConflictRule, KeyRefusal, WriteResult
 from cratepy.storage.rows.ids import IdArray
 
 WRITE: Final = "shard/write"
@@ -63,13 +63,14 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     #: The schema of Arrow ``rows`` in a `NodeWrite`, if it is not that of the message.
     batch_schema: bytes | None = None
     holder: str = ""
+    rule: ConflictRule | None = None
 
 
 class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):
     """The reply to a shard write: its status, failed rows, first sequence number and row versions."""
 
     status: str
-    failures: list[tuple[int, str]] = []
+    failures: list[tuple[int, str | KeyRefusal]] = []
     first_seq_no: int = 0
     primary_term: int = 0
     versions: list[int] = []

@@ -34,7 +34,7 @@ from cratepy.runtime.future import OnDone
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.reservations import RowReservations
-from cratepy.storage.operations import WriteBatch, WriteResult
+from cratepy.storage.operations import WriteBatch, WriteResult, has_key_refusal
 from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -105,7 +105,8 @@ class PrimaryWriter:
     ) -> tuple[int, bool] | None:
         """Insert one row inline, and return its translog position and whether it was rejected as a duplicate.
 
-        This does not wait for durability. It returns None, writing nothing, where :meth:`write_nowait` does.
+        This does not wait for durability. It returns None, writing nothing, where :meth:`write_nowait` does, and if a
+        unique index refuses the row.
         """
         if copy.is_over_quota or copy.is_idle or self._looks_full(is_small=True):
             return None
@@ -117,7 +118,9 @@ class PrimaryWriter:
         if written is None:
             batch = WriteBatch(kind="insert", ids=(id,), rows=row, primary_term=primary_term, operation=operation)
             result = self._write_row(copy, batch)
-            return None if result is None else (result.position, bool(result.failures))
+            if result is None or has_key_refusal(result.failures):
+                return None
+            return result.position, bool(result.failures)
         self._unchecked_bytes += written[0] - before
         return written[0], False
 

@@ -199,6 +199,8 @@ class OnConflict(msgspec.Struct, frozen=True):
     where: Node | None = None
     #: ON CONSTRAINT, instead of columns.
     constraint: str | None = None
+    #: The WHERE after the columns, which chooses a partial index.
+    target_where: Node | None = None
 
 
 class LiteralRows(msgspec.Struct, frozen=True):

@@ -33,6 +33,7 @@ from cratepy import limits
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.buffer.id_index import ROW_BYTES as INDEXED_ROW_BYTES
 from cratepy.storage.buffer.id_index import IdIndex
+from cratepy.storage.buffer.key_hashes import KeyHashes
 from cratepy.storage.head.head_rows import HeadRows
 from cratepy.storage.head.series_head import PreparedRows, SeriesHead
 from cratepy.storage.head.time_bounds import TimeBounds
@@ -245,6 +246,7 @@ class WriteBuffer:
         "dead",
         "frozen_deletes",
         "head",
+        "key_hashes",
         "last_seq_no",
         "refreshed_dead",
         "refreshed_since",
@@ -257,6 +259,8 @@ class WriteBuffer:
     def __init__(self) -> None:
         self.rows_by_id: dict[str, int] = {}
         self._index = IdIndex()
+        #: The hashes that the primary keeps for unique indexes, by their signature and their first row.
+        self.key_hashes: dict[tuple[str, int], KeyHashes] = {}
         #: The first row number and the id hashes of each batch that is not indexed yet; see ``add``.
         self._unindexed: list[tuple[int, np.ndarray]] = []
         #: The number of ordinary rows, including dead ones.

@@ -7,6 +7,7 @@ tell nearly all rows apart. An index of UUIDs thus keeps 8 of their 36 bytes.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -14,17 +15,22 @@ import pyarrow as pa
 
 from cratepy.limits import KIB
 from cratepy.resources import bulk
-from cratepy.storage.index.entries import Entries, IndexedBlock, read_entries
+from cratepy.storage.index.entries import Entries, IndexedBlock, read_column, read_entries
 from cratepy.storage.index.keys import INDEX_TEXT_BYTES_MAX, WORD_BYTES, Form
 from cratepy.storage.index.sorted_index import Section, WordColumn
 from cratepy.storage.index.specs import IndexSpec
+from cratepy.storage.index.unique_keys import NO_KEY, SPARE_BITS, UniqueKey
+from cratepy.storage.segment.block_pieces import split_block
 from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.fixed_width import to_numpy
 
 #: The memory for sorting: for each entry, for each of its parts, and as a multiple of the bytes of its values.
 _ENTRY_BYTES: Final = 24
 _PART_BYTES: Final = 16
 _VALUE_COPIES: Final = 4
+#: The memory for sorting the hash of a unique key.
+_HASH_ENTRY_BYTES: Final = 40
 #: The assumed length of a text that has not been read yet.
 _USUAL_TEXT_BYTES: Final = 64
 #: So few distinct texts are not cut, and neither are those of posting lists.
@@ -54,6 +60,9 @@ def build_sections(
     blocks: Iterable[IndexedBlock], spec: IndexSpec, layout: Layout, check: Callable[[], None] = lambda: None
 ) -> Iterator[Section]:
     """Yield the sections of the index of adjacent blocks. ``check`` is called often, and may raise to end the work."""
+    if isinstance(spec, UniqueKey):
+        yield from _build_hash_sections(blocks, spec, layout, check)
+        return
     waiting: list[Entries] = []
     size = 0
     for entries in read_entries(blocks, spec, layout, check):
@@ -66,8 +75,45 @@ def build_sections(
         yield _sort(waiting)
 
 
+def _build_hash_sections(
+    blocks: Iterable[IndexedBlock], key: UniqueKey, layout: Layout, check: Callable[[], None]
+) -> Iterator[Section]:
+    """Yield the sections of an index whose only part is the hash of a unique key. Rows without a key are left out."""
+    rows_max = min(bulk.run_bytes() // _HASH_ENTRY_BYTES, 2**SPARE_BITS // 2)
+    waiting: list[np.ndarray] = []
+    first = end = 0
+    for block in blocks:
+        for piece in split_block(block) if isinstance(block, StoredBlock) else (block,):
+            check()
+            waiting.append(key.hash_rows(partial(read_column, piece, layout=layout), piece.row_count))
+            end += piece.row_count
+            if end - first >= rows_max:
+                yield from _sort_hashes(waiting, first)
+                waiting, first = [], end
+    if waiting:
+        yield from _sort_hashes(waiting, first)
+
+
+def _sort_hashes(batches: Sequence[np.ndarray], first_row: int) -> Iterator[Section]:
+    packed = np.concatenate(batches) << SPARE_BITS
+    packed |= np.arange(len(packed), dtype=np.uint64)
+    packed.sort()
+    packed = packed[packed.searchsorted(np.uint64(NO_KEY + 1 << SPARE_BITS)) :]
+    if len(packed):
+        yield Section(
+            key_count=len(packed),
+            parts=((WordColumn(0, None), WordColumn(0, (packed >> SPARE_BITS).data)),),
+            are_cut=(False,),
+            starts=None,
+            positions=_shrink((packed & 2**SPARE_BITS - 1) + first_row),
+            unknown=np.empty(0, np.uint32).data,
+        )
+
+
 def estimate_build_bytes(rows: int, spec: IndexSpec) -> int:
     """Estimate the memory that :func:`build_sections` holds at once."""
+    if isinstance(spec, UniqueKey):
+        return min(rows * _HASH_ENTRY_BYTES, bulk.run_bytes())
     are_numbers = (part.form in (Form.INTEGER, Form.FLOAT) and not part.has_elements for part in spec.parts)
     value_bytes = rows * sum(WORD_BYTES if is_number else _USUAL_TEXT_BYTES for is_number in are_numbers)
     return min(_measure(rows, spec, value_bytes), bulk.run_bytes())

@@ -37,9 +37,9 @@ from cratepy.types.data_types import DataType, TypeKind
 IndexedBlock = StoredBlock | BufferedBlock | HeadBlock | TimeSlice
 
 #: The rows whose values are Python objects at a time.
-_EVALUATED_ROWS: Final = 2_048
+EVALUATED_ROWS: Final = 2_048
 #: What a function or a conversion may raise because of a value.
-_VALUE_ERRORS: Final = (CrateError, ArithmeticError, LookupError, RecursionError, TypeError, ValueError)
+VALUE_ERRORS: Final = (CrateError, ArithmeticError, LookupError, RecursionError, TypeError, ValueError)
 
 
 class Entries(NamedTuple):
@@ -60,7 +60,7 @@ def read_entries(
         for piece in split_block(block) if isinstance(block, StoredBlock) else (block,):
             failed: list[int] = []
             arrays = [
-                _read_column(piece, part.source, layout)
+                read_column(piece, part.source, layout)
                 if part.expression is None
                 else _evaluate(part.expression, piece, layout, failed, check)
                 for part in spec.parts
@@ -72,7 +72,7 @@ def read_entries(
             first += piece.row_count
 
 
-def _read_column(block: IndexedBlock | BlockPiece, source: str, layout: Layout) -> pa.Array:
+def read_column(block: IndexedBlock | BlockPiece, source: str, layout: Layout) -> pa.Array:
     """Return all rows of a column or sub-column in the storage representation of its current type."""
     leaf = layout.subcolumns.get(source)
     if block.has(source):
@@ -99,24 +99,24 @@ def _evaluate(
 ) -> pa.Array:
     """Return the value of an expression for each row. A row on which it fails gets NULL, and is added to ``failed``."""
     columns = {node.id: node for node in subexpressions(expression) if isinstance(node, Column)}
-    arrays = [(_read_column(block, column.name, layout), column.type) for column in columns.values()]
+    arrays = [(read_column(block, column.name, layout), column.type) for column in columns.values()]
     compute, is_text = prepare_expression(expression), expression.type.kind is TypeKind.TEXT
     results = []
-    for start in range(0, block.row_count, _EVALUATED_ROWS):
+    for start in range(0, block.row_count, EVALUATED_ROWS):
         check()
-        inputs = [from_arrow(array.slice(start, _EVALUATED_ROWS), kind) for array, kind in arrays]
-        rows = range(start, min(start + _EVALUATED_ROWS, block.row_count))
+        inputs = [from_arrow(array.slice(start, EVALUATED_ROWS), kind) for array, kind in arrays]
+        rows = range(start, min(start + EVALUATED_ROWS, block.row_count))
         values: list[Any] = []
         for row, *cells in zip(rows, *inputs, strict=True):
             try:
                 value = compute(dict(zip(columns, cells, strict=True)), NO_STATEMENT)
-            except _VALUE_ERRORS:
+            except VALUE_ERRORS:
                 value = None
                 failed.append(row)
             values.append(value[:INDEX_TEXT_BYTES_MAX] if is_text and value else value)
         try:
             results.append(to_arrow(values, expression.type, for_storage=True))
-        except _VALUE_ERRORS:
+        except VALUE_ERRORS:
             results.append(pa.nulls(len(rows), stored_type(expression.type)))
             failed.extend(rows)
     return pa.concat_arrays(results)
@@ -155,11 +155,11 @@ def _convert(array: pa.Array, part: KeyPart, rows: np.ndarray, failed: list[int]
     if part.form is not Form.ORDER_KEY:
         return to_sortable_array(array, part.form, part.type)
     results = []
-    for start in range(0, len(array), _EVALUATED_ROWS):
-        values = array.slice(start, _EVALUATED_ROWS)
+    for start in range(0, len(array), EVALUATED_ROWS):
+        values = array.slice(start, EVALUATED_ROWS)
         try:
             results.append(to_sortable_array(values, part.form, part.type))
-        except _VALUE_ERRORS:
+        except VALUE_ERRORS:
             results.append(pa.nulls(len(values), pa.binary()))
             failed.extend(rows[start : start + len(values)].tolist())
     return pa.concat_arrays(results)

@@ -67,11 +67,11 @@ class KeyPart:
 
 
 class IndexSpec:
-    """The parts of an index's key."""
+    """The parts of an index's key. ``variant`` has whatever else its contents depend on."""
 
     __slots__ = ("_last_lookup", "has_elements", "parts", "signature")
 
-    def __init__(self, parts: Sequence[KeyPart]) -> None:
+    def __init__(self, parts: Sequence[KeyPart], *, variant: Sequence[object] = ()) -> None:
         self.parts = tuple(parts)
         self._last_lookup: tuple[object, Lookup] = None, Lookup(())
         #: True if a row has an entry for each element of an array.
@@ -80,7 +80,7 @@ class IndexSpec:
         if any(part.expression is not None for part in parts):
             # A release may correct a function, and a new version of Unicode changes the results of ``lower``.
             described += [__version__, unicodedata.unidata_version]
-        encoded = msgspec.msgpack.encode([INDEX_FORMAT, described])
+        encoded = msgspec.msgpack.encode([INDEX_FORMAT, described, *variant])
         self.signature = hashlib.blake2b(encoded, digest_size=_SIGNATURE_BYTES).hexdigest()
 
     def key_range(
@@ -151,6 +151,12 @@ def make_spec(layout: Layout, *sources: str) -> IndexSpec | None:
 
 
 def _resolve(keys: Sequence[IndexKey], layout: Layout) -> IndexSpec | None:
+    parts = resolve_parts(keys, layout, splits_arrays=True)
+    return None if parts is None else IndexSpec(parts)
+
+
+def resolve_parts(keys: Sequence[IndexKey], layout: Layout, *, splits_arrays: bool) -> list[KeyPart] | None:
+    """Return a part for each key, or None if a column is gone or no longer fits its expression."""
     parts: list[KeyPart] = []
     for key in keys:
         expression = _read_expression(key.expression, layout) if key.expression else None
@@ -158,11 +164,11 @@ def _resolve(keys: Sequence[IndexKey], layout: Layout) -> IndexSpec | None:
         if kind is None:
             return None
         # With the elements of two arrays, a row would have an entry for each pair.
-        has_elements = kind.kind is TypeKind.ARRAY and not any(part.has_elements for part in parts)
+        has_elements = splits_arrays and kind.kind is TypeKind.ARRAY and not any(part.has_elements for part in parts)
         kind = _without_fields(innermost(kind) if has_elements else kind)
         form = choose_form(kind)
         parts.append(KeyPart(source=key.source, expression=expression, type=kind, has_elements=has_elements, form=form))
-    return IndexSpec(parts)
+    return parts
 
 
 def _read_expression(encoded: bytes, layout: Layout) -> Expression | None:

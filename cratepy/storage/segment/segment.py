@@ -161,6 +161,7 @@ class Segment:
         "index_files",
         "is_mapped",
         "key",
+        "key_hashes",
         "key_search",
         "number",
         "rows",
@@ -277,6 +278,8 @@ class Segment:
             signature: self.index_files.get(signature) or StoredIndex(file, self.source.open(self.number, file))
             for signature, file in list_index_files(entry).items()
         }
+        #: What :mod:`cratepy.storage.unique.stored_keys` has opened or computed, by the signature of its key.
+        self.key_hashes: dict[str, list[tuple[memoryview, memoryview]]] = {}
 
     def check_sizes(self) -> None:
         """Raise SegmentDamaged if a mapped file was truncated."""

@@ -13,8 +13,9 @@ from typing import Final
 
 import numpy as np
 
-from cratepy.storage.operations import EARLIER_IN_BATCH, Refusal, WriteBatch
+from cratepy.storage.operations import DEFAULT_RULE, EARLIER_IN_BATCH, KeyRefusal, Refusal, WriteBatch
 from cratepy.storage.read.lookup import RowHolder, RowLocation, RowLocations, row_version_info, seq_nos_of, versions_of
+from cratepy.storage.unique.checks import UniqueCheck
 from cratepy.support.records import dataclass
 
 _DUPLICATE, _CONFLICT, _MISSING = 1, 2, 3
@@ -26,7 +27,7 @@ class Decision:
     """The outcome of a write batch. ``accepted`` lists the rows to write in order, or is None if all are accepted."""
 
     accepted: Sequence[int] | None
-    failures: Sequence[tuple[int, Refusal]]
+    failures: Sequence[tuple[int, Refusal | KeyRefusal]]
     #: The new version of each row of the batch, or 0 if the row is refused.
     versions: Sequence[int]
     #: The existing rows that the batch replaces or deletes.
@@ -111,21 +112,38 @@ class _ExpectedVersions:
         return is_met
 
 
-def decide(batch: WriteBatch, locations: Mapping[str, RowLocation], first_seq_no: int) -> Decision:
+def decide(
+    batch: WriteBatch, locations: Mapping[str, RowLocation], first_seq_no: int, unique: UniqueCheck | None = None
+) -> Decision:
     """Decide which rows of a write batch to accept or refuse, their new versions, and the rows they replace.
 
     ``locations`` gives the current location of each existing id. Works row by row, so ids may repeat. Nothing is
-    written.
+    written. With ``unique``, the keys of unique indexes and the batch's rule count too.
     """
     accepted: list[int] = []
-    failures: list[tuple[int, Refusal]] = []
+    failures: list[tuple[int, Refusal | KeyRefusal]] = []
     versions = [0] * len(batch.ids)
     replaced: list[tuple[RowHolder, Sequence[int]]] = []
     replaced_in_batch: list[int] = []
     written: dict[str, _CurrentVersion | None] = {}
+    rule = batch.rule or DEFAULT_RULE
+    if unique is not None and rule.scope == "all" and batch.expected is not None:
+        # The rows are written together, so they may swap their keys.
+        versions_now = enumerate(_current_version(locations.get(row_id)) for row_id in batch.ids)
+        unique.free_keys(batch.ids[row] for row, now in versions_now if _refusal_reason(batch, row, now) is None)
     for row, row_id in enumerate(batch.ids):
         current = written[row_id] if row_id in written else _current_version(locations.get(row_id))
-        refusal = _refusal_reason(batch, row, current)
+        refusal: Refusal | KeyRefusal | None = _refusal_reason(batch, row, current)
+        if unique is not None and refusal in (None, "duplicate"):
+            refusal = unique.find_refusal(row, row_id, rule, is_duplicate=refusal is not None)
+            if refusal is None:
+                unique.accept(row, row_id)
+            elif rule.scope == "all" and rule.is_violation(refusal):
+                return _refuse_all(batch, row, refusal, locations)
+            elif rule.scope == "rest" and rule.is_violation(refusal):
+                failures.append((row, refusal))
+                failures += [(later, "conflict") for later in range(row + 1, len(batch.ids))]
+                break
         if refusal is not None:
             failures.append((row, refusal))
             continue
@@ -143,6 +161,19 @@ def decide(batch: WriteBatch, locations: Mapping[str, RowLocation], first_seq_no
         accepted.append(row)
     everything = len(accepted) == len(batch.ids)
     return Decision(None if everything else accepted, failures, versions, replaced, replaced_in_batch)
+
+
+def _refuse_all(
+    batch: WriteBatch, row: int, refusal: Refusal | KeyRefusal, locations: Mapping[str, RowLocation]
+) -> Decision:
+    """Return the decision to write nothing, because one row violates a key."""
+    failures: list[tuple[int, Refusal | KeyRefusal]] = [(other, "conflict") for other in range(len(batch.ids))]
+    owner = refusal.owner if isinstance(refusal, KeyRefusal) and batch.expected is not None else ""
+    # An owner that has changed since the statement read it may give up its key in the next attempt.
+    current = _current_version(locations.get(owner))
+    if current is None or _refusal_reason(batch, list(batch.ids).index(owner), current) is None:
+        failures[row] = row, refusal
+    return Decision([], failures, [0] * len(failures), (), ())
 
 
 def _current_version(location: RowLocation | None) -> _CurrentVersion | None:

@@ -31,22 +31,33 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.table_blocks import check_not_cold
 from cratepy.model.series_rows import SeriesRows
-from cratepy.resources.work_budget import spend_work
+from cratepy.resources.work_budget import is_on_event_loop, spend_work
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.head.series_head import PreparedRows, SeriesHead
 from cratepy.storage.head.series_keys import SeriesIds
+from cratepy.storage.index.unique_keys import list_unique_keys
 from cratepy.storage.io.filesystem import is_disk_full
-from cratepy.storage.operations import Refusal, WriteBatch, WriteResult
-from cratepy.storage.read.lookup import RowHolder, are_all_new, find_row, find_rows, mark_new_ids, row_version_info
+from cratepy.storage.operations import DEFAULT_RULE, KeyRefusal, Refusal, WriteBatch, WriteResult
+from cratepy.storage.read.lookup import (
+    RowHolder,
+    RowLocation,
+    are_all_new,
+    find_row,
+    find_rows,
+    mark_new_ids,
+    row_version_info,
+)
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
+from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.segment.wanted_keys import WantedIds
 from cratepy.storage.translog.log_batches import LoggedOperation
 from cratepy.storage.translog.records import NO_SCHEMA, LoggedRows, RecordHeader
 from cratepy.storage.translog.series_records import HeadNumbering
+from cratepy.storage.unique.checks import UniqueCheck
 from cratepy.storage.write.decisions import Decision, decide, decide_all_new, decide_distinct
 from cratepy.storage.write.sealed_times import check_sealed_times
 from cratepy.storage.write.series_writes import find_head, find_uncertain_rows
@@ -122,6 +133,9 @@ class ShardWriter:
             try:
                 if core.layout.has_sealed_times:
                     check_sealed_times(core, batch.rows, () if batch.kind == "insert" else batch.ids)
+                # A mirror takes its rows in another order than their source did, which has checked them.
+                if batch.rule or (batch.rows is not None and not batch.is_mirrored and list_unique_keys(core.layout)):
+                    return self._write_unique(batch, first_seq_no, hashes, is_awaited=is_awaited)
                 decision = self._decide(batch, first_seq_no, hashes)
             except SegmentDamaged as error:
                 raise core.health.fail_with(error) from error
@@ -130,6 +144,37 @@ class ShardWriter:
                 decision = replace(decision, versions=batch.versions, is_all_new=is_all_new)
             position = self._log_and_apply(batch, decision, first_seq_no, is_awaited=is_awaited)
         return WriteResult(position, decision.failures, first_seq_no, decision.versions, batch.primary_term)
+
+    def _write_unique(
+        self, batch: WriteBatch, first_seq_no: int, hashes: np.ndarray | None, *, is_awaited: bool
+    ) -> WriteResult:
+        """Check a batch against the unique indexes too, and write the rows that its rule lets pass."""
+        core, rule, layout = self._core, batch.rule or DEFAULT_RULE, self._core.layout
+        assert isinstance(batch.rows, pa.RecordBatch | TupleRow)
+        keys = list_unique_keys(layout)
+        # The check may have to hash whole segments, and the event loop must not wait for that.
+        with contextlib.nullcontext() if is_on_event_loop() else core.write_lock.waiting_for_disk():
+            unique = UniqueCheck(keys, batch.rows, core.state, layout, core.cache, rule.unchanged)
+            decision = None if unique.has_suspects else self._decide(batch, first_seq_no, hashes)
+            if decision is None or (decision.failures and rule.scope != "row"):
+                decision = decide(batch, self._locate(batch), first_seq_no, unique)
+        self._check_may_write(batch.primary_term)
+        if core.layout is not layout and _describe_rules(core.layout) != _describe_rules(layout):
+            raise StaleRouting(f"the definition of {core} has changed")
+        if not rule.is_trial:
+            self._log_and_apply(batch, decision, first_seq_no, is_awaited=is_awaited)
+            unique.record_written(decision.accepted)
+        return WriteResult(core.log.position, decision.failures, first_seq_no, decision.versions, batch.primary_term)
+
+    def _locate(self, batch: WriteBatch) -> dict[str, RowLocation]:
+        """Return the location of each id of a batch that has a row."""
+        ids, state = batch.ids, self._core.state
+        if len(ids) < _ARRAY_IDS_MIN:
+            found = [find_row(state, row_id) for row_id in ids]
+        else:
+            locations = find_rows(state, WantedIds(IdArray.of(ids), _keyed_rows(batch), self._core.layout.key_recipe))
+            found = [] if locations.is_empty else list(map(locations.at, range(len(ids))))
+        return {row_id: location for row_id, location in zip(ids, found, strict=False) if location is not None}
 
     def _admit(self, batch: WriteBatch) -> WriteResult | None:
         """Raise an error unless the copy takes the batch now. Return its original result if it is a retry."""
@@ -151,7 +196,7 @@ class ShardWriter:
             if (done := self._admit(batch)) is not None:
                 return done
             head = find_head(core.state.active, ids, quota_bytes=core.buffer_bytes_max)
-            if head is None or ids.key.recipe != core.layout.key_recipe:
+            if head is None or ids.key.recipe != core.layout.key_recipe or batch.rule or list_unique_keys(core.layout):
                 return None
             prepared = head.prepare(ids.rows)
             if head.measure_prepared(prepared) + count * _SERIES_ROW_BYTES > _SPLIT_BYTES:
@@ -197,7 +242,7 @@ class ShardWriter:
         ids, rows = SeriesIds(prepared.rows.take(uncertain), head.key).expand()
         looked_up = WriteBatch(kind="insert", ids=ids, rows=rows, primary_term=batch.primary_term)
         decision = self._decide_many(looked_up, ids, core.history.max_seq_no + 1)
-        return [(uncertain.item(row), reason) for row, reason in decision.failures]
+        return [(uncertain.item(row), "duplicate") for row, _ in decision.failures]
 
     def _apply_series(self, header: RecordHeader, head: SeriesHead, prepared: PreparedRows) -> None:
         """Add logged rows of series to the head."""
@@ -228,8 +273,8 @@ class ShardWriter:
     ) -> tuple[int, int] | None:
         """Log and buffer one row with a new id, and return its (translog position, seq_no).
 
-        Returns None, having done nothing, if the id exists or the request was already applied. Takes a third of the
-        time of :meth:`write` and raises the same errors.
+        Returns None, having done nothing, if the id or a unique key may exist, or the request was already applied.
+        Takes a third of the time of :meth:`write` and raises the same errors.
         """
         try:
             written = self._write_row(id, row, primary_term=primary_term, is_awaited=is_awaited, operation=operation)
@@ -237,8 +282,11 @@ class ShardWriter:
             raise _lone_surrogate_error(error) from error
         return None if written is None else written[:2]
 
-    def write_rows(self, rows: TupleRows, *, primary_term: int, is_awaited: bool) -> list[bool]:
-        """Log and buffer those of a few rows whose ids are new, and return for each whether it was."""
+    def write_rows(self, rows: TupleRows, *, primary_term: int, is_awaited: bool) -> list[bool] | None:
+        """Log and buffer those of a few rows whose ids are new, and return for each whether it was.
+
+        In a table with unique indexes, do nothing and return None unless all ids and keys are new.
+        """
         core = self._core
         with core.write_lock:
             self._check_may_write(primary_term)
@@ -248,10 +296,17 @@ class ShardWriter:
                 for values in rows.values if core.layout.has_sealed_times else ():
                     check_sealed_times(core, TupleRow(rows.schema, values), ())
                 are_new = mark_new_ids(core.state, rows.ids)
+                unique = None
+                if keys := list_unique_keys(core.layout):
+                    unique = UniqueCheck(keys, rows, core.state, core.layout, core.cache)
+                    if unique.has_suspects or not all(are_new):
+                        return None
                 if not all(are_new):
                     rows = rows.take([index for index, is_new in enumerate(are_new) if is_new])
                 if rows:
                     self._put_new_rows(rows, primary_term, is_awaited=is_awaited)
+                if unique is not None:
+                    unique.record_written()
             except SegmentDamaged as error:
                 raise core.health.fail_with(error) from error
             except UnicodeEncodeError as error:
@@ -305,7 +360,7 @@ class ShardWriter:
             return None
         if core.builds.problem is not None or core.is_other_copy_full:
             self._check_buffer_space(is_delete=False)
-        version = 1
+        version, unique = 1, None
         try:
             if core.layout.has_sealed_times:
                 check_sealed_times(core, row, () if expected is None else (id,))
@@ -317,6 +372,12 @@ class ShardWriter:
                 version += 1
             elif expected is not None:
                 return None
+            if keys := list_unique_keys(core.layout):
+                if not is_on_event_loop():
+                    return None  # The check may take long, for which ``_write_unique`` provides.
+                unique = UniqueCheck(keys, row, state, core.layout, core.cache)
+                if unique.has_suspects and unique.find_refusal(0, id, DEFAULT_RULE) is not None:
+                    return None
         except SegmentDamaged as error:
             raise core.health.fail_with(error) from error
         seq_no = core.history.max_seq_no + 1
@@ -340,6 +401,8 @@ class ShardWriter:
         if location is not None:
             _mark_dead(state.active, location[0], location[1:])
         core.history.max_seq_no = seq_no
+        if unique is not None:
+            unique.record_written()
         return core.log.position, seq_no, version
 
     def _check_may_write(self, primary_term: int) -> None:
@@ -410,8 +473,7 @@ class ShardWriter:
                 return decide_all_new(len(ids))
         if len(ids) >= _ARRAY_IDS_MIN:
             return self._decide_many(batch, IdArray.of(ids), first_seq_no)
-        found = ((row_id, find_row(state, row_id)) for row_id in ids)
-        locations = {row_id: location for row_id, location in found if location is not None}
+        locations = self._locate(batch)
         is_plain = not locations and (len(ids) == 1 or len(set(ids)) == len(ids))
         if is_plain and can_be_plain:
             return decide_all_new(len(ids))
@@ -450,6 +512,10 @@ class ShardWriter:
         if not isinstance(versions, int) and not batch.is_mirrored and versions.count(1) == len(versions):
             versions = 1  # Lets replay skip the lookups. Not for a mirror, which may overwrite a row with version 1.
         term = batch.primary_term
+        # A retry learns only that a unique index has not taken a row, and offers that row again.
+        refused: list[tuple[int, Refusal]] = [
+            (row, "conflict" if isinstance(reason, KeyRefusal) else reason) for row, reason in decision.failures
+        ]
         try:
             size = core.log.append(
                 ids,
@@ -459,7 +525,7 @@ class ShardWriter:
                 versions=versions,
                 is_awaited=is_awaited,
                 operation=batch.operation,
-                refused=decision.failures,
+                refused=refused,
             )
         except OSError as error:
             raise self._on_append_error(error) from error
@@ -470,7 +536,7 @@ class ShardWriter:
                 first_seq_no=first_seq_no,
                 primary_term=term,
                 versions=versions,
-                refused=decision.failures,
+                refused=refused,
             )
         self._apply(decision, ids, rows, first_seq_no, term, versions, size)
         return core.log.position
@@ -537,6 +603,7 @@ class ShardWriter:
                     operation=batch.operation and f"{batch.operation}/{first}",
                     is_mirrored=batch.is_mirrored,
                     versions=None if batch.versions is None else batch.versions[first:end],
+                    rule=batch.rule,
                 ),
                 is_awaited=False,
             )
@@ -605,6 +672,11 @@ class ShardWriter:
         state.active.index_pending_rows()
         if state.frozen is not None:
             state.frozen.index_pending_rows()
+
+
+def _describe_rules(layout: Layout) -> object:
+    """Return the parts of a table's definition that decide whether a row is accepted."""
+    return [key.signature for key in list_unique_keys(layout)], layout.definition.seal
 
 
 def _keyed_rows(batch: WriteBatch) -> pa.RecordBatch | None:

@@ -159,6 +159,7 @@ def make_shard_write(
         sent_ms_ago=sent_ms_ago,
         schema=schema,
         holder=get_holder(),
+        rule=writes.rule,
     )
 
 

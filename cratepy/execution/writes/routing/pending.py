@@ -18,6 +18,7 @@ from cratepy.execution.writes.routing.shard_batches import ShardBatch
 from cratepy.runtime.future import Future
 from cratepy.shards.primary.write_requests import ShardWritten
 from cratepy.shards.primary.writer import PrimaryWriter, as_outcome_unknown
+from cratepy.storage.operations import has_key_refusal
 from cratepy.storage.shard import Shard
 from cratepy.support.records import dataclass
 
@@ -74,14 +75,15 @@ def pending_remote_write(
     """Return a future for the outcome of a single-row write that was sent to a primary on another node.
 
     The outcome is that of ``outcome_of``, an error, InDoubt if the write may have been applied, or None if the routing
-    was stale and nothing was written.
+    was stale or a unique index has refused the row, and nothing was written.
     """
 
     def to_outcome(written: ShardWritten, error: BaseException | None) -> Outcome:
         try:
             if error is not None:
                 raise error
-            return outcome_of(bool(check_write_reply(written, shard_batch, node_id).failures))
+            failures = check_write_reply(written, shard_batch, node_id).failures
+            return None if has_key_refusal(failures) else outcome_of(bool(failures))
         except (PeerUnavailable, RequestTimeout):
             return InDoubt(resolve)
         except StaleRouting:

@@ -12,10 +12,12 @@ A local primary is written directly, without encoding or another task. Each othe
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import field
+from dataclasses import field, replace
 from functools import partial
 from typing import Final
 
+import msgspec
+import numpy as np
 import trio
 
 from cratepy import limits
@@ -45,6 +47,7 @@ from cratepy.execution.writes.routing.shard_batches import (
     reroute_after_resize,
     resolve_partition,
     split_by_shard,
+    take_rows,
 )
 from cratepy.execution.writes.routing.write_group import SharedStep
 from cratepy.model.catalog.schema import TableDefinition
@@ -55,7 +58,7 @@ from cratepy.runtime.clock import Clock
 from cratepy.shards.primary.local_primary import may_decide_writes
 from cratepy.shards.primary.write_requests import WRITE, ShardWritten, make_done_reply
 from cratepy.shards.primary.writer import PrimaryWriter
-from cratepy.storage.operations import WriteBatch, WriteResult
+from cratepy.storage.operations import KeyRefusal, WriteBatch, WriteResult, has_key_refusal
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.support.records import dataclass
@@ -70,7 +73,7 @@ class WriteReport:
     If requested, ``versions[i]`` is the (seq_no, primary_term, version) of a written row, and None for other rows.
     """
 
-    refused: dict[int, str] = field(default_factory=dict)
+    refused: dict[int, str | KeyRefusal] = field(default_factory=dict)
     errors: dict[int, CrateError] = field(default_factory=dict)
     versions: list[tuple[int, int, int] | None] = field(default_factory=list)
     #: The fewest operations that one of the written shards had before, or None if no shard has confirmed its rows.
@@ -142,7 +145,7 @@ class WriteRouter:
             local, remote = self._split_local_and_remote(self._split(writes))
         except PartitionUnknown:
             return None
-        if remote and only_if_new:
+        if (remote and only_if_new) or _needs_trial(writes, len(local) + len(remote)):
             return None
         batches = []
         for local_batch in local:
@@ -171,11 +174,35 @@ class WriteRouter:
         """
         if may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             await self._cluster.submit(KeepTable(writes.definition.uuid))
-        batches = await self.start(self._split(writes)) if started is None else started.batches
+        batches = await self._start_whole(writes) if started is None else started.batches
         if wants_versions:
             batches.report.versions = [None] * len(writes.ids)
         await self.finish([batches], waits_for_group=writes.kind == "insert")
         return batches.report
+
+    async def _start_whole(self, writes: RowWrites) -> StartedBatches:
+        """Start a write. If one batch can make the rows of others fail, first have all of them checked."""
+        shard_batches, rule = self._split(writes), writes.rule
+        if rule is None or not _needs_trial(writes, len(shard_batches)):
+            return await self.start(shard_batches)
+        refused = await self.try_write(writes)
+        failing = min((row for row, reason in refused.items() if rule.is_violation(reason)), default=None)
+        if failing is None:
+            return await self.start(shard_batches)
+        count = failing if rule.scope == "rest" else 0
+        kept = self._split(take_rows(writes, np.arange(count))) if count else []
+        batches = await self.start(kept)
+        batches.report.refused.update(dict.fromkeys(range(count, len(writes.ids)), "conflict"))
+        batches.report.refused[failing] = refused[failing]
+        return batches
+
+    async def try_write(self, writes: RowWrites) -> dict[int, str | KeyRefusal]:
+        """Return the rows that the shards of a table with unique indexes would refuse now. Nothing is written."""
+        assert writes.rule is not None
+        trial = replace(writes, rule=msgspec.structs.replace(writes.rule, is_trial=True))
+        batches = await self.start(self._split(trial))
+        await self.finish([batches], waits_for_group=False)
+        return batches.report.refused
 
     async def start(self, shard_batches: Sequence[ShardBatch]) -> StartedBatches:
         """Write those batches of one write that have local primaries. The caller must then call `finish`.
@@ -330,7 +357,7 @@ class WriteRouter:
     ) -> RowWriteResult:
         """Determine the result of an in-doubt single-row write by resending it with the same request id."""
         done = await self._make_retrying_write(shard_batch, op_id, sent_at).run()
-        return outcome_of(bool(done.failures))
+        return None if has_key_refusal(done.failures) else outcome_of(bool(done.failures))
 
     async def deliver_with_retries(self, shard_batch: ShardBatch, deliver: Deliver) -> ShardWritten:
         """Send a shard batch through ``deliver`` until its outcome is known. See `RetryingWrite.run`."""
@@ -488,6 +515,10 @@ class WriteRouter:
                 report.refused[position] = again.refused[at]
             elif report.versions:
                 report.versions[position] = again.versions[at]
+
+
+def _needs_trial(writes: RowWrites, batch_count: int) -> bool:
+    return batch_count > 1 and writes.rule is not None and writes.rule.scope != "row"
 
 
 def _sort_results(

@@ -20,7 +20,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.series_rows import SeriesRows
 from cratepy.shards.primary.series_messages import EncodedReferences, EncodedSeries, encode_series_rows
 from cratepy.storage.head.series_keys import SeriesIds
-from cratepy.storage.operations import WriteBatch
+from cratepy.storage.operations import ConflictRule, WriteBatch
 from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.rows.ids import IdArray, ids_at
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -46,6 +46,7 @@ class RowWrites:
     #: The ids of `SeriesRows` are `SeriesIds`, which are computed only if somebody reads them.
     rows: pa.RecordBatch | TupleRow | SeriesRows | None
     expected: Sequence[tuple[int, int] | None] | None = None
+    rule: ConflictRule | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +81,7 @@ class ShardBatch:
             has_new_ids=has_new_ids,
             checked_at=checked_at,
             holder=get_holder(),
+            rule=writes.rule,
         )
 
 
@@ -247,5 +249,6 @@ def _make_shard_batch(
         shards=(shard,),
         rows=rows,
         expected=None if expected is None else [expected[i] for i in indexes],
+        rule=writes.rule,
     )
     return ShardBatch(shard, indexes, shard_batch)

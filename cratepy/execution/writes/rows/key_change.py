@@ -73,7 +73,7 @@ def find_key_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> KeyCh
         changes, condition = update_changes(plan), read.filter
         sources = {column.id: column.source for column in read.columns}
     else:
-        conflict = insert_program(plan).conflict
+        conflict = insert_program(plan).conflict if plan.conflict and plan.conflict.handles_primary_key else None
         if conflict is None or not conflict.assignments or conflict.query is not None or plan.new_columns:
             return None
         changes, condition = conflict, None if conflict.condition is None else conflict.condition.expression

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import pyarrow as pa
 
@@ -16,7 +16,9 @@ from cratepy.model.cluster.series_placement import SeriesPlacement, find_series_
 from cratepy.model.settings.access_paths import AccessPath, PathScope, may_try
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.storage.head.series_keys import SeriesKey, find_series_key
+from cratepy.storage.index.unique_keys import UniqueKey, list_unique_keys
 from cratepy.storage.rows.missing_values import stored_field
+from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.key_recipes import KeyRecipe, find_key_recipe
 from cratepy.storage.text.fields import costly_fields
 from cratepy.support.records import dataclass
@@ -60,6 +62,7 @@ class TableLayout:
     shard_of: Callable[[str], int]
     #: The check for each column that holds objects, by name.
     known_objects: dict[str, KnownObjects]
+    unique_keys: Sequence[UniqueKey]
 
     def find_known_objects(self, scope: PathScope) -> dict[str, KnownObjects]:
         """Return ``known_objects``, or nothing if a statement has closed that path."""
@@ -120,4 +123,5 @@ def make_layout(definition: TableDefinition) -> TableLayout:
         has_costly_analyzers=bool(costly_fields(definition)),
         shard_of=shard_router(definition),
         known_objects={column.name: KnownObjects(column) for column in columns if holds_objects(column.type)},
+        unique_keys=list_unique_keys(Layout(definition)) if definition.unique_indexes else (),
     )

@@ -66,6 +66,7 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
+from cratepy.storage.operations import FailureScope
 from cratepy.storage.rows.missing_values import fill_missing, stored_field
 from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.support.records import dataclass
@@ -179,6 +180,9 @@ class WriteProgram:
     #: are replaced.
     conflict: Changes | None
     overwrites: bool = False
+    #: As in ``ConflictRule``.
+    arbiters: tuple[int, ...] | None = ()
+    failure_scope: FailureScope = "row"
     #: The ids of the rows of one block, in place of generated ones. A row whose id exists is skipped.
     ids: pa.StringArray | None = None
     #: If True, no row is written if one of the rows' partitions is blocked.
@@ -246,7 +250,7 @@ class WriteProgram:
 
 
 def insert_program(
-    plan: InsertPlan, *, targets: tuple[str, ...] | None = None, overwrites: bool = False
+    plan: InsertPlan, *, targets: tuple[str, ...] | None = None, overwrites: bool = False, scope: FailureScope = "row"
 ) -> WriteProgram:
     """Build the write program of an INSERT plan. COPY FROM passes the file's columns as ``targets``."""
     conflict = plan.conflict
@@ -271,6 +275,8 @@ def insert_program(
             plan.defaults,
         ),
         overwrites=overwrites,
+        arbiters=() if conflict is None else conflict.arbiters,
+        failure_scope=scope,
         new_columns=plan.new_columns,
         numbered=plan.numbered,
         table_columns=plan.table_columns,
@@ -480,6 +486,8 @@ def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | Non
     if plan.rows is None or plan.returning or plan.new_columns or plan.numbered:
         return None
     if not supports_single_row_routing(layout) or any(layout.key_leaves) or layout.has_costly_analyzers:
+        return None
+    if plan.conflict is not None and not plan.conflict.handles_primary_key:
         return None
     program = insert_program(plan)
     if program.find_conflict(layout) is not None or program.list_added_defaults(layout):

@@ -18,7 +18,7 @@ import msgspec
 from cratepy.errors import ColumnUnknown, Fault, NotNullViolation, SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.cut_keys import cut_inferred_warning, cut_key_warning, cuts_digits, has_finer_digits
 from cratepy.model.catalog.inferred_types import declared_type, takes_raw_values, widen
-from cratepy.model.catalog.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition, primary_key_name
+from cratepy.model.catalog.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter
 from cratepy.model.plan.plans import ComputedValues, ConflictAction, InsertPlan
@@ -26,6 +26,7 @@ from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.sequences import SequencesByColumn, SequenceTargets, extract_sequence_columns
 from cratepy.sql.analyze.dml.conflict_subqueries import build_conflict_query
+from cratepy.sql.analyze.dml.conflict_targets import find_arbiters
 from cratepy.sql.analyze.dml.literal_columns import convert_literal_columns, needs_analysis, to_values_query
 from cratepy.sql.analyze.dml.long_inserts import LongColumn, read_long_values
 from cratepy.sql.analyze.dml.targets import (
@@ -45,7 +46,6 @@ from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.coercion import NUMERIC_DIGITS_MAX, cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.key_types import remove_key_types
-from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.timestamp_precision import keep_micros
 from cratepy.sql.analyze.query.queries import QueryRelation, analyze_query, build_values, cast_output
 from cratepy.sql.analyze.query.scope import Scope
@@ -141,7 +141,9 @@ def analyze_insert(
     )
     conflict = conflict_query = None
     if node.conflict is not None:
+        arbiters = find_arbiters(context, table, node.conflict, node.alias)
         conflict, conflict_query = _analyze_on_conflict(context, table, added, node.conflict, node.alias)
+        conflict = msgspec.structs.replace(conflict, arbiters=arbiters)
     plan = InsertPlan(
         table_uuid=table.uuid,
         table=table.name,
@@ -536,17 +538,6 @@ def _analyze_on_conflict(
     alias: str | None,
 ) -> tuple[ConflictAction, AnalyzedQuery | None]:
     """Analyze ON CONFLICT. If DO UPDATE has subqueries, also return the query that computes them."""
-    names = [node.parts[-1] if isinstance(node, tree.Name) else format_syntax_node(node) for node in written.columns]
-    for name in names:
-        if table.column(split_path(name)[0]) is None:
-            raise ColumnUnknown(f"Column {name} unknown")
-    if written.columns and sorted(names) != sorted(table.primary_key):
-        raise SQLParseError(
-            f"Conflict target ({', '.join(names)}) did not match the primary key columns "
-            f"([{', '.join(table.primary_key)}])"
-        )
-    if written.constraint is not None and not (table.primary_key and written.constraint == primary_key_name(table)):
-        raise SQLParseError(f"Conflict target {written.constraint} is not the primary key of {table.name}")
     if written.assignments is None:
         return ConflictAction(), None
     if not written.columns and written.constraint is None:

@@ -67,15 +67,16 @@ def parse_insert_tail(cursor: Cursor) -> tuple[statement_tree.OnConflict | None,
     if cursor.take_words("on", "conflict"):
         constraint = cursor.name() if cursor.take_words("on", "constraint") else None
         columns = parse_parenthesized_list(cursor) if cursor.key == "(" and constraint is None else ()
+        target_where = parse_expression(cursor) if columns and cursor.take("where") else None
         cursor.expect("do")
         if cursor.take("nothing"):
-            conflict = statement_tree.OnConflict(columns, None, None, constraint)
+            conflict = statement_tree.OnConflict(columns, None, None, constraint, target_where)
         else:
             cursor.expect("update")
             cursor.expect("set")
             assignments = _parse_assignments(cursor)
             where = parse_expression(cursor) if cursor.take("where") else None
-            conflict = statement_tree.OnConflict(columns, assignments, where, constraint)
+            conflict = statement_tree.OnConflict(columns, assignments, where, constraint, target_where)
     return conflict, _parse_returning(cursor)
 
 

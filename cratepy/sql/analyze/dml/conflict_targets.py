@@ -1,0 +1,93 @@
+"""Finds the *arbiters* of ON CONFLICT: the primary key or the unique indexes whose conflicts the clause handles.
+
+As in PostgreSQL, they are all those with exactly the named columns and expressions, in any order. A partial index also
+needs each part of its condition in the WHERE of the target.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from cratepy.errors import ColumnUnknown, InvalidConflictTarget, UnsupportedFeature
+from cratepy.model.catalog.schema import TableDefinition, primary_key_name
+from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql
+from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.catalog.unique_placement import repeats_primary_key
+from cratepy.model.plan.expressions import Cast, Expression, conjuncts
+from cratepy.model.plan.plans import PRIMARY_KEY
+from cratepy.model.plan.walk import transform
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.expression.stored_expressions import parse_stored_sql, table_scope
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.statement_tree import OnConflict
+from cratepy.types.data_types import TEXT, TypeKind
+
+
+def find_arbiters(
+    context: Context, table: TableDefinition, written: OnConflict, alias: str | None
+) -> tuple[int, ...] | None:
+    """Return the arbiters as ``ConflictAction`` has them, or raise an error if the table has no such key."""
+    indexes = [index for index in table.unique_indexes if table.is_verified(index)]
+    if written.constraint is not None:
+        if table.primary_key and written.constraint == primary_key_name(table):
+            return (PRIMARY_KEY,)
+        found = [index for index in indexes if index.is_constraint and index.name == written.constraint]
+        if not found:
+            error = InvalidConflictTarget(
+                f"Conflict target {written.constraint} is not the primary key of {table.name}, nor one of its "
+                "enforced unique constraints"
+            )
+            error.sqlstate = "42704"  # PostgreSQL's undefined_object
+            raise error
+    elif written.columns:
+        names = [node.parts[-1] if type(node) is tree.Name else format_syntax_node(node) for node in written.columns]
+        for node, name in zip(written.columns, names, strict=True):
+            if isinstance(node, tree.Name | tree.Subscript) and table.column(split_path(name)[0]) is None:
+                raise ColumnUnknown(f"Column {name} unknown")
+        if sorted(names) == sorted(table.primary_key):
+            return (PRIMARY_KEY,)
+        found = [index for index in indexes if _is_named(context, table, index, written, alias)]
+        if not found:
+            raise InvalidConflictTarget(
+                f"Conflict target ({', '.join(names)}) did not match the primary key columns "
+                f"([{', '.join(table.primary_key)}])" + (" or a unique index and its WHERE" if indexes else "")
+            )
+    else:
+        # An agent skips the rows that it has sent before. It has to learn of any other row that is not stored.
+        return (PRIMARY_KEY,) if context.catalog.access.is_ingest else None
+    return tuple(PRIMARY_KEY if repeats_primary_key(table, index) else index.number for index in found)
+
+
+def _is_named(
+    context: Context, table: TableDefinition, index: SortedIndexDefinition, written: OnConflict, alias: str | None
+) -> bool:
+    """Return True if a target names an index. Both are read with the compatibility that the index was made with."""
+
+    def analyze(node: tree.Node) -> Expression:
+        analyzer = ExpressionAnalyzer(context, table_scope(context, table, alias)[0], clause="ON CONFLICT")
+        expression = analyzer.analyze(node)
+        if analyzer.applies:
+            raise UnsupportedFeature("A conflict target cannot have a subquery")
+        return expression
+
+    with context.in_utc(), context.with_compatibility(is_postgres=is_postgres_sql(index.keys[0].sql)):
+        keys = {_identify(analyze(parse_stored_sql(key.sql))) for key in index.keys}
+        if keys != {_identify(analyze(node)) for node in written.columns}:
+            return False
+        given = [] if written.target_where is None else conjuncts(analyze(written.target_where))
+        needed = [] if index.condition is None else conjuncts(analyze(parse_stored_sql(index.condition.sql)))
+    return set(map(_identify, needed)) <= set(map(_identify, given))
+
+
+def _identify(expression: Expression) -> bytes:
+    """Return equal bytes for equal expressions, such as ``lower(name)`` and a dump's ``lower((name)::text)``."""
+
+    def drop_cast(node: Expression) -> Expression:
+        if isinstance(node, Cast) and node.type == TEXT and node.argument.type.kind is TypeKind.TEXT:
+            return node.argument
+        return node
+
+    return msgspec.msgpack.encode(transform(expression, drop_cast))

@@ -1,0 +1,67 @@
+"""Searches a shard for two rows with the same key in a unique index, while writers go on.
+
+The sorted hashes of all segments and buffers are merged a slice at a time. Only where a hash repeats are rows read,
+in their latest versions. Writes that the index has checked add no duplicate, so the rows of one moment are enough.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Container, Iterator
+from typing import Final
+
+import numpy as np
+
+from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
+from cratepy.storage.core.shard_core import ShardCore
+from cratepy.storage.index.unique_keys import FAILED, HASH_BITS, Key, UniqueKey
+from cratepy.storage.unique.stored_keys import StoredKeys, hash_buffered_rows, list_buffered_rows, open_sections
+
+#: The hashes that are merged at a time.
+MERGED_HASHES_MAX: Final = 262_144
+
+#: Ascending hashes, the numbers of their rows, and the rows that are dead.
+_Run = tuple[memoryview, memoryview, Container[int]]
+
+
+def find_duplicate(core: ShardCore, index: SortedIndexDefinition) -> str | None:
+    """Return a key that two rows have, such as ``(a, b)=(1, 2)``. Raises the error of a failing expression."""
+    layout = core.layout
+    key = UniqueKey(index, layout)
+    with core.write_lock:
+        state = core.state
+        buffered = [(buffer, rows, buffer.dead.copy()) for buffer, rows in list_buffered_rows(state) if rows]
+    runs: list[_Run] = [
+        (words, positions, live.deletes or ())
+        for live in state.segments
+        for words, positions in open_sections(key, live.segment, layout, core.cache)
+    ]
+    for buffer, rows, dead in buffered:
+        hashes = np.concatenate([np.asarray(part, np.uint64) for part in hash_buffered_rows(key, buffer, rows, layout)])
+        order = hashes.argsort()
+        runs.append((hashes[order].data, (order + rows.start).data, dead))
+    for key_hash in _list_suspects(runs):
+        core.raise_if_unusable()
+        seen: set[Key | None] = set()
+        with core.write_lock, core.write_lock.waiting_for_disk():
+            for _, read_cell in StoredKeys(key, core.state, layout, core.cache).find(key_hash):
+                if (values := key.read(read_cell)) in seen and values is not None:
+                    return key.describe(read_cell)
+                seen.add(values)
+    return None
+
+
+def _list_suspects(runs: list[_Run]) -> Iterator[int]:
+    """Yield ``FAILED``, each hash that two live rows have, and the hashes between the slices."""
+    step, passed = MERGED_HASHES_MAX // (len(runs) + 1) + 1, FAILED
+    while runs and passed < 2**HASH_BITS:
+        yield passed  # Any number of rows may have this hash, so it belongs to no slice.
+        rests = [(bisect_right(run[0], passed), *run) for run in runs]
+        passed = min(words[at + step] if at + step < len(words) else 2**HASH_BITS for at, words, _, _ in rests)
+        slices = []
+        for at, words, positions, dead in rests:
+            end = bisect_left(words, passed)
+            hashes = np.asarray(words[at:end])
+            slices.append(hashes[[row not in dead for row in positions[at:end]]] if dead else hashes)
+        merged = np.sort(np.concatenate(slices))
+        yield from np.unique(merged[1:][merged[1:] == merged[:-1]]).tolist()
