@@ -5,7 +5,8 @@ Meanwhile, columns are added and tables are resized, snapshotted and restored (:
 materialized views follow the tables (:mod:`tests.chaos.views`). Other tables are rewritten and expire, a policy saves
 tables in an object store that fails, and another cluster subscribes to them. Every snapshot is restored into a fresh
 cluster (:mod:`tests.chaos.drills`). Partitions move to that store and back (:mod:`tests.chaos.cold`), and an agent
-sends samples (:mod:`tests.chaos.samples`). Workers compete for jobs, stock and counters (:mod:`tests.chaos.workers`).
+sends samples (:mod:`tests.chaos.samples`). Workers compete for jobs, stock and counters (:mod:`tests.chaos.workers`),
+and other clients for unique names (:mod:`tests.chaos.logins`).
 
 Every reply is recorded. Rows are checked two epochs after they were used and again at the end, and then all shard
 copies are compared. A failure prints the seed and the fault plan, and keeps the history and the logs. Requires root,
@@ -39,6 +40,8 @@ from tests.chaos.drills import Check, Drills
 from tests.chaos.faults import KINDS, REPLICAS, Round, first_ready, make_plan, run_round, wait_green
 from tests.chaos.history import Finding, History
 from tests.chaos.ledgers import Period
+from tests.chaos.logins import CHECKS as LOGIN_CHECKS
+from tests.chaos.logins import Logins
 from tests.chaos.operations import CHECKS, Operations
 from tests.chaos.retention import Events
 from tests.chaos.rewrites import Prices
@@ -160,10 +163,20 @@ class Run:
         self._archive = Archive(drills.counts)
         self._samples = Samples(drills.counts)
         self._workers = Workers(drills.counts, drills.failures)
+        self._logins = Logins(drills.counts)
         self._has_policy = "policy" not in without
         self._subscriber = None if "subscriber" in without else Subscriber(directory, [*REPLICAS], drills.failures)
         optional = (check for part, check in OPTIONAL.items() if part not in without)
-        self._checks = (*CHECKS, *COLD_CHECKS, *WORKER_CHECKS, "rewrites", "scrapes", "grown tables", *optional)
+        self._checks = (
+            *CHECKS,
+            *COLD_CHECKS,
+            *WORKER_CHECKS,
+            *LOGIN_CHECKS,
+            "rewrites",
+            "scrapes",
+            "grown tables",
+            *optional,
+        )
         others = [
             Activity(self._prices.rewrite, REWRITE_PAUSE_S, creates_shards=True),
             Activity(self._prices.write, WRITE_PAUSE_S),
@@ -173,6 +186,7 @@ class Run:
             Activity(self._archive.write, WRITE_PAUSE_S),
             Activity(self._archive.read, WATCH_PAUSE_S),
             Activity(self._archive.move, MOVE_PAUSE_S),
+            Activity(self._logins.race, WORKER_PAUSE_S),
             *self._workers.list_activities(pause_s=WORKER_PAUSE_S, resize_pause_s=2 * REWRITE_PAUSE_S),
             *([Activity(self._bucket.watch, 4 * WATCH_PAUSE_S)] if self._has_policy else []),
         ]
@@ -204,6 +218,7 @@ class Run:
             self._archive.create(self._session)
             self._samples.create(self._session, is_grouped=self._session.chance.random() < 1 / 2)
             self._workers.create(self._session)
+            self._logins.create(self._session)
             self._bucket.create_repository(self._session)
             wait_green(network)
             if self._subscriber is not None:
@@ -290,6 +305,7 @@ class Run:
         self._record_findings(self._history.check_final_state(first_ready(self._network), REPLICAS))
         self._check_copies()
         self._workers.finish(self._session)
+        self._logins.check(self._session)
         self._archive.finish(self._session, self._bucket.store)
         self._bucket.finish(self._session)
         self._raise_failures()

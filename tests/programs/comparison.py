@@ -24,6 +24,12 @@ NODE_SETTINGS = ("auth.host_based.enabled=true", "auth.host_based.config.0.metho
 USERS = ("crate", "app", "report")
 _STOCK = "(id int PRIMARY KEY, name text, amount int CHECK (amount < 1000000))"
 _TABLES = {"shop.stock": _STOCK, "archive.stock": _STOCK, "shop.tags": "(name text, n int CHECK (n < 1000000))"}
+_TABLES |= {
+    "shop.members": "(id int PRIMARY KEY, name text, desk int UNIQUE NULLS NOT DISTINCT, visits int DEFAULT 0)",
+    "shop.links": "(item int, name text, n int, CONSTRAINT one_link UNIQUE (item, name))",
+}
+#: The constraints of the members need one shard, and that of the links follows their routing.
+_SHARDS = {"shop.members": "", "shop.links": " CLUSTERED BY (item) INTO 3 SHARDS"}
 _ROLES = """
     CREATE ROLE reader; CREATE ROLE writer; CREATE ROLE stranger; CREATE USER app; CREATE USER report;
     GRANT reader, writer TO app, report;
@@ -52,7 +58,9 @@ class Database:
         self.is_postgres = is_postgres
         admin.execute("CREATE SCHEMA shop; CREATE SCHEMA archive")
         for name, columns in _TABLES.items():
-            admin.execute(f"CREATE TABLE {name} {columns}" + ("" if is_postgres else " CLUSTERED INTO 2 SHARDS"))
+            shards = "" if is_postgres else _SHARDS.get(name, " CLUSTERED INTO 2 SHARDS")
+            admin.execute(f"CREATE TABLE {name} {columns}{shards}")
+        admin.execute("CREATE UNIQUE INDEX ON shop.members (lower(name)) WHERE visits < 3")
         admin.execute(_ROLES)
         admin.execute(_POSTGRES_GRANTS if is_postgres else _GRANTS)
 

@@ -1,7 +1,7 @@
 """Writes seeded client programs that mix writes, queries, DDL, settings, roles, resets and transaction blocks.
 
-A program has no REFRESH. It avoids only what needs transactions: a statement that can fail writes at most one row, and
-a block that has written is committed.
+A program has no REFRESH. It avoids only what needs transactions: a statement that can fail writes at most one row
+unless its table has a unique constraint, and a block that has written is committed.
 """
 
 import random
@@ -100,6 +100,36 @@ FAILING_WRITES = {
     "update beyond the check": ("UPDATE stock SET amount = $1 WHERE id = $2", "Lk"),
     "two rows beyond the check": ("INSERT INTO tags VALUES ($1, $2), ($3, $4)", "nanL"),
 }
+_MEMBER = "INSERT INTO members (id, name, desk) VALUES ($1, $2, $3)"
+_LINK = "INSERT INTO links VALUES ($1, $2, $3)"
+UNIQUE_WRITES = {
+    "new member": (_MEMBER, "knk"),
+    "new member that returns": (_MEMBER + " RETURNING id, desk", "knk"),
+    "two members": (_MEMBER + ", ($4, upper($5), NULL)", "knkkn"),
+    "member unless any key exists": (_MEMBER + " ON CONFLICT DO NOTHING", "knk"),
+    "member unless the id exists": (_MEMBER + " ON CONFLICT (id) DO NOTHING", "knk"),
+    "member unless the desk is taken": (_MEMBER + " ON CONFLICT (desk) DO NOTHING RETURNING id", "knk"),
+    "upsert that takes a desk": (_MEMBER + " ON CONFLICT (id) DO UPDATE SET desk = excluded.desk", "knk"),
+    "upsert that keeps its desk": (_MEMBER + " ON CONFLICT (desk) DO UPDATE SET desk = excluded.desk", "knk"),
+    "upsert by a partial index": (
+        _MEMBER + " ON CONFLICT (lower(name)) WHERE visits < 3 DO UPDATE SET visits = members.visits + 2 RETURNING id",
+        "knk",
+    ),
+    "change of a desk": ("UPDATE members SET desk = $1 WHERE id = $2", "kk"),
+    "change of several members": ("UPDATE members SET name = upper($1) WHERE id > $2", "nk"),
+    "leaving and entering an index": ("UPDATE members SET visits = $1 WHERE id = $2", "ak"),
+    "freeing a desk": ("DELETE FROM members WHERE desk = $1", "k"),
+    "merge of a member": (
+        "MERGE INTO members USING (SELECT $1::int AS id, $2::int AS desk) AS new ON members.id = new.id WHEN MATCHED "
+        "THEN UPDATE SET desk = new.desk WHEN NOT MATCHED THEN INSERT (id, desk) VALUES (new.id, new.desk)",
+        "kk",
+    ),
+    "new link": (_LINK, "ana"),
+    "two links": (_LINK + ", ($4, $2, 0)", "anaa"),
+    "link that is replaced": (_LINK + " ON CONFLICT (name, item) DO UPDATE SET n = excluded.n", "ana"),
+    "link that counts": (_LINK + " ON CONFLICT ON CONSTRAINT one_link DO UPDATE SET n = links.n + $4", "anaa"),
+    "renaming links": ("UPDATE links SET name = $1 WHERE n >= $2", "na"),
+}
 QUERIES = {
     "read by key": ("SELECT name, amount FROM stock WHERE id = $1", "k"),
     "scan": ("SELECT id, amount FROM stock WHERE name <> $1 ORDER BY id", "n"),
@@ -132,7 +162,7 @@ class _Writer:
         options = (pick.choice((*SETTINGS, ("role", "writer"))),) if pick.random() < 0.3 else ()
         steps = self.load()
         parts = (self.change, self.failure, self.query, self.setting, self.role, self.reset, self.block, self.ddl)
-        for part in pick.choices(parts, (9, 2, 3, 2, 2, 3, 3, 0.25), k=length):
+        for part in pick.choices((*parts, self.unique), (9, 2, 3, 2, 2, 3, 3, 0.25, 4), k=length):
             steps += part()
         return Program(self.seed, self.user, options, tuple(steps))
 
@@ -159,6 +189,12 @@ class _Writer:
 
     def failure(self):
         return [self.draw(FAILING_WRITES, items_max=6)]
+
+    def unique(self):
+        """Return some rows for the tables with unique constraints, and writes that may conflict with them."""
+        members = self.draw({"load of members": (_MEMBER + " ON CONFLICT DO NOTHING", "knk")})
+        links = replace(self.draw({"load of links": (_LINK, "ana")}, items_max=6), copy_table="links")
+        return [members, links, *(self.draw(UNIQUE_WRITES, items_max=6) for _ in range(3))]
 
     def query(self):
         return [replace(self.draw(QUERIES, items_max=1), may_fail=False)]
@@ -217,6 +253,7 @@ class _Writer:
             "ALTER TABLE shop.extra ADD COLUMN note text DEFAULT 'none'",
             "ALTER TABLE shop.extra ADD CONSTRAINT positive CHECK (n >= 0)",
             "TRUNCATE shop.extra",
+            *(() if "PARTITIONED" in clause else ("ALTER TABLE shop.extra ADD UNIQUE (n)",)),
         )
         return [
             Step("ddl", "BEGIN READ WRITE"),
