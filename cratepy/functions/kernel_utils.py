@@ -27,6 +27,12 @@ class PartialResult:
     needs_fallback: np.ndarray
 
 
+def leave_nulls(values: pa.Array, *arguments: pa.Array) -> PartialResult:
+    """Leave the rows whose result is NULL to the row function, unless one of these arguments is NULL too."""
+    is_left, is_expected = to_mask(values.is_null()), null_mask(*arguments)
+    return PartialResult(values, is_left if is_expected is None else is_left & ~is_expected)
+
+
 def row_of_kernel(
     make_kernel: Callable[[tuple[DataType, ...], DataType], Callable[..., Any]],
 ) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:

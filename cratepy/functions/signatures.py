@@ -440,3 +440,5 @@ class TableFunctionDeclaration:
     rows: Callable[[Sequence[Any], tuple[DataType, ...]], Iterator[Row]]
     aliases: tuple[str, ...] = ()
     takes_arrays: bool = False
+    #: Chooses a kernel that gives a ``PartialResult`` of lists of rows, by the types of the arguments and of a row.
+    arrow: ArrowMaker | None = None

@@ -10,15 +10,19 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
 from cratepy.errors import RowOverflow, SQLParseError, UnsupportedFeature
 from cratepy.functions.scalar.arrays.elements import element_of, flatten_array
 from cratepy.functions.scalar.operators import array_depth
+from cratepy.functions.scalar.text.pattern_kernels import regexp_match_kernel
 from cratepy.functions.scalar.text.patterns import regexp_matches
 from cratepy.functions.scalar.text.splitting import string_to_array
+from cratepy.functions.scalar.text.string_kernels import string_to_array_kernel
 from cratepy.functions.signatures import Columns, Row, TableFunctionDeclaration, signatures
 from cratepy.functions.size_prediction import with_size_check
+from cratepy.functions.sliced_kernels import for_all_types
 from cratepy.model.catalog.keywords import KEYWORDS
 from cratepy.model.plan.expressions import Call, Cast, Literal
 from cratepy.types import intervals
@@ -207,12 +211,14 @@ TABLE_FUNCTIONS: Final[tuple[TableFunctionDeclaration, ...]] = (
         signatures=signatures("text,text -> text[]", "text,text,text -> text[]"),
         columns=_single_column("regexp_matches"),
         rows=_regexp_matches_rows,
+        arrow=for_all_types(partial(regexp_match_kernel, is_set=True)),
     ),
     TableFunctionDeclaration(
         name="string_to_table",
         signatures=signatures("text,text -> text", "text,text,text -> text"),
         columns=_single_column("string_to_table"),
         rows=_split_string,
+        arrow=for_all_types(string_to_array_kernel),
     ),
     TableFunctionDeclaration(
         name="_pg_expandarray",

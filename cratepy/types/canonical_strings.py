@@ -122,9 +122,12 @@ def _normalize_jsonb(document: Any, depth: int) -> Any:
         return {key: _normalize_jsonb(document[key], depth + 1) for key in keys}
     if isinstance(document, list):
         return [_normalize_jsonb(item, depth + 1) for item in document]
-    if isinstance(document, Decimal) and abs(document.adjusted()) <= JSONB_PLAIN_EXPONENT_MAX:
-        return msgspec.Raw(format(document, "f"))
-    return document
+    return spell_jsonb_number(document) if isinstance(document, Decimal) else document
+
+
+def spell_jsonb_number(number: Decimal) -> Decimal | msgspec.Raw:
+    """Prepare a number for the encoder, so that it has no exponent unless that is extreme."""
+    return msgspec.Raw(format(number, "f")) if abs(number.adjusted()) <= JSONB_PLAIN_EXPONENT_MAX else number
 
 
 def parse_jsonb(text: str) -> str:

@@ -11,13 +11,21 @@ import math
 import re
 from collections.abc import Callable
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 import numpy as np
+import orjson
+import pyarrow as pa
 
+from cratepy import limits
+from cratepy.types import lazy_compute as pc
 from cratepy.types.canonical_strings import json_text
-from cratepy.types.data_types import LONG_INTEGER, UNDEFINED, DataType, TypeKind, innermost
+from cratepy.types.data_types import LONG_INTEGER, REAL, UNDEFINED, DataType, TypeKind, innermost
+from cratepy.types.json_columns import AS_OBJECT, rewrite, unquote, write_values
+from cratepy.types.json_members import Members
+from cratepy.types.string_arrays import change_rows, find_rows, null_rows
 from cratepy.types.values import float32
 
 Convert = Callable[[Any], Any]
@@ -27,6 +35,14 @@ TYPED_NUMBER_KINDS: Final = frozenset({TypeKind.NUMERIC, TypeKind.REAL, TypeKind
 #: Python refuses to convert integers of more than 4,300 digits, and so do JSON decoders. These stay strings.
 _INTEGER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,4000})")
 _NUMBER: Final = re.compile(_INTEGER.pattern + r"(?:\.[0-9]+)?")
+#: Matches JSON that may have white space between its parts, or a key with needless escapes.
+_IRREGULAR: Final = r"[,:\[\]{}]\s|\s[,:\[\]{}]|\\[u/]"
+_QUOTED_INTEGER: Final = r'^"-?(?:0|[1-9][0-9]*)"$'
+_QUOTED_NUMBER: Final = r'^"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?"$'
+_NUMERIC_CHARS_MAX: Final = 4_000
+#: Converting an array has a fixed cost that fewer rows do not repay, and needs many times the size of its texts.
+_COLUMN_ROWS_MIN: Final = 64
+_COLUMN_BYTES_MAX: Final = 512 * limits.KIB
 
 
 def has_typed_numbers(data_type: DataType) -> bool:
@@ -41,6 +57,54 @@ def make_json_writer(data_type: DataType) -> Callable[[Any], str]:
     """Return the function that writes an object or an array as JSON text, in which numerics have all their digits."""
     convert = _make_converter(data_type, UNDEFINED, msgspec.Raw)
     return json_text if convert is None else lambda value: json_text(convert(value))
+
+
+def write_json_column(objects: pa.Array, data_type: DataType) -> pa.Array:
+    """Apply :func:`make_json_writer` to an array of objects. Only the typed numbers are rewritten in their texts."""
+    texts, write = objects.cast(pa.string()), make_json_writer(data_type)
+
+    def write_each(some: pa.Array) -> pa.Array:
+        return pa.array([text and write(AS_OBJECT(text)) for text in some.to_pylist()], pa.string())
+
+    if len(texts) < _COLUMN_ROWS_MIN:
+        return write_each(texts)
+    if texts.nbytes > _COLUMN_BYTES_MAX:
+        halves = texts[: len(texts) // 2], texts[len(texts) // 2 :]
+        return pa.concat_arrays([write_json_column(half, data_type) for half in halves])
+    irregular = find_rows(pc.match_substring_regex(texts, _IRREGULAR))
+    found = _convert_column(change_rows(texts, irregular, partial(rewrite, decode=AS_OBJECT)), data_type)
+    left = find_rows(pc.and_(found.is_null(), texts.is_valid()))
+    return change_rows(found, left, lambda _: write_each(texts.take(left)))
+
+
+def _convert_column(texts: pa.Array, source: DataType) -> pa.Array:
+    """Convert the JSON texts of values of a type. Give NULL for those that must be converted one by one."""
+    if source.kind == TypeKind.NUMERIC:
+        texts = null_rows(texts, find_rows(pc.greater(pc.binary_length(texts), _NUMERIC_CHARS_MAX)))
+        form = _QUOTED_INTEGER if source == LONG_INTEGER else _QUOTED_NUMBER
+        return change_rows(texts, find_rows(pc.match_substring_regex(texts, form)), unquote)
+    if source.kind == TypeKind.REAL:
+        return change_rows(texts, find_rows(pc.match_substring_regex(texts, r"^-?\d+[.eE]")), _shorten_reals)
+    members = Members(texts)
+    if source.kind != TypeKind.OBJECT:
+        indexes = np.flatnonzero(~members.has_key)
+        return members.replace_values(indexes, _convert_column(members.values.take(indexes), source.element or REAL))
+    names: dict[DataType, list[str]] = {}
+    for field in source.fields:
+        if innermost(field.type).kind in TYPED_NUMBER_KINDS or has_typed_numbers(field.type):
+            names.setdefault(field.type, []).append(field.name)
+    found = {kind: find_rows(pc.is_in(members.keys, write_values(keys))) for kind, keys in names.items()}
+    values = pa.concat_arrays([_convert_column(members.values.take(rows), kind) for kind, rows in found.items()])
+    order = np.argsort(indexes := np.concatenate(list(found.values())), kind="stable")
+    return members.replace_values(indexes[order], values.take(order))
+
+
+def _shorten_reals(texts: pa.Array) -> pa.Array:
+    doubles = texts.cast(pa.float64()).to_numpy()
+    with np.errstate(over="ignore"):
+        reals = np.nan_to_num(doubles.astype(np.float32))
+        short = np.array(orjson.loads(orjson.dumps(reals, option=orjson.OPT_SERIALIZE_NUMPY)), np.float64)
+        return write_values(np.where(short.astype(np.float32) == doubles, short, doubles).tolist())
 
 
 def make_type_remover(source: DataType, target: DataType) -> Convert:

@@ -42,7 +42,7 @@ class Unparsable(ValueError):
 _INTEGER: Final = re.compile(r"[+-]?[0-9]+")
 _DECIMAL: Final = re.compile(r"\s*+[+-]?(?:\d++\.?\d*+|\.\d+)(?:[eE][+-]?\d+)?\s*+")
 _NAN: Final = re.compile(r"\s*+[+-]?nan\(\w*+\)\s*+", re.IGNORECASE)
-_BOOLEANS: Final = {
+BOOLEANS: Final = {
     **dict.fromkeys(("t", "tr", "tru", "true", "y", "ye", "yes", "on", "1"), True),
     **dict.fromkeys(("f", "fa", "fal", "fals", "false", "n", "no", "of", "off", "0"), False),
 }
@@ -73,7 +73,7 @@ def parse_decimal(text: str) -> decimal.Decimal:
 
 
 def parse_boolean(text: str) -> bool:
-    value = _BOOLEANS.get(text.strip().lower())
+    value = BOOLEANS.get(text.strip().lower())
     if value is None:
         raise Unparsable(text)
     return value

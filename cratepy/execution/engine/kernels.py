@@ -20,7 +20,7 @@ import pyarrow as pa
 from cratepy.errors import CrateError, RowOverflow, SQLParseError
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, with_batch_check
 from cratepy.execution.engine.partitioning import take
-from cratepy.functions.kernel_utils import PartialResult, is_repeated, value_codes
+from cratepy.functions.kernel_utils import PartialResult, is_repeated, to_numbers, value_codes
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.runtime.abandonment import IS_ABANDONED, Abandoned
 from cratepy.runtime.loop_priority import give_way
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from datafusion import ScalarUDF
 
 _REPEATING_ROWS_MIN: Final = 256
+_SAMPLED_ROWS: Final = 1_024
 #: A row function lets the event loop go first once in this many rows.
 _ROWS_PER_TURN: Final = 8
 _ROUNDING: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP)
@@ -222,6 +223,29 @@ def once_per_distinct_value(kernel: Callable[..., Any]) -> Callable[..., Any]:
         return take(kernel(*(take(array, rows) for array in arrays)), indexes)
 
     return shortened
+
+
+def choose_by_repetition(for_repeated: Callable[..., Any], for_distinct: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a kernel that uses ``for_repeated`` if a sample of its first argument has few different strings."""
+
+    def kernel(*arrays: Any) -> Any:
+        is_sampled = arrays[0].type == pa.string_view() and len(arrays[0]) >= _SAMPLED_ROWS
+        # One value is most likely a constant, which says nothing about the other arguments.
+        is_repeating = is_sampled and 1 < len(value_codes(arrays[0][:_SAMPLED_ROWS]).unique()) <= _SAMPLED_ROWS // 2
+        return (for_repeated if is_repeating else for_distinct)(*arrays)
+
+    return kernel
+
+
+def leave_long_sets(fast: Callable[..., Any], rows_max: int) -> Callable[..., Any]:
+    """Wrap the kernel of a set-returning function, so that the row function cuts or refuses a set of too many rows."""
+
+    def kernel(*arrays: Any) -> PartialResult | None:
+        if (found := fast(*arrays)) is None:
+            return None
+        return PartialResult(found.values, found.needs_fallback | (to_numbers(found.values.value_lengths()) > rows_max))
+
+    return kernel
 
 
 def user_kernel(function: UserFunction, status: FragmentStatus) -> Callable[..., Any]:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.sliced_kernels import for_all_types
 from cratepy.types.canonical_strings import bytea_bytes, bytea_text, time_micros, time_text
 from cratepy.types.data_types import BYTEA, TIME, DataType
 from cratepy.types.temporal import MICROS_PER_DAY
@@ -18,7 +19,12 @@ _WRITE: Final[dict[DataType, Callable[[Any], str]]] = {
 
 
 def declare_on_decoded_values(
-    name: str, types: str, compute: Callable[..., Any], *, protocol_level: int = 0
+    name: str,
+    types: str,
+    compute: Callable[..., Any],
+    *,
+    protocol_level: int = 0,
+    kernel: Callable[..., Any] | None = None,
 ) -> Declaration:
     """Declare a function whose ``compute`` takes and returns ``bytea`` as bytes and ``time`` as microseconds."""
 
@@ -30,5 +36,8 @@ def declare_on_decoded_values(
         return row
 
     return Declaration(
-        name=name, signatures=signatures(*types.split("; "), protocol_level=protocol_level), row_of=row_of
+        name=name,
+        signatures=signatures(*types.split("; "), protocol_level=protocol_level),
+        row_of=row_of,
+        arrow=None if kernel is None else for_all_types(kernel),
     )

@@ -12,15 +12,19 @@ import re
 from collections.abc import Callable
 from typing import Any, Final
 
+from cratepy.functions.kernel_utils import leave_nulls
 from cratepy.functions.scalar.array_kernels import elements_at
 from cratepy.functions.scalar.arrays.elements import element_at
+from cratepy.functions.scalar.object_kernels import field_kernel, is_null_or_empty, list_keys, map_kernel
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.sliced_kernels import for_all_types, in_slices
 from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types.casts import cast_json_value, to_json_value
 from cratepy.types.data_types import JSON_TEXT_KINDS, TEXT, DataType, TypeKind, innermost
-from cratepy.types.object_numbers import make_json_writer, make_type_remover
+from cratepy.types.json_columns import AS_OBJECT, rewrite
+from cratepy.types.object_numbers import make_json_writer, make_type_remover, write_json_column
 
 #: Converts a value to the type of the call, in which some of its numerics and reals are plain JSON numbers.
 WITHOUT_TYPES: Final = "_without_types"
@@ -71,7 +75,9 @@ def _subscript_row(arguments: tuple[DataType, ...], result: DataType) -> Callabl
 
 
 def _subscript_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
-    """Return the Arrow kernel that reads array elements by index, or None for any other subscript."""
+    """Return the Arrow kernel that reads an element by its index or a field by its name, if there is one."""
+    if arguments[0].element is None and len(arguments) == 2:
+        return field_kernel(arguments[0], result)
     is_element = arguments[0].element == result and arguments[1].is_integer
     return (
         elements_at
@@ -107,6 +113,12 @@ def _object_json_row(arguments: tuple[DataType, ...], result: DataType) -> Calla
     return lambda values: [None if value is None else write(value) for value in values]
 
 
+def _object_json_arrow(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
+    if arguments[0].element is not None:
+        return None
+    return in_slices(lambda texts: leave_nulls(write_json_column(rewrite(texts, AS_OBJECT), arguments[0]), texts))
+
+
 def _concat_keys(left: Any, right: Any) -> Any:
     """Concatenate two arrays or merge two objects, of which one may be NULL. Join any other values as strings."""
     kinds = {type(value) for value in (left, right) if value is not None}
@@ -129,6 +141,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         aliases=("json_build_object", "jsonb_build_object"),
         signatures=signatures("text...,V... -> object", "-> object"),
         row_of=_map_row,
+        arrow=map_kernel,
         takes_null=True,
     ),
     Declaration(
@@ -145,18 +158,21 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         can_raise=_subscript_can_raise,
     ),
     Declaration(name=WITHOUT_TYPES, signatures=(), row_of=_without_types_row),
-    Declaration(name=OBJECT_JSON, signatures=(), row_of=_object_json_row),
+    Declaration(name=OBJECT_JSON, signatures=(), row_of=_object_json_row, arrow=_object_json_arrow),
     Declaration(
         name=OTHER_SPELLING,
         signatures=(),
         row=lambda value: list(map(_respell, value)) if type(value) is list else _respell(value),
     ),
     Declaration(name=CONCAT_KEYS, signatures=(), row=_concat_keys, takes_null=True),
-    Declaration(name="object_keys", signatures=signatures("object -> text[]"), row=lambda value: list(value)),
+    Declaration(
+        name="object_keys", signatures=signatures("object -> text[]"), row=list, arrow=for_all_types(list_keys)
+    ),
     Declaration(
         name="null_or_empty",
         signatures=signatures("object -> boolean", "E[] -> boolean"),
         row=_null_or_empty,
+        arrow=for_all_types(is_null_or_empty),
         takes_null=True,
     ),
 )

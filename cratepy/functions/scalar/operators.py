@@ -20,6 +20,7 @@ from typing import Any, Final
 from cratepy.functions.kernel_utils import PartialResult
 from cratepy.functions.scalar.array_kernels import COMPARISONS, quantified_kernel
 from cratepy.functions.scalar.ip_addresses import in_network, in_network_kernel, make_address_comparison
+from cratepy.functions.scalar.object_kernels import concatenation_kernel
 from cratepy.functions.scalar.time.datetime_kernels import interval_lengths
 from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, signatures
 from cratepy.types import lazy_compute as pc
@@ -346,6 +347,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ),
         row_of=_concat_row,
         sql=_concat_sql,
+        arrow=concatenation_kernel(keeps_null=True),
         takes_null=True,
         can_raise=False,
     ),

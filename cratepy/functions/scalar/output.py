@@ -12,18 +12,26 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from cratepy.functions.kernel_utils import PartialResult, leave_nulls
+from cratepy.functions.scalar.cast_kernels import cast_elements
+from cratepy.functions.scalar.json.building_kernels import find_writer
 from cratepy.functions.scalar.json.json_documents import to_document
+from cratepy.functions.scalar.text.format_kernels import fill_template
 from cratepy.functions.scalar.text.java_format import java_format
 from cratepy.functions.scalar.text.string_kernels import array_text_kernel
+from cratepy.functions.scalar.value_texts import find_output_writer
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.sliced_kernels import in_slices
+from cratepy.types.array_casts import Kernel
 from cratepy.types.array_format import array_text
 from cratepy.types.canonical_strings import document_text
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT, DataType, TypeKind, innermost
 from cratepy.types.display_scales import with_display_scales
 from cratepy.types.float_format import float_texts, postgres_float_text
 from cratepy.types.postgres_output import output_text
+from cratepy.types.string_arrays import find_rows, null_rows
 from cratepy.types.time_formatting import postgres_interval_text
-from cratepy.types.time_zones import require_zone
+from cratepy.types.time_zones import TimeZone, require_zone
 
 #: The parsed lists of display scales for each row function. One call has the same list in every row.
 DISPLAY_SCALES_CACHED_MAX: Final = 1
@@ -86,10 +94,37 @@ def _format_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[
     return fill
 
 
+def _output_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    scaled = _scaled_types(arguments[:1])
+
+    def find(source: DataType, target: DataType, zone: TimeZone | None) -> Kernel | None:
+        if source.element is not None and target.element is not None:
+            inner = find(source.element, target.element, zone)
+            return inner and partial(cast_elements, inner)
+        write = find_writer(source, target, zone) if target.kind == TypeKind.JSON else find_output_writer(source, zone)
+        return None if write is None else lambda array: null_rows(write(array), find_rows(array.is_null()))
+
+    def kernel(values: Any, zones: Any, scales: Any) -> PartialResult | None:
+        write = find(scaled(scales[0].as_py())[0], result, require_zone(zones[0].as_py()))
+        return None if write is None else leave_nulls(write(values), values)
+
+    return in_slices(kernel) if find(arguments[0], result, None) else None
+
+
+def _format_arrow(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    scaled = _scaled_types(arguments[3:])
+
+    def kernel(zones: Any, scales: Any, *arrays: Any) -> PartialResult | None:
+        find = partial(find_output_writer, zone=require_zone(zones[0].as_py()))
+        return fill_template(scaled(scales[0].as_py()), *arrays, is_postgres=True, find_writer=find)
+
+    return in_slices(kernel)
+
+
 #: OUTPUT and FORMAT_OUTPUT have no signature, so that no statement can call them with constants that are not valid.
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    Declaration(name=OUTPUT, signatures=(), row_of=_output_row),
-    Declaration(name=FORMAT_OUTPUT, signatures=(), row_of=_format_row, takes_null=True),
+    Declaration(name=OUTPUT, signatures=(), row_of=_output_row, arrow=_output_arrow),
+    Declaration(name=FORMAT_OUTPUT, signatures=(), row_of=_format_row, arrow=_format_arrow, takes_null=True),
     Declaration(
         name="_postgres_text",
         signatures=signatures(*(f"{kind} -> text" for kind in ("boolean", "real", "double", "interval"))),

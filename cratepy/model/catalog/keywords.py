@@ -318,10 +318,10 @@ _RESERVED_IN_POSTGRES: Final = frozenset({
     "window",
 })  # fmt: skip
 
+#: The names that need quotes here or in PostgreSQL.
+QUOTED_WORDS: Final = frozenset({*RESERVED, *_RESERVED_IN_POSTGRES})
+
 
 def format_identifier(*parts: str) -> str:
     """Return a possibly qualified name as SQL text that both cratepy and PostgreSQL read, with only needed quotes."""
-    return ".".join(
-        quoted_name(part) if part in RESERVED or part in _RESERVED_IN_POSTGRES else quote_identifier(part)
-        for part in parts
-    )
+    return ".".join(quoted_name(part) if part in QUOTED_WORDS else quote_identifier(part) for part in parts)

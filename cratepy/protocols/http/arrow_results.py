@@ -11,7 +11,7 @@ import pyarrow as pa
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, is_text, stored_type, with_elements
 from cratepy.types.data_types import DataType
-from cratepy.types.object_numbers import has_typed_numbers, make_json_writer
+from cratepy.types.object_numbers import has_typed_numbers, write_json_column
 from cratepy.types.registry import definition_of
 from cratepy.types.sortable_numbers import decode_sortable_column
 
@@ -30,8 +30,7 @@ def convert_column(array: pa.Array, data_type: DataType) -> pa.Array:
     if data_type.element is not None:
         return with_elements(array, convert_column(array.flatten(), data_type.element))
     if has_typed_numbers(data_type):
-        write = make_json_writer(data_type)
-        array = pa.array([None if value is None else write(value) for value in from_arrow(array, data_type)])
+        array = write_json_column(array, data_type)
     if data_type.is_numeric and is_text(data_type):
         return decode_sortable_column(array)
     form = definition_of(data_type).in_results

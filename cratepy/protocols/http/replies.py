@@ -25,10 +25,11 @@ from cratepy.types.casts import has_time_form, to_json_value
 from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind, innermost
 from cratepy.types.display_scales import pad_number
 from cratepy.types.float_format import double_text
-from cratepy.types.object_numbers import has_typed_numbers, make_json_writer
+from cratepy.types.object_numbers import has_typed_numbers, make_json_writer, write_json_column
 from cratepy.types.registry import definition_of, http_type_id
 from cratepy.types.time_formatting import iso_8601_text
 from cratepy.types.time_zones import TimeZone
+from cratepy.types.wire_columns import documents_to_json
 from cratepy.types.wire_formats import document_to_json
 
 Convert = Callable[[Any], Any]
@@ -273,6 +274,16 @@ class JsonLines:
         ]
 
 
+class _TypedObjectConverter:
+    """Prepares an object with NUMERIC or REAL keys for orjson. A whole column of them has a faster way."""
+
+    def __init__(self, data_type: DataType) -> None:
+        self._write = make_json_writer(data_type)
+
+    def __call__(self, value: Any) -> orjson.Fragment:
+        return orjson.Fragment(self._write(value))
+
+
 def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) -> list[Any]:
     """Convert an Arrow column to a list of values that orjson serializes correctly."""
     if array.null_count == len(array):
@@ -281,6 +292,8 @@ def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) 
     is_long = len(array) > _FEW_ROWS or convert is document_to_json
     if is_long and convert is definition.to_json and definition.column_to_json is not None:
         return definition.column_to_json(array)
+    if is_long and isinstance(convert, _TypedObjectConverter):
+        return documents_to_json(write_json_column(array, data_type))
     values = from_arrow(array, data_type)
     if convert is None:
         return values
@@ -302,8 +315,7 @@ def _converter(data_type: DataType, *, iso_zone: TimeZone | None = None) -> Conv
         write = make_json_writer(data_type)
         return lambda value: orjson.Fragment(write(_with_iso_times(value, data_type, iso_zone)))
     if data_type.element is None and has_typed_numbers(data_type):
-        write = make_json_writer(data_type)
-        return lambda value: orjson.Fragment(write(value))
+        return _TypedObjectConverter(data_type)
     if data_type.element is not None:
         convert = _converter(data_type.element, iso_zone=iso_zone)
         return None if convert is None else lambda value: [None if v is None else convert(v) for v in value]

@@ -29,7 +29,7 @@ from cratepy.types.arrow import from_arrow, is_text
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.display_scales import pad_numbers
 from cratepy.types.float_format import float_texts
-from cratepy.types.object_numbers import has_typed_numbers
+from cratepy.types.object_numbers import has_typed_numbers, write_json_column
 from cratepy.types.registry import definition_of
 from cratepy.types.string_arrays import string_offsets, take_strings
 from cratepy.types.time_formatting import timestamp_texts
@@ -165,8 +165,8 @@ def fixed_array(data: bytes, count: int, width: int) -> pa.Array:
 def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool, styles: Styles | None = None) -> pa.Array:
     """Encode a column as an Arrow binary array of its wire bytes. NULLs stay NULL."""
     definition = definition_of(data_type)
-    if definition.codec is not None and definition.codec.is_verbatim and not has_typed_numbers(data_type):
-        return array.cast(pa.binary())
+    if definition.codec is not None and definition.codec.is_verbatim:
+        return (write_json_column(array, data_type) if has_typed_numbers(data_type) else array).cast(pa.binary())
     if is_binary:
         if (form := definition.number) is not None:
             fixed = form.encode(array).astype(form.dtype)

@@ -377,13 +377,13 @@ def test_sums_of_one_column_are_shared(session):
 
 def test_explain_names_what_runs_in_python(session):
     ((plan,),) = session.execute(
-        "EXPLAIN SELECT initcap(s), upper(s), date_format(id), split_part(s, ' ', 2) FROM facts"
+        "EXPLAIN SELECT unistr(s), upper(s), date_format(id), split_part(s, ' ', 2) FROM facts"
     )
-    assert plan.endswith("In Python, row by row: initcap")
+    assert plan.endswith("In Python, row by row: unistr")
     ((plan,),) = session.execute(
-        "EXPLAIN SELECT s::uuid, s::int, s LIKE ANY(['a%']), 'a' = ANY(string_to_array(s, ' ')) FROM facts"
+        "EXPLAIN SELECT s::ip, s::int, s LIKE ANY(['a%']), 'a' = ANY(string_to_array(s, ' ')) FROM facts"
     )
-    assert plan.endswith("In Python, row by row: text::uuid")
+    assert plan.endswith("In Python, row by row: text::ip")
 
 
 def test_explain_analyze_counts_the_rows_that_a_kernel_left_to_python(session):

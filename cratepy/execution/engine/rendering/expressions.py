@@ -34,8 +34,10 @@ from cratepy.execution.engine.kernels import (
     FragmentStatus,
     arrow_types,
     as_udf,
+    choose_by_repetition,
     encode_values,
     fallback_kernel,
+    leave_long_sets,
     once_per_distinct_value,
     row_kernel,
     user_kernel,
@@ -459,7 +461,10 @@ def _render_cast(expression: Cast, ctx: RenderContext) -> str:
         compute = (lambda value: try_convert(value, source, target)) if expression.is_try else convert_value
         slow = row_kernel(cast_name(source, target), compute, (source,), target, ctx.status, takes_null=False)
         slow = once_per_distinct_value(slow) if target.element is None else slow
-        return slow if fast is None else fallback_kernel(fast, slow, target)
+        if fast is None:
+            return slow
+        kernel = fallback_kernel(fast, slow, target)
+        return choose_by_repetition(once_per_distinct_value(kernel), kernel) if is_text(target) else kernel
 
     key = ("cast", source, target, expression.is_try, expression.is_implicit)
     name = ctx.add_kernel(key, make, arrow_types((source,)), arrow_type(target), is_light=fast is not None)
@@ -830,7 +835,8 @@ def render_kernel_call(
             return shortened(slow)
         if declaration.is_costly:
             return shortened(fallback_kernel(fast, slow, result))
-        return fallback_kernel(fast, shortened(slow), result)
+        kernel = fallback_kernel(fast, shortened(slow), result)
+        return choose_by_repetition(shortened(kernel), kernel)
 
     is_changing = declaration.volatility is Volatility.VOLATILE
     is_light = fast is not None and not declaration.is_costly
@@ -868,7 +874,11 @@ def render_set_call(expression: Expression, ctx: RenderContext) -> str:
 
     def make() -> Callable[..., Any]:
         if types:
-            return row_kernel(name, values, types, result, ctx.status, takes_null=True)
+            slow = row_kernel(name, values, types, result, ctx.status, takes_null=True)
+            fast = None if (choose := table_function_of(name).arrow) is None else choose(types, expression.type)
+            return (
+                slow if fast is None else fallback_kernel(leave_long_sets(fast, min(count, SET_ROWS_MAX)), slow, result)
+            )
         return lambda counter: encode_values([values() for _ in range(len(counter))], result)
 
     inputs = arrow_types(types) if types else [pa.float64()]

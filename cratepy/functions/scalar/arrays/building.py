@@ -10,7 +10,9 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import BadRequest, SQLParseError, UnsupportedFeature
+from cratepy.functions.scalar import list_kernels
 from cratepy.functions.scalar.arrays.elements import INDEX_MAX, declare_array_function
+from cratepy.functions.scalar.list_kernels import for_same_elements
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import DataType
@@ -99,13 +101,20 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="_array",
         signatures=signatures("E... -> E[]", "-> undefined[]"),
         row=lambda *items: list(items),
+        arrow=for_same_elements(list_kernels.of_items),
         takes_null=True,
     ),
     declare_array_function(
-        "array_append", "E[],E -> E[]", lambda _a, _r: lambda array, item: [*_or_empty(array), item]
+        "array_append",
+        "E[],E -> E[]",
+        lambda _a, _r: lambda array, item: [*_or_empty(array), item],
+        arrow=for_same_elements(list_kernels.join),
     ),
     declare_array_function(
-        "array_prepend", "E,E[] -> E[]", lambda _a, _r: lambda item, array: [item, *_or_empty(array)]
+        "array_prepend",
+        "E,E[] -> E[]",
+        lambda _a, _r: lambda item, array: [item, *_or_empty(array)],
+        arrow=for_same_elements(list_kernels.join),
     ),
     declare_array_function(
         "array_cat",
@@ -113,11 +122,27 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         lambda _a, _r: (
             lambda left, right: None if left is None and right is None else [*_or_empty(left), *_or_empty(right)]
         ),
+        arrow=for_same_elements(list_kernels.join_unless_null),
     ),
-    declare_array_function("array_slice", "E[],integer,integer -> E[]", lambda _a, _r: _slice),
+    declare_array_function(
+        "array_slice",
+        "E[],integer,integer -> E[]",
+        lambda _a, _r: _slice,
+        arrow=for_same_elements(list_kernels.cut, operands=1),
+    ),
     declare_array_function("array_set", ("E[],integer[],E[] -> E[]", "E[],integer,E -> E[]"), _set_row),
-    Declaration(name="array_unnest", signatures=signatures("E[][] -> E[]"), row=_unnest),
-    Declaration(name="trim_array", signatures=signatures("E[],integer -> E[]"), row=_trim),
+    Declaration(
+        name="array_unnest",
+        signatures=signatures("E[][] -> E[]"),
+        row=_unnest,
+        arrow=for_same_elements(list_kernels.flatten),
+    ),
+    Declaration(
+        name="trim_array",
+        signatures=signatures("E[],integer -> E[]"),
+        row=_trim,
+        arrow=for_same_elements(list_kernels.trim, operands=1),
+    ),
     Declaration(
         name="array_fill",
         signatures=signatures("E,integer[] -> E[]", "E,integer[],integer[] -> E[]"),

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from cratepy.functions.scalar.array_kernels import overlaps
+from cratepy.functions.scalar.arrays import searching_kernels as kernels
 from cratepy.functions.scalar.arrays.elements import element_of, flatten_array, item_key
+from cratepy.functions.scalar.arrays.searching_kernels import for_hashed_elements
 from cratepy.functions.scalar.operators import array_depth, make_comparator
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import DataType, TypeKind, innermost
@@ -64,9 +65,19 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         aliases=("op_&&",),
         signatures=signatures("E[],E[] -> boolean"),
         row_of=_overlap_row,
-        arrow=overlaps,
+        arrow=for_hashed_elements(kernels.overlaps),
     ),
     *map(_declare_array_order, ("<", "<=", ">", ">=")),
-    Declaration(name="_array_op_@>", signatures=signatures("E[],E[] -> boolean"), row_of=_contains_row),
-    Declaration(name="_array_op_<@", signatures=signatures("E[],E[] -> boolean"), row_of=_contained_row),
+    Declaration(
+        name="_array_op_@>",
+        signatures=signatures("E[],E[] -> boolean"),
+        row_of=_contains_row,
+        arrow=for_hashed_elements(lambda whole, part: kernels.is_contained(part, whole)),
+    ),
+    Declaration(
+        name="_array_op_<@",
+        signatures=signatures("E[],E[] -> boolean"),
+        row_of=_contained_row,
+        arrow=for_hashed_elements(kernels.is_contained),
+    ),
 )

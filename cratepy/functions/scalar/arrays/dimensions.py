@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from cratepy.functions.scalar.array_kernels import array_length_kernel, lengths
+from cratepy.functions.scalar.array_kernels import array_length_kernel, first_bound_kernel, lengths
 from cratepy.functions.scalar.arrays.elements import declare_array_function, flatten_array
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
@@ -78,7 +78,9 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         aliases=("array_length",),
         arrow=lambda _a, _r: array_length_kernel,
     ),
-    declare_array_function("array_lower", "E[],integer -> integer", _lower_row),
+    declare_array_function(
+        "array_lower", "E[],integer -> integer", _lower_row, arrow=lambda _a, _r: first_bound_kernel
+    ),
     _declare_shape("array_ndims", "integer", len),
     _declare_shape("array_dims", "text", lambda lengths: "".join(f"[1:{length}]" for length in lengths)),
     Declaration(
@@ -92,6 +94,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="_postgres_cardinality",
         signatures=signatures("E[] -> integer", protocol_level=13),
         row_of=_cardinality_row,
+        arrow=lambda arguments, _r: lengths if array_depth(arguments[0]) == 1 else None,
         can_raise=False,
     ),
 )

@@ -7,7 +7,7 @@ import operator
 from collections.abc import Callable
 from typing import Any, Final
 
-from cratepy.functions.scalar.array_kernels import min_max_kernel
+from cratepy.functions.scalar.array_kernels import min_max_kernel, sum_kernel
 from cratepy.functions.scalar.numbers.arithmetic import decimal_quotient
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import DataType, TypeKind
@@ -107,6 +107,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "numeric[] -> numeric", "double[] -> double", "real[] -> real", *(f"{n}[] -> bigint" for n in _NUMBERS)
         ),
         row_of=_sum_row,
+        arrow=sum_kernel(is_average=False),
     ),
     Declaration(
         name="array_avg",
@@ -114,10 +115,12 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "numeric[] -> numeric", "real[] -> real", "double[] -> double", *(f"{n}[] -> numeric" for n in _NUMBERS)
         ),
         row_of=_average_row,
+        arrow=sum_kernel(is_average=True),
     ),
     Declaration(
         name="collection_avg",
         signatures=signatures("numeric[] -> numeric", "double[] -> double"),
         row_of=_average_row,
+        arrow=sum_kernel(is_average=True),
     ),
 )

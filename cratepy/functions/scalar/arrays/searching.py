@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from cratepy.functions.scalar.arrays import searching_kernels as kernels
 from cratepy.functions.scalar.arrays.elements import declare_array_function, element_of, item_key
+from cratepy.functions.scalar.arrays.searching_kernels import for_hashed_elements
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import DataType
 
@@ -88,12 +90,31 @@ def _replace_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    declare_array_function("array_position", ("E[],E -> integer", "E[],E,integer -> integer"), _position_row),
-    Declaration(
-        name="array_positions", signatures=signatures("E[],E -> integer[]"), row_of=_positions_row, takes_null=True
+    declare_array_function(
+        "array_position",
+        ("E[],E -> integer", "E[],E,integer -> integer"),
+        _position_row,
+        arrow=for_hashed_elements(kernels.position),
     ),
-    declare_array_function("array_remove", "E[],E -> E[]", _remove_row),
-    Declaration(name="array_replace", signatures=signatures("E[],E,E -> E[]"), row_of=_replace_row, takes_null=True),
-    declare_array_function("array_unique", ("E[] -> E[]", "E[],E[] -> E[]"), _unique_row),
-    declare_array_function("array_difference", "E[],E[] -> E[]", _difference_row),
+    Declaration(
+        name="array_positions",
+        signatures=signatures("E[],E -> integer[]"),
+        row_of=_positions_row,
+        arrow=for_hashed_elements(kernels.positions),
+        takes_null=True,
+    ),
+    declare_array_function("array_remove", "E[],E -> E[]", _remove_row, arrow=for_hashed_elements(kernels.remove)),
+    Declaration(
+        name="array_replace",
+        signatures=signatures("E[],E,E -> E[]"),
+        row_of=_replace_row,
+        arrow=for_hashed_elements(kernels.replace),
+        takes_null=True,
+    ),
+    declare_array_function(
+        "array_unique", ("E[] -> E[]", "E[],E[] -> E[]"), _unique_row, arrow=for_hashed_elements(kernels.unique)
+    ),
+    declare_array_function(
+        "array_difference", "E[],E[] -> E[]", _difference_row, arrow=for_hashed_elements(kernels.difference)
+    ),
 )

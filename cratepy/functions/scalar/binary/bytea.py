@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.errors import BadRequest
+from cratepy.functions.scalar.binary import binary_kernels as kernels
 from cratepy.functions.scalar.binary.bit_strings import check_bit, check_index
 from cratepy.functions.scalar.decoded_values import declare_on_decoded_values
 from cratepy.functions.scalar.text.substrings import overlay
@@ -39,14 +40,17 @@ def _set_bit(data: bytes, index: int, bit: int) -> bytes:
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    *(declare_on_decoded_values(f"_bytea_{name}", "bytea -> integer", len) for name in ("length", "octet_length")),
+    *(
+        declare_on_decoded_values(f"_bytea_{name}", "bytea -> integer", len, kernel=kernels.count_bytes)
+        for name in ("length", "octet_length")
+    ),
     *(
         declare_on_decoded_values(
             f"_bytea_{name}", "bytea,integer -> bytea; bytea,integer,integer -> bytea", _substring
         )
         for name in ("substr", "substring")
     ),
-    declare_on_decoded_values("_bytea_op_||", "bytea,bytea -> bytea", bytes.__add__),
+    declare_on_decoded_values("_bytea_op_||", "bytea,bytea -> bytea", bytes.__add__, kernel=kernels.join),
     *(
         declare_on_decoded_values(f"_bytea_{name}", "bytea,bytea -> bytea", strip, protocol_level=13)
         for name, strip in (("btrim", bytes.strip), ("ltrim", bytes.lstrip), ("rtrim", bytes.rstrip))

@@ -9,9 +9,11 @@ from collections.abc import Callable
 from typing import Final
 
 from cratepy.errors import BadRequest, NotUtf8, SQLParseError
+from cratepy.functions.scalar.binary import binary_kernels as kernels
 from cratepy.functions.scalar.decoded_values import declare_on_decoded_values
 from cratepy.functions.scalar.text.declaring import declare_string_function
 from cratepy.functions.signatures import Declaration
+from cratepy.functions.sliced_kernels import in_slices
 from cratepy.model.settings.client_encodings import find_client_encoding, is_sql_ascii
 
 _BASE64: Final = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/=")
@@ -125,10 +127,10 @@ def _unescape_byte(match: re.Match[bytes]) -> bytes:
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    declare_string_function("encode", "text,text -> text", _encode),
-    declare_string_function("decode", "text,text -> text", _decode),
-    declare_on_decoded_values("_bytea_encode", "bytea,text -> text", _encode_bytes),
+    declare_string_function("encode", "text,text -> text", _encode, arrow=in_slices(kernels.encode)),
+    declare_string_function("decode", "text,text -> text", _decode, arrow=in_slices(kernels.decode)),
+    declare_on_decoded_values("_bytea_encode", "bytea,text -> text", _encode_bytes, kernel=kernels.encode),
     declare_on_decoded_values("convert", "bytea,text,text -> bytea", _convert_bytes),
-    declare_on_decoded_values("convert_from", "bytea,text -> text", _convert_encoding),
-    declare_on_decoded_values("convert_to", "text,text -> bytea", _convert_encoding),
+    declare_on_decoded_values("convert_from", "bytea,text -> text", _convert_encoding, kernel=kernels.convert_from),
+    declare_on_decoded_values("convert_to", "text,text -> bytea", _convert_encoding, kernel=kernels.convert_to),
 )

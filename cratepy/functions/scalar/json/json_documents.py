@@ -103,7 +103,13 @@ def _parse_path_step(document: Any, text: str | None) -> Any:
     """Return a path element as an integer index if the document is an array and the text is a number,
     else unchanged.
     """
-    return int(text) if isinstance(document, list) and text is not None and _INDEX.fullmatch(text) else text
+    index = parse_index(text) if isinstance(document, list) and text is not None else None
+    return text if index is None else index
+
+
+def parse_index(text: str) -> int | None:
+    """Return the array index that a path element spells, or None if it can only be a key."""
+    return int(text) if _INDEX.fullmatch(text) else None
 
 
 def descendant(document: Any, path: Sequence[str | None]) -> Any:

@@ -1,8 +1,8 @@
-"""Declares PostgreSQL's JSON operators and functions. They take ``json``, ``jsonb`` and objects, and run row by row.
+"""Declares PostgreSQL's JSON operators and functions. They take ``json``, ``jsonb`` and objects.
 
 ``_declare_scalar`` wraps an operation of ``json_documents``: it decodes the arguments into *documents* (Python's dicts,
 lists and scalars), and encodes the result. For ``'{"a": 1}'::jsonb ->> 'a'``, it calls ``child({"a": 1}, "a")`` and
-returns the text ``1``.
+returns the text ``1``. ``_KERNELS`` has the versions for whole arrays.
 """
 
 from __future__ import annotations
@@ -10,12 +10,19 @@ from __future__ import annotations
 import operator
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 from cratepy.errors import BadRequest
+from cratepy.functions.scalar.json import building_kernels as building
+from cratepy.functions.scalar.json import changing_kernels as changing
+from cratepy.functions.scalar.json import comparing_kernels as comparing
 from cratepy.functions.scalar.json import json_documents as documents
+from cratepy.functions.scalar.json import reading_kernels as reading
 from cratepy.functions.scalar.json.json_documents import document_to_sql_value, expect, to_document
-from cratepy.functions.signatures import Columns, Declaration, Row, TableFunctionDeclaration, signatures
+from cratepy.functions.scalar.json.reading_kernels import for_documents
+from cratepy.functions.signatures import ArrowMaker, Columns, Declaration, Row, TableFunctionDeclaration, signatures
+from cratepy.functions.sliced_kernels import for_all_types
 from cratepy.types.canonical_strings import document_text, jsonb_text
 from cratepy.types.data_types import JSON, JSONB, TEXT, DataType
 from cratepy.types.memory_checks import check_result
@@ -23,7 +30,33 @@ from cratepy.types.value_sizes import parsed_bytes
 from cratepy.types.values import jsonb_sort_key
 
 _EMPTY_CONTAINER: Final = re.compile(r"^( *+)(.*[\[{])([\]}],?)$", re.MULTILINE)
+_ORDERS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _NULL_TREATMENTS: Final = ("use_json_null", "delete_key", "return_target", "raise_exception")
+#: The kernel of each function. A name with ``json`` stands for the one with ``jsonb`` too.
+_KERNELS: Final[dict[str, ArrowMaker]] = {
+    **dict.fromkeys(("op_->", "op_->>"), for_documents(reading.child)),
+    **dict.fromkeys(
+        ("op_#>", "op_#>>", "json_extract_path", "json_extract_path_text"), for_documents(reading.descendant)
+    ),
+    **dict.fromkeys(("op_?", "op_?|", "json_exists", "json_exists_any"), for_documents(reading.has_keys)),
+    **dict.fromkeys(("op_?&", "json_exists_all"), for_documents(partial(reading.has_keys, needs_all=True))),
+    "json_typeof": for_documents(reading.type_names),
+    "json_array_length": for_documents(reading.array_lengths),
+    "op_@>": for_all_types(comparing.contains),
+    "op_<@": for_all_types(lambda part, whole: comparing.contains(whole, part)),
+    **{f"_json_op_{symbol}": for_all_types(partial(comparing.compare, test)) for symbol, test in _ORDERS.items()},
+    "_json_op_||": for_all_types(changing.merge),
+    "_json_op_-": for_all_types(changing.delete_items),
+    "op_#-": for_all_types(changing.delete_path),
+    "json_set": for_all_types(partial(changing.put_at_path, replaces=True)),
+    "json_insert": for_all_types(partial(changing.put_at_path, replaces=False)),
+    "json_strip_nulls": for_documents(changing.strip_nulls),
+    "to_json": building.conversion_kernel,
+    "json_build_array": building.array_kernel,
+    "_whole_row": building.object_kernel,
+    "_json_of_items": building.items_kernel,
+    "_json_of_pairs": for_documents(building.pairs_kernel),
+}
 
 
 def _declare_scalar(name: str, types: str, compute: Callable[..., Any], *, takes_null: bool = False) -> Declaration:
@@ -39,7 +72,8 @@ def _declare_scalar(name: str, types: str, compute: Callable[..., Any], *, takes
         )
 
     texts = dict.fromkeys(text.replace("J", kind) for text in types.split("; ") for kind in ("json", "jsonb"))
-    return Declaration(name=name, signatures=signatures(*texts), row_of=row_of, takes_null=takes_null)
+    kernel = _KERNELS.get(name.replace("jsonb", "json"))
+    return Declaration(name=name, signatures=signatures(*texts), row_of=row_of, arrow=kernel, takes_null=takes_null)
 
 
 def _declare_scalars(kind: str) -> Iterator[Declaration]:
@@ -119,13 +153,14 @@ def _declare_conversion(name: str, parameter: str) -> Declaration:
         name=name,
         signatures=signatures(f"{parameter} -> json") + signatures(f"{parameter},boolean -> json", protocol_level=13),
         row_of=lambda arguments, _result: lambda *values: convert(*map(to_document, values, arguments)),
+        arrow=building.conversion_kernel,
     )
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     *_declare_scalars("json"),
     *_declare_scalars("jsonb"),
-    *map(_declare_comparison, ("<", "<=", ">", ">="), (operator.lt, operator.le, operator.gt, operator.ge)),
+    *map(_declare_comparison, _ORDERS, _ORDERS.values()),
     _declare_scalar("op_->", "J,text -> J; J,integer -> J", documents.child),
     _declare_scalar("op_->>", "J,text -> text; J,integer -> text", documents.child),
     _declare_scalar("op_#>", "J,text[] -> J", documents.descendant),
@@ -182,6 +217,7 @@ def _declare_table_function(
         signatures=signatures(f"{kind.name} -> record"),
         columns=lambda *_: columns,
         rows=rows,
+        arrow=reading.make_set_kernel(columns),
     )
 
 

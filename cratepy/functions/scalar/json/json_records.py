@@ -7,10 +7,12 @@ defines from them (``sql.analyze.query.record_functions``).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 from cratepy.errors import FunctionUnknown
 from cratepy.functions.scalar.json.json_documents import document_to_sql_value, expect, to_document
+from cratepy.functions.scalar.json.reading_kernels import for_documents, list_objects, record_field_kernel
 from cratepy.functions.signatures import Declaration, Row, TableFunctionDeclaration, signatures
 from cratepy.types.casts import convert
 from cratepy.types.data_types import JSON, JSON_TEXT_KINDS, JSONB, TEXT, DataType, TypeKind
@@ -78,6 +80,7 @@ def _declare_to_record(kind: DataType, *, is_set: bool) -> TableFunctionDeclarat
         signatures=signatures(f"{kind.name} -> {kind.name}"),
         columns=lambda _arguments, _result: (("value", kind),),
         rows=rows,
+        arrow=for_documents(partial(list_objects, is_set=is_set)),
     )
 
 
@@ -96,7 +99,7 @@ def _declare_populate_recordset(kind: DataType) -> TableFunctionDeclaration:
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     #: Without a signature, only the analyzer can call it.
-    Declaration(name="_json_field", signatures=(), row_of=_field_row),
+    Declaration(name="_json_field", signatures=(), row_of=_field_row, arrow=record_field_kernel),
     *(
         Declaration(
             name=f"{kind}_populate_record",

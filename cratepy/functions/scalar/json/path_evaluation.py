@@ -29,7 +29,7 @@ from cratepy.types.values import EXACT_CONTEXT, truncate_near_bigint
 JSON_PATH_STEPS_MIN: Final = 20_000
 JSON_PATH_STEPS_PER_CHARACTER: Final = 16
 
-_COMPARE: Final[dict[str, Callable[[Any, Any], bool]]] = {
+COMPARE: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "==": operator.eq, "!=": operator.ne, "<>": operator.ne,
     "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge,
 }  # fmt: skip
@@ -220,10 +220,10 @@ def _test_pair(kind: str, left: Any, right: Any) -> bool | None:
     if kind == "starts with":
         return left.startswith(right) if isinstance(left, str) and isinstance(right, str) else None
     if left is None or right is None:
-        return _COMPARE[kind](0, 0) if left is right else kind in ("!=", "<>")
+        return COMPARE[kind](0, 0) if left is right else kind in ("!=", "<>")
     if type_of(left) != type_of(right) or isinstance(left, dict | list):
         return None
-    return _COMPARE[kind](left, right)
+    return COMPARE[kind](left, right)
 
 
 def _call_method(name: str, item: Any) -> Iterable[Any]:

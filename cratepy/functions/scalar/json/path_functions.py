@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.functions.scalar.json.json_documents import expect, to_document
 from cratepy.functions.scalar.json.path_evaluation import Evaluation, PathMismatch
+from cratepy.functions.scalar.json.path_kernels import path_kernel
 from cratepy.functions.scalar.json.path_parser import parse_path
 from cratepy.functions.signatures import Declaration, Row, Signature, TableFunctionDeclaration, signatures
 from cratepy.functions.size_prediction import with_size_check
+from cratepy.functions.sliced_kernels import for_all_types
 from cratepy.types.canonical_strings import jsonb_text
 from cratepy.types.data_types import JSONB, DataType, array_of
 from cratepy.types.memory_checks import check_result
@@ -75,7 +78,11 @@ def _signatures(result: str) -> tuple[Signature, ...]:
 
 def _declare(name: str, result: str, compute: Callable[[Evaluation, bool], Any]) -> Declaration:
     return Declaration(
-        name=f"jsonb_path_{name}", signatures=_signatures(result), row=_make_row(compute), is_costly=True
+        name=f"jsonb_path_{name}",
+        signatures=_signatures(result),
+        row=_make_row(compute),
+        arrow=for_all_types(partial(path_kernel, name)),
+        is_costly=True,
     )
 
 
@@ -92,5 +99,6 @@ TABLE_FUNCTIONS: Final = (
         signatures=_signatures("jsonb"),
         columns=lambda _arguments, _result: (("jsonb_path_query", JSONB),),
         rows=_query_rows,
+        arrow=for_all_types(partial(path_kernel, "query")),
     ),
 )

@@ -11,6 +11,9 @@ import pyarrow as pa
 from cratepy.errors import BadRequest, SQLParseError
 from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, to_mask
 from cratepy.functions.scalar.text.declaring import declare_string_function
+from cratepy.functions.scalar.text.string_kernels import (
+    chr_kernel,
+)
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
 from cratepy.types.normal_forms import normalize
@@ -71,7 +74,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql="CAST(ascii({0}) AS INT)",
         can_raise=False,
     ),
-    declare_string_function("chr", "integer -> text", _chr),
+    declare_string_function("chr", "integer -> text", _chr, arrow=chr_kernel),
     Declaration(name="unistr", signatures=signatures("text -> text"), row=_unescape_unicode),
     Declaration(
         name="normalize",

@@ -6,8 +6,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from cratepy.functions.scalar.text.format_kernels import fill_template
 from cratepy.functions.scalar.text.java_format import java_format
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.sliced_kernels import in_slices
 from cratepy.types.data_types import INTEGER, DataType
 
 _FORMAT_SIGNATURES: Final = signatures("text,V... -> text") + signatures("text -> text", protocol_level=13)
@@ -31,11 +33,18 @@ def _hex_sql(arguments: tuple[DataType, ...], _result: DataType) -> str:
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    Declaration(name="format", signatures=_FORMAT_SIGNATURES, row_of=_format_row, takes_null=True),
+    Declaration(
+        name="format",
+        signatures=_FORMAT_SIGNATURES,
+        row_of=_format_row,
+        arrow=lambda arguments, _result: in_slices(partial(fill_template, arguments[1:])),
+        takes_null=True,
+    ),
     Declaration(
         name="_postgres_format",
         signatures=_FORMAT_SIGNATURES,
         row_of=partial(_format_row, is_postgres=True),
+        arrow=lambda arguments, _result: in_slices(partial(fill_template, arguments[1:], is_postgres=True)),
         takes_null=True,
     ),
     Declaration(

@@ -22,7 +22,7 @@ from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import INTEGER_KINDS, DataType, TypeKind
 from cratepy.types.temporal import TICKS_PER_DAY, TICKS_PER_SECOND, civil_from_days
 
-_SPECIFIER: Final = re.compile(r"%(?:(\d{1,99})\$)?([-#+ 0,(<]*+)(\d{1,99})?(?:\.(\d{1,99}))?([tT]?[a-zA-Z%])")
+SPECIFIER: Final = re.compile(r"%(?:(\d{1,99})\$)?([-#+ 0,(<]*+)(\d{1,99})?(?:\.(\d{1,99}))?([tT]?[a-zA-Z%])")
 _DATES: Final = {"Y": "{0:04d}", "m": "{1:02d}", "d": "{2:02d}", "H": "{3:02d}", "M": "{4:02d}", "S": "{5:02d}"}
 
 
@@ -52,7 +52,7 @@ def java_format(
             return _pad("%", flags, width)
         if conversion == "n":
             return "\n"
-        position = _argument_index(state, index, flags)
+        position = argument_index(state, index, flags)
         if not values or position >= len(values):
             raise SQLParseError(f"Format specifier '{match.group()}'")
         if conversion in ("I", "L") or (is_postgres and conversion == "s" and precision is None):
@@ -62,16 +62,16 @@ def java_format(
         return _pad(text, flags, width)
 
     _refuse_stray_percent(template)
-    return _SPECIFIER.sub(replaced, template)
+    return SPECIFIER.sub(replaced, template)
 
 
 def _refuse_stray_percent(template: str) -> None:
     """Raise SQLParseError if the template has a ``%`` that is not part of a format specifier."""
-    if "%" in _SPECIFIER.sub("", template):
+    if "%" in SPECIFIER.sub("", template):
         raise SQLParseError(f"Conversion = '%' in format '{template}'")
 
 
-def _argument_index(state: dict[str, int], index: str | None, flags: str) -> int:
+def argument_index(state: dict[str, int], index: str | None, flags: str) -> int:
     """Return the index of the argument that a specifier refers to, and update the running indexes in ``state``."""
     if "<" in flags:
         return state["last"]
@@ -222,7 +222,7 @@ def keep_earlier_exponents(template: str) -> str:
         sizes = template[match.end(2) : match.start(5)]
         return f"{through_flags},{sizes}{'E' if match[5].isupper() else 'e'}"
 
-    return _SPECIFIER.sub(rewrite, template)
+    return SPECIFIER.sub(rewrite, template)
 
 
 def _format_date_field(value: Any, data_type: DataType, letter: str) -> str:

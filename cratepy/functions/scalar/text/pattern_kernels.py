@@ -12,6 +12,7 @@ sent, but the kernel's ``PartialResult`` marks the rows that contain a newline, 
 from __future__ import annotations
 
 import functools
+import itertools
 import re
 from collections.abc import Callable
 from typing import Any, Final
@@ -21,12 +22,22 @@ import pyarrow as pa
 import regex
 
 from cratepy import limits
-from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, string_scalar, to_mask
+from cratepy.functions.kernel_utils import (
+    PartialResult,
+    as_large_string,
+    constant_value_of,
+    leave_nulls,
+    to_mask,
+    to_numbers,
+)
+from cratepy.functions.scalar.list_elements import Elements, build_lists
+from cratepy.functions.scalar.list_kernels import of_items
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.string_kernels import replacement_fits_batch
 from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.memory_checks import batch_bytes_max
+from cratepy.types.string_arrays import cut_strings, find_rows, null_matches, null_rows, string_bytes, take_strings
 
 _SPACE: Final = ord(" ")
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
@@ -40,6 +51,9 @@ _NOT_RE2: Final = re.compile(r"\(\?(?!:|i:)|[*+?}]\+|\{(?!\d+(,\d*)?\})")
 _LEADING_FLAGS: Final = re.compile(r"\(\?([ism]+)\)")
 #: Syntax with which a group may match the empty string, as in ``(a*)``, ``(a?)`` and ``(a|)``.
 _MAY_SKIP: Final = re.compile(r"[*^$]|(?<!\()\?|\{0|[(:|][|)]")
+_ESCAPE_CLASS_OR_GROUP: Final = re.compile(r"\\.|\[\^?+\]?+(?>\\.|[^\]])*+\]|\((?!\?)", re.DOTALL)
+#: Each group of a match may copy the whole string.
+_GROUPS_MAX: Final = 32
 _JAVA_GROUP: Final = re.compile(r"\$(\d)(?!\d)")
 #: The Turkish dotted and dotless I, which RE2 does not case-fold.
 _ODD_CASES: Final = "\u0130\u0131"
@@ -206,12 +220,70 @@ def regex_substring_kernel(texts: pa.Array, patterns: pa.Array, *, is_whole: boo
     """Apply ``substring(text FROM pattern)`` to an array, or return None if RE2's result might differ from ours.
 
     With ``is_whole``, the result is the whole match even if the pattern has groups.
-    Empty results are marked for fallback, because a group that took no part in the match must give NULL.
     """
-    pattern, given = _translate_for_re2(constant_value_of(patterns)), as_large_string(texts)
+    pattern, given = _translate_for_re2(constant_value_of(patterns)), texts.cast(pa.string())
     if pattern is None or pattern.may_repeat_empty:
         return None
-    wanted = pattern.source if pattern.groups and not is_whole else f"({pattern.source})"
-    matched = pc.if_else(pc.match_substring_regex(given, wanted), given, None)
-    found = pc.replace_substring_regex(matched, rf"\A(?s:.*?){wanted}(?s:.*)", r"\1")
-    return PartialResult(found, pattern.unsafe_rows(given) | to_mask(pc.equal(found, string_scalar(""))))
+    spans = _find_spans(given, pattern.source, 0 if is_whole else min(pattern.groups, 1))
+    return PartialResult(_cut_spans(given, spans.flatten()[0]), pattern.unsafe_rows(given))
+
+
+def regexp_instr_kernel(texts: pa.Array, patterns: pa.Array) -> PartialResult | None:
+    """Compute ``regexp_instr`` for a slice, or return None if RE2's result might differ from ours."""
+    if (pattern := _translate_for_re2(constant_value_of(patterns))) is None:
+        return None
+    before = _cut_spans(texts, _find_spans(texts, pattern.source, 0).flatten()[0], takes_prefix=True)
+    found = pc.add(pc.utf8_length(before), 1).fill_null(0)
+    return PartialResult(null_rows(found, find_rows(texts.is_null())), pattern.unsafe_rows(texts))
+
+
+def regexp_match_kernel(
+    texts: pa.Array, patterns: pa.Array, options: pa.Array | None = None, *, is_set: bool = False
+) -> PartialResult | None:
+    """Compute ``regexp_match`` for a slice or, with ``is_set``, the list of rows of ``regexp_matches``."""
+    letters = "" if options is None else constant_value_of(options)
+    if letters is None or letters.strip("gi" if is_set else "i"):
+        return None
+    pattern = _translate_for_re2(constant_value_of(patterns), ignores_case="i" in letters)
+    if pattern is None or pattern.may_repeat_empty or pattern.groups > _GROUPS_MAX:
+        return None
+    if "g" not in letters:
+        found = _list_groups(texts, pattern.source, pattern.groups)
+        found = build_lists(to_mask(found.is_valid()), found.drop_null()) if is_set else found
+        return PartialResult(found, pattern.unsafe_rows(texts))
+    if not pattern.can_search_rest:
+        return None
+    # With a NUL on either side of each match, every second piece between NULs is a match.
+    marked = pc.replace_substring_regex(null_matches(texts, r"\x00"), pattern.source, "\0\\0\0")
+    pieces = Elements(pc.split_pattern(marked, "\0"))
+    matches = pieces.values.filter((np.arange(len(pieces.values)) - pieces.starts[pieces.rows]) % 2 == 1)
+    found = _list_groups(matches, rf"\A{pattern.source}\z", pattern.groups) if pattern.groups else of_items(matches)
+    is_left = pattern.unsafe_rows(texts) | leave_nulls(marked, texts).needs_fallback
+    return PartialResult(build_lists(pieces.lengths // 2, found), is_left)
+
+
+def _list_groups(texts: pa.Array, source: str, groups: int) -> pa.Array:
+    spans = _find_spans(texts, source, groups)
+    return null_rows(of_items(*(_cut_spans(texts, group) for group in spans.flatten())), find_rows(spans.is_null()))
+
+
+def _find_spans(texts: pa.Array, source: str, groups: int) -> pa.Array:
+    """Return a struct with the start and length of the first ``groups`` groups, or of the whole match if that is 0."""
+    numbers = itertools.count()
+
+    def name_group(piece: re.Match[str]) -> str:
+        if piece[0] != "(":
+            return piece[0]
+        return f"(?P<g{number}>" if (number := next(numbers)) < groups else "(?:"
+
+    named = _ESCAPE_CLASS_OR_GROUP.sub(name_group, source)  # Arrow takes only groups with names.
+    return pc.extract_regex_span(texts, named if groups else f"(?P<whole>{named})")
+
+
+def _cut_spans(texts: pa.Array, spans: pa.Array, *, takes_prefix: bool = False) -> pa.Array:
+    """Return the part of each string at a span, or the part before it."""
+    (data, offsets), is_found = string_bytes(texts), to_mask(spans.is_valid())
+    starts, lengths = to_numbers(spans.flatten()).reshape(-1, 2).T
+    origins = offsets[:-1][is_found]
+    edges = (origins, origins + starts) if takes_prefix else (origins + starts, origins + starts + lengths)
+    return take_strings(cut_strings(data.data, *edges), is_found.cumsum() - 1, is_found)

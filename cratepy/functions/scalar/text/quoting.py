@@ -7,7 +7,9 @@ from typing import Final
 
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.text.declaring import declare_string_function
+from cratepy.functions.scalar.text.format_kernels import quote_literals, quote_names
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.sliced_kernels import for_all_types, in_slices
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.sql_text import quote_escaped
 
@@ -34,12 +36,15 @@ def _parse_ident(text: str, is_strict: bool = True) -> list[str]:
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    declare_string_function("quote_ident", "text -> text", format_identifier),
-    declare_string_function("quote_literal", "text -> text", lambda text: quote_escaped(text).lstrip()),
+    declare_string_function("quote_ident", "text -> text", format_identifier, arrow=in_slices(quote_names)),
+    declare_string_function(
+        "quote_literal", "text -> text", lambda text: quote_escaped(text).lstrip(), arrow=in_slices(quote_literals)
+    ),
     Declaration(
         name="quote_nullable",
         signatures=signatures("text -> text"),
         row=lambda text: "NULL" if text is None else quote_escaped(text).lstrip(),
+        arrow=for_all_types(lambda texts: quote_literals(texts).fill_null("NULL")),
         takes_null=True,
     ),
     declare_string_function("parse_ident", ("text -> text[]", "text,boolean -> text[]"), _parse_ident),

@@ -20,6 +20,8 @@ from cratepy.functions.scalar.text.pattern_kernels import (
     regex_split_kernel,
     regex_substring_kernel,
     regexp_count_kernel,
+    regexp_instr_kernel,
+    regexp_match_kernel,
     regexp_replace_kernel,
 )
 from cratepy.functions.scalar.text.patterns import (
@@ -31,6 +33,7 @@ from cratepy.functions.scalar.text.patterns import (
 )
 from cratepy.functions.scalar.text.regex_translation import FLAGS, translate_pattern
 from cratepy.functions.signatures import ArrowMaker, Declaration, Row, TableFunctionDeclaration, signatures
+from cratepy.functions.sliced_kernels import for_all_types, in_slices
 from cratepy.types.data_types import INTEGER, TEXT, DataType
 
 _translate_short: Final = functools.lru_cache(limits.TEMPLATES_CACHED_MAX)(translate_pattern)
@@ -165,6 +168,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         is_costly=True,
         signatures=signatures("text,text -> text[]", "text,text,text -> text[]"),
         row=_regexp_match,
+        arrow=for_all_types(regexp_match_kernel),
     ),
     Declaration(
         name="regexp_count",
@@ -187,6 +191,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "text,text,integer,integer,integer,text,integer -> integer",
         ),
         row=_regexp_instr,
+        arrow=lambda arguments, _result: in_slices(regexp_instr_kernel) if len(arguments) == 2 else None,
     ),
     Declaration(
         name="regexp_like",
@@ -224,5 +229,6 @@ TABLE_FUNCTIONS: Final = (
         signatures=signatures("text,text -> text", "text,text,text -> text"),
         columns=lambda _arguments, _result: (("regexp_split_to_table", TEXT),),
         rows=_split_rows,
+        arrow=_with_constant_pattern(regex_split_kernel),
     ),
 )

@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from cratepy.errors import BadRequest, SQLParseError
+from cratepy.functions.scalar.object_kernels import concatenation_kernel
 from cratepy.functions.scalar.text.declaring import as_view, declare_string_function
 from cratepy.functions.scalar.text.string_kernels import (
     array_to_string_kernel,
     concat_ws_kernel,
+    split_part_kernel,
     string_to_array_kernel,
 )
+from cratepy.functions.scalar.value_texts import find_text_writer
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.sliced_kernels import for_all_types, in_slices
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types.casts import cast_to_text
-from cratepy.types.data_types import TEXT, DataType, TypeKind
+from cratepy.types.data_types import DataType, TypeKind
 
 #: The operands in one chain of ``||``. The engine's parser allows only a few hundred levels.
 _CHAIN_MAX: Final = 16
@@ -79,6 +84,11 @@ def _array_to_string_row(arguments: tuple[DataType, ...], _result: DataType) -> 
     return array_to_string
 
 
+def _array_to_string_arrow(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
+    write = None if arguments[0].element is None else find_text_writer(arguments[0].element)
+    return None if write is None else in_slices(partial(array_to_string_kernel, write))
+
+
 def _concat_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None:
     """Return the engine SQL template for ``concat`` of strings as a chain of ``||``, or None for other types.
 
@@ -104,17 +114,23 @@ def _postgres_split_part(text: str, delimiter: str, index: int) -> str:
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    declare_string_function("split_part", "text,text,integer -> text", _split_part),
+    declare_string_function(
+        "split_part",
+        "text,text,integer -> text",
+        _split_part,
+        arrow=in_slices(partial(split_part_kernel, counts_back=False)),
+    ),
     Declaration(
         name="_postgres_split_part",
         signatures=signatures("text,text,integer -> text", protocol_level=13),
         row=_postgres_split_part,
+        arrow=for_all_types(partial(split_part_kernel, counts_back=True)),
     ),
     Declaration(
         name="string_to_array",
         signatures=signatures("text,text -> text[]", "text,text,text -> text[]"),
         row=string_to_array,
-        arrow=lambda arguments, _result: string_to_array_kernel if len(arguments) == 2 else None,
+        arrow=for_all_types(string_to_array_kernel),
         takes_null=True,
     ),
     Declaration(
@@ -122,6 +138,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("text,text -> text", "text... -> text", "E[],E[] -> E[]", "object,object -> object"),
         row_of=_concat_row,
         sql=_concat_sql,
+        arrow=concatenation_kernel(keeps_null=False),
         takes_null=True,
         can_raise=False,
     ),
@@ -137,7 +154,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="array_to_string",
         signatures=signatures("E[],text -> text", "E[],text,text -> text"),
         row_of=_array_to_string_row,
-        arrow=lambda arguments, _result: array_to_string_kernel if arguments[0].element == TEXT else None,
+        arrow=_array_to_string_arrow,
         takes_null=True,
     ),
 )

@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.text.declaring import as_view, declare_string_function
-from cratepy.functions.scalar.text.string_kernels import make_pad_kernel, replace_kernel
+from cratepy.functions.scalar.text.string_kernels import (
+    initcap_kernel,
+    pad_kernel,
+    repeat_kernel,
+    replace_kernel,
+    trim_kernel,
+)
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.sliced_kernels import in_slices
 from cratepy.resources.work_budget import spend_work
 
 #: Python's ``strip`` compares each character with all that it may remove, so more of them are looked up in a set.
@@ -117,7 +125,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     declare_string_function("lower", "text -> text", str.lower, sql=as_view("lower({0})"), can_raise=False),
     declare_string_function("upper", "text -> text", str.upper, sql=as_view("upper({0})"), can_raise=False),
-    declare_string_function("initcap", "text -> text", _initcap),
+    declare_string_function("initcap", "text -> text", _initcap, arrow=in_slices(initcap_kernel)),
     declare_string_function(
         "reverse", "text -> text", lambda text: text[::-1], sql=as_view("reverse({0})"), can_raise=False
     ),
@@ -125,15 +133,15 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         "lpad",
         ("text,integer -> text", "text,integer,text -> text"),
         lambda t, n, fill=" ": _pad(t, n, fill, left=True),
-        arrow=make_pad_kernel("lpad", limits.PADDED_CHARS_MAX),
+        arrow=in_slices(partial(pad_kernel, is_left=True)),
     ),
     declare_string_function(
         "rpad",
         ("text,integer -> text", "text,integer,text -> text"),
         lambda t, n, fill=" ": _pad(t, n, fill, left=False),
-        arrow=make_pad_kernel("rpad", limits.PADDED_CHARS_MAX),
+        arrow=in_slices(partial(pad_kernel, is_left=False)),
     ),
-    declare_string_function("repeat", "text,integer -> text", _repeat),
+    declare_string_function("repeat", "text,integer -> text", _repeat, arrow=in_slices(repeat_kernel)),
     Declaration(
         name="replace",
         signatures=signatures("text,text,text -> text"),
@@ -147,6 +155,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ("text -> text", "text,text -> text", "text,text,text -> text"),
         _trim,
         sql=lambda arguments, _result: as_view("btrim({args})") if len(arguments) < 3 else None,
+        arrow=in_slices(trim_kernel),
     ),
     declare_string_function(
         "btrim", ("text -> text", "text,text -> text"), _trim, sql=as_view("btrim({args})"), can_raise=False

@@ -9,7 +9,11 @@ from cratepy.errors import BadRequest, SQLParseError
 from cratepy.functions.scalar.text.declaring import as_view, declare_string_function
 from cratepy.functions.scalar.text.pattern_kernels import regex_substring_kernel
 from cratepy.functions.scalar.text.patterns import regexp_matches
+from cratepy.functions.scalar.text.string_kernels import (
+    overlay_kernel,
+)
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.sliced_kernels import for_all_types
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types.data_types import DataType, TypeKind
 
@@ -124,5 +128,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="overlay",
         signatures=signatures("text,text,integer -> text", "text,text,integer,integer -> text"),
         row=overlay,
+        arrow=for_all_types(overlay_kernel),
     ),
 )

@@ -1,0 +1,112 @@
+"""Provides the kernels that compare ``jsonb`` documents: ``@>``, ``<@`` and their order."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.functions.kernel_utils import PartialResult, is_repeated, leave_nulls, to_mask, to_numbers
+from cratepy.functions.scalar.list_elements import encode_with_rows, expand_ranges
+from cratepy.types import lazy_compute as pc
+from cratepy.types.json_columns import (
+    ARRAY,
+    BOOLEAN,
+    NUMBER,
+    OBJECT,
+    STRING,
+    UNSURE,
+    can_read_key,
+    kinds_of,
+    read_key,
+    unquote,
+)
+from cratepy.types.json_members import JSON_KERNEL_DEPTH_MAX, Members
+from cratepy.types.string_arrays import change_rows, concatenate, find_rows
+
+#: The elements of two arrays are compared in pairs if one has at most so many. The row function builds an index.
+_PAIRED_ELEMENTS_MAX: Final = 16
+_PAIRED_BYTES_MAX: Final = 8 * limits.MIB
+#: Up to so many keys of a constant object are looked up one by one, each only in the rows that still match.
+_LOOKED_UP_KEYS_MAX: Final = 8
+#: Matches a number of which a double may not tell the exact value.
+_INEXACT: Final = r".{16}|[eE]"
+#: In this order, AND is the minimum of the answers and OR is their maximum.
+_NO, _MAYBE, _YES = range(3)
+
+
+def compare_values(left: pa.Array, right: pa.Array) -> np.ndarray:
+    """Return -1, 0 or 1 for each pair in the order of nested ``jsonb`` values, or NaN if that needs their members."""
+    kinds, right_kinds = kinds_of(left), kinds_of(right)
+    signs: np.ndarray = np.sign(kinds - right_kinds).astype(float)
+    is_open = (signs == 0) & ~to_mask(pc.equal(left, right))
+    signs[is_open | (kinds == UNSURE) | (right_kinds == UNSURE)] = np.nan
+    if len(rows := np.flatnonzero(is_open & ((kinds == STRING) | (kinds == BOOLEAN)))):
+        signs[rows] = np.where(to_mask(pc.less(unquote(left.take(rows)), unquote(right.take(rows)))), -1, 1)
+    if len(rows := np.flatnonzero(is_open & (kinds == NUMBER))):
+        first, second = (to_numbers(side.take(rows).cast(pa.float64())) for side in (left, right))
+        signs[rows] = (first > second).astype(int) - (first < second)
+        if len(tied := rows[first == second]):
+            for side in (left, right):
+                signs[tied[find_rows(pc.match_substring_regex(side.take(tied), _INEXACT))]] = np.nan
+    return signs
+
+
+def compare(test: Callable[[Any, Any], Any], left: pa.Array, right: pa.Array) -> PartialResult:
+    """Compute a comparison operator, except between two different arrays or objects."""
+    signs = compare_values(left, right)
+    # On its own, an empty array precedes every other value.
+    by_emptiness = to_mask(pc.equal(right, "[]")).astype(int) - to_mask(pc.equal(left, "[]"))
+    answers = test(np.where(by_emptiness, by_emptiness, signs), 0)
+    return leave_nulls(pa.array(answers, mask=np.isnan(signs)), left, right)
+
+
+def contains(whole: pa.Array, part: pa.Array) -> PartialResult:
+    """Compute ``@>``. Only at the top can an array contain a bare scalar."""
+    bare = np.flatnonzero((kinds_of(whole) == ARRAY) & (kinds_of(part) < ARRAY))
+    answers = _contain(whole, change_rows(part, bare, lambda scalars: concatenate("[", scalars, "]")), 0)
+    return leave_nulls(pa.array(answers == _YES, mask=answers == _MAYBE), whole, part)
+
+
+def _contain(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
+    signs, kinds = compare_values(whole, part), kinds_of(whole)
+    answers = np.where(np.isnan(signs), _MAYBE, np.where(signs == 0, _YES, _NO))
+    is_open = (answers == _MAYBE) & (kinds == kinds_of(part)) & (depth < JSON_KERNEL_DEPTH_MAX)
+    for kind, test in ((OBJECT, _contain_objects), (ARRAY, _contain_arrays)):
+        if len(rows := np.flatnonzero(is_open & (kinds == kind))):
+            sides = (whole, part) if len(rows) == len(whole) else (whole.take(rows), part.take(rows))
+            answers[rows] = test(*sides, depth + 1)
+    return answers
+
+
+def _contain_objects(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
+    answers = np.full(len(whole), _YES)
+    if is_repeated(part):
+        wanted = Members(part[:1])
+        keys = unquote(wanted.keys[: _LOOKED_UP_KEYS_MAX + 1]).to_pylist()
+        if len(keys) <= _LOOKED_UP_KEYS_MAX and all(map(can_read_key, keys)):
+            for key, value in zip(keys, wanted.values, strict=True):
+                rows = np.flatnonzero(answers)
+                found = read_key(whole if len(rows) == len(whole) else whole.take(rows), key)
+                answers[rows] = np.minimum(answers[rows], _contain(found, pa.repeat(value, len(rows)), depth))
+            return answers
+    given, wanted = Members(whole), Members(part)
+    partners = pc.index_in(*map(pa.array, encode_with_rows(wanted.rows, wanted.keys, given.rows, given.keys)))
+    np.minimum.at(answers, wanted.rows, _contain(given.values.take(partners).fill_null(""), wanted.values, depth))
+    return answers
+
+
+def _contain_arrays(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
+    given, wanted = Members(whole), Members(part)
+    sizes = to_numbers(pc.binary_length(whole)) * wanted.counts + to_numbers(pc.binary_length(part)) * given.counts
+    is_paired = np.minimum(given.counts, wanted.counts) <= _PAIRED_ELEMENTS_MAX
+    is_paired &= (sizes * is_paired).cumsum() <= _PAIRED_BYTES_MAX
+    counts = (given.counts * is_paired)[wanted.rows]
+    candidates, sought = expand_ranges(given.offsets[wanted.rows], counts), np.repeat(np.arange(len(counts)), counts)
+    is_found, answers = np.full(len(counts), _NO), np.full(len(whole), _YES)
+    np.maximum.at(is_found, sought, _contain(given.values.take(candidates), wanted.values.take(sought), depth))
+    np.minimum.at(answers, wanted.rows, is_found)
+    return np.where(is_paired, answers, _MAYBE)

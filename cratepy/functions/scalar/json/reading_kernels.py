@@ -1,0 +1,196 @@
+"""Provides the kernels that read parts of JSON documents: ``->`` and its kin, key tests, and the sets of members.
+
+A part of a canonical ``jsonb`` text is canonical too, so it is cut out and never decoded.
+:mod:`cratepy.types.json_columns` explains what NULL and the empty string mean in the arrays of texts here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.kernel_utils import PartialResult, constant_value_of, leave_nulls, to_mask, to_numbers
+from cratepy.functions.scalar.cast_kernels import find_column_cast
+from cratepy.functions.scalar.json.json_documents import parse_index
+from cratepy.functions.scalar.list_elements import Elements, build_lists, is_in_same_row
+from cratepy.functions.signatures import ArrowMaker
+from cratepy.functions.sliced_kernels import in_slices
+from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import JSONB, TEXT, DataType, TypeKind
+from cratepy.types.json_columns import (
+    ARRAY,
+    AS_JSON,
+    MISSING,
+    OBJECT,
+    STRING,
+    UNSURE,
+    can_read_key,
+    kinds_of,
+    read_key,
+    rewrite,
+    unquote,
+    write_values,
+)
+from cratepy.types.json_members import JSON_KERNEL_DEPTH_MAX, Members
+from cratepy.types.string_arrays import change_rows, concatenate, find_rows, null_matches, null_rows, take_strings
+
+#: Matches a number that may be written differently once it has been decoded: ``1e-7`` or ``-0``.
+_UNSTABLE_NUMBER: Final = r"(?:^|[ \[])(?:-?[0-9.]+[eE][-+]?\d+|-0)(?:[,\]}]|$)"
+#: Matches ``json`` that the row function may refuse, although a decoder that skips its values does not.
+_UNREADABLE: Final = r"^$|\d{400}|[eE][-+]?\d{16}"
+_TYPE_NAMES: Final = (None, None, "null", "string", "number", "boolean", "array", "object")
+
+
+def for_documents(kernel: Callable[..., Any]) -> ArrowMaker:
+    """Return the factory of a kernel that takes the SQL types of its first argument and its result, and the arrays."""
+    return lambda arguments, result: in_slices(partial(kernel, arguments[0], result))
+
+
+def keep_stable(texts: pa.Array) -> pa.Array:
+    """Replace the ``jsonb`` texts that a row function might write differently by NULL."""
+    return null_matches(texts, _UNSTABLE_NUMBER)
+
+
+def make_regular(texts: pa.Array, source: DataType) -> pa.Array:
+    """Return documents in a form that can be split. A value of type ``json`` can be any text."""
+    return texts if source == JSONB else rewrite(null_rows(texts, find_rows(pc.equal(texts, ""))), AS_JSON)
+
+
+def find_step(members: Members, step: str) -> np.ndarray:
+    """Return the member of each row that a step of a path names, or -1. The step is a key, and perhaps an index too."""
+    found = np.full(len(members.counts), -1)
+    matches = find_rows(pc.equal(members.keys, write_values([step])[0]))
+    found[members.rows[matches]] = matches
+    return found if (index := parse_index(step)) is None else np.maximum(found, members.find_elements(index))
+
+
+def child(source: DataType, result: DataType, texts: pa.Array, steps: pa.Array) -> PartialResult:
+    """Compute ``->`` or ``->>``."""
+    if can_read_key(key := constant_value_of(steps)):
+        return _finish(_read_first_key(texts, key, source), source, result, texts)
+    members = Members(make_regular(texts, source))
+    if pa.types.is_integer(steps.type):
+        found = members.find_elements(to_numbers(steps))
+    else:
+        found = members.find_keys(write_values(steps.to_pylist()))
+    return _finish(members.pick(np.where(to_mask(steps.is_null()), -1, found)), source, result, texts)
+
+
+def descendant(source: DataType, result: DataType, texts: pa.Array, *steps: pa.Array) -> PartialResult | None:
+    """Compute ``#>``, ``#>>`` or ``json_extract_path`` for a constant path."""
+    constants = list(map(constant_value_of, steps))
+    path = constants[0] if pa.types.is_list(steps[0].type) else constants
+    if path is None or None in path or len(path) > JSON_KERNEL_DEPTH_MAX:
+        return None
+    if path and _is_only_key(path[0]):
+        found, path = _read_first_key(texts, path[0], source), path[1:]
+    else:
+        found = make_regular(texts, source)
+    for step in path:
+        found = read_key(found, step) if _is_only_key(step) else (parts := Members(found)).pick(find_step(parts, step))
+    return _finish(found, source, result, texts)
+
+
+def _is_only_key(step: str) -> bool:
+    return can_read_key(step) and parse_index(step) is None
+
+
+def _read_first_key(texts: pa.Array, key: str, source: DataType) -> pa.Array:
+    if source == JSONB:
+        return read_key(texts, key)
+    return rewrite(read_key(null_matches(texts, _UNREADABLE), key), AS_JSON)
+
+
+def _finish(found: pa.Array, source: DataType, result: DataType, given: pa.Array) -> PartialResult:
+    """Convert the parts that were found in the ``given`` documents to SQL values."""
+    found = keep_stable(found) if source == JSONB else found
+    values = unquote(found) if result == TEXT else null_rows(found, np.flatnonzero(kinds_of(found) == MISSING))
+    return PartialResult(values, leave_nulls(found, given).needs_fallback)
+
+
+def type_names(source: DataType, _result: DataType, texts: pa.Array) -> PartialResult:
+    """Compute ``json_typeof``."""
+    return leave_nulls(take_strings(pa.array(_TYPE_NAMES, pa.string()), kinds_of(make_regular(texts, source))), texts)
+
+
+def array_lengths(source: DataType, _result: DataType, texts: pa.Array) -> PartialResult:
+    """Compute ``json_array_length``."""
+    members = Members(make_regular(texts, source))
+    return leave_nulls(pa.array(members.counts, mask=members.kinds != ARRAY), texts)
+
+
+def has_keys(
+    source: DataType, _result: DataType, texts: pa.Array, keys: pa.Array, *, needs_all: bool = False
+) -> PartialResult:
+    """Compute ``?`` for one key, and ``?|`` or ``?&`` for an array of keys."""
+    documents = make_regular(texts, source)
+    kinds = kinds_of(documents)
+    if can_read_key(key := constant_value_of(keys)) and not ((kinds == ARRAY) | (kinds == STRING)).any():
+        return leave_nulls(pc.not_equal(read_key(documents, key), ""), texts)
+    members = Members(change_rows(documents, np.flatnonzero(kinds == STRING), lambda bare: concatenate("[", bare, "]")))
+    rows, names = quote_keys(keys)
+    is_found = is_in_same_row(rows, names, members.rows, names_of(members))
+    is_decided = np.bincount(rows[is_found != needs_all], minlength=len(texts)) > 0
+    return leave_nulls(pa.array(is_decided != needs_all, mask=(kinds == UNSURE) | to_mask(keys.is_null())), texts, keys)
+
+
+def quote_keys(keys: pa.Array) -> tuple[np.ndarray, pa.Array]:
+    """Return the row and the JSON text of each key that is not NULL, given a key or an array of keys for each row."""
+    elements = Elements(keys if pa.types.is_list(keys.type) else build_lists(np.ones(len(keys), int), keys))
+    distinct = elements.values.drop_null().dictionary_encode()
+    rows = elements.rows[find_rows(elements.values.is_valid())]
+    return rows, write_values(distinct.dictionary.to_pylist()).take(distinct.indices)
+
+
+def names_of(members: Members) -> pa.Array:
+    """Return what ``?`` and ``-`` compare with their keys: the key of a member, or the element of an array."""
+    return members.keys if members.has_key.all() else pc.if_else(members.has_key, members.keys, members.values)
+
+
+def make_set_kernel(columns: Sequence[tuple[str, DataType]]) -> ArrowMaker:
+    """Return the kernel factory of ``json_each``, ``json_array_elements`` or ``json_object_keys``, by its columns."""
+    has_keys, has_values = columns[0][0] != "value", columns[-1][0] == "value"
+
+    def kernel(source: DataType, result: DataType, texts: pa.Array) -> PartialResult:
+        regular = keep_stable(texts) if source == JSONB and has_values else make_regular(texts, source)
+        is_refused = (kinds_of(regular) != (OBJECT if has_keys else ARRAY)) & to_mask(texts.is_valid())
+        members = Members(null_rows(regular, np.flatnonzero(is_refused)))
+        if has_values:
+            items = unquote(members.values) if columns[-1][1] == TEXT else members.values
+        else:
+            items = unquote(members.keys)
+        if result.kind == TypeKind.RECORD:
+            items = concatenate(
+                "[", *([members.keys, ","] if len(columns) > 1 else []), write_values(items.to_pylist()), "]"
+            )
+        return PartialResult(build_lists(members.counts, items), is_refused)
+
+    return for_documents(kernel)
+
+
+def list_objects(source: DataType, _result: DataType, texts: pa.Array, *, is_set: bool) -> PartialResult:
+    """Return the objects from which ``json_to_recordset`` or ``json_to_record`` reads its columns."""
+    texts = texts.fill_null("[]" if is_set else "{}")
+    texts = keep_stable(texts) if source == JSONB else make_regular(texts, source)
+    members = Members(texts if is_set else concatenate("[", texts, "]"))
+    is_refused = members.kinds != ARRAY
+    is_refused[members.rows[kinds_of(members.values) != OBJECT]] = True
+    return PartialResult(build_lists(members.counts, members.values), is_refused)
+
+
+def record_field_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    """Return the kernel that reads a scalar column of ``json_to_record``, which is ``->>`` and a cast."""
+    cast = (lambda texts: texts) if result == TEXT else find_column_cast(TEXT, result)
+    if cast is None or result == JSONB:
+        return None
+
+    def kernel(texts: pa.Array, keys: pa.Array) -> PartialResult:
+        found = child(arguments[0], TEXT, texts, keys)
+        values = cast(found.values)
+        return PartialResult(values, found.needs_fallback | leave_nulls(values, found.values).needs_fallback)
+
+    return in_slices(kernel)

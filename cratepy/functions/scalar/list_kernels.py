@@ -1,0 +1,72 @@
+"""Provides the kernels that build, join and cut SQL arrays of any element type. They take slices (``in_slices``)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.kernel_utils import PartialResult, to_mask, to_numbers
+from cratepy.functions.scalar.list_elements import Elements, build_lists, expand_ranges, interleave
+from cratepy.functions.signatures import ArrowMaker
+from cratepy.functions.sliced_kernels import in_slices
+from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import DataType, TypeKind, innermost
+
+
+def for_same_elements(kernel: Callable[..., Any], *, operands: int | None = None) -> ArrowMaker:
+    """Return a factory that offers the kernel if the first arguments hold the result's elements without a cast."""
+
+    def choose(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+        is_known = result.element is not None and innermost(result).kind != TypeKind.UNDEFINED
+        return (
+            in_slices(kernel) if is_known and set(map(innermost, arguments[:operands])) == {innermost(result)} else None
+        )
+
+    return choose
+
+
+def of_items(*items: pa.Array) -> pa.Array:
+    """Compute ``[a, b, …]``."""
+    return build_lists(np.full(len(items[0]), len(items)), interleave(items))
+
+
+def join(left: pa.Array, right: pa.Array, is_null: pa.Array | None = None) -> pa.Array:
+    """Join two lists in each row, of which one may be a single element. A NULL list counts as empty."""
+    first = Elements(of_items(left) if right.type == pa.list_(left.type) else left)
+    second = Elements(of_items(right) if left.type == pa.list_(right.type) else right)
+    order = np.argsort(np.append(first.rows, second.rows), kind="stable")
+    values = pa.concat_arrays([first.values, second.values]).take(order)
+    return build_lists(first.lengths + second.lengths, values, is_null)
+
+
+def join_unless_null(left: pa.Array, right: pa.Array) -> pa.Array:
+    """Compute ``array_cat``, which is NULL for two NULLs."""
+    return join(left, right, pc.and_(left.is_null(), right.is_null()))
+
+
+def cut(lists: pa.Array, firsts: pa.Array, lasts: pa.Array) -> PartialResult:
+    """Compute ``array[first:last]``, in which a NULL bound is open."""
+    elements = Elements(lists)
+    first: np.ndarray = to_numbers(firsts.fill_null(1)).astype(np.int64)
+    last = to_numbers(lasts.fill_null(2**31 - 1))
+    lengths = np.maximum(np.minimum(last, elements.lengths) - first + 1, 0) * (first >= 1)
+    values = elements.values.take(expand_ranges(elements.starts + first - 1, lengths))
+    return PartialResult(build_lists(lengths, values, lists.is_null()), (first < 1) | (last < 1))
+
+
+def trim(lists: pa.Array, counts: pa.Array) -> PartialResult:
+    """Compute ``trim_array``."""
+    elements, count, is_null = Elements(lists), to_numbers(counts), pc.or_(lists.is_null(), counts.is_null())
+    is_kept = np.arange(len(elements.values)) < ((elements.ends - count) * ~to_mask(is_null))[elements.rows]
+    is_refused = ((count < 0) | (count > elements.lengths)) & ~to_mask(is_null)
+    return PartialResult(elements.select(is_kept, is_null), is_refused)
+
+
+def flatten(lists: pa.Array) -> pa.Array:
+    """Compute ``array_unnest``, which removes one level of nesting."""
+    outer = Elements(lists)
+    inner = Elements(outer.values)
+    return build_lists(outer.count_per_row(inner.lengths), inner.values, lists.is_null())
