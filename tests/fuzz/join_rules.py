@@ -34,6 +34,8 @@ class JoinRuleQueries:
             *[f"SELECT a.id, {value} FROM {rows}"] * 2,
             *[f"SELECT a.id, b.id FROM {join}{optional(third)}"] * 3,
             f"SELECT a.id, b.id FROM {outer} WHERE {pick('abbb')}.{pick(_INTEGERS)} IS NULL",
+            f"SELECT a.id, (SELECT {pick(('CAST(count(*) AS INTEGER)', 'max(b.alt)', 'min(b.id) + a.num'))} "
+            f"FROM {self._input()} AS b WHERE {self._condition('a', 'b')}) FROM {rows}",
             f"SELECT DISTINCT {first}, {second} FROM {join}{optional(third)}",
             f"SELECT {first}, {pick(('min(', 'max(', 'max(DISTINCT '))}{second}) FROM {join}{third} GROUP BY 1",
             f"SELECT {first}, {second} FROM {rows}, {self._input()} AS b "
@@ -105,5 +107,7 @@ class JoinRuleQueries:
         return f" {self.pick(_COMPARISONS)} ".join(self.pick((*[self._operands(one, other)] * 4, *computed)))
 
     def _operands(self, one: str, other: str) -> tuple[str, str]:
+        if self.chance.random() < 0.1:
+            return f"{one}.num", f"{other}.alt {self.pick('+-*')} 2"
         name = self.pick([*COLUMNS])
         return f"{one}.{name}", f"{other}.{self.pick(_INTEGERS) if name in _INTEGERS else name}"

@@ -47,7 +47,9 @@ def unfolded(expressions: Sequence[Expression]) -> list[Expression]:
 
 
 def planned(relation: Relation, cluster: ClusterState, rows: Mapping[str, int] | None = None) -> PlannedQuery:
-    around = PlannerContext(state=cluster, handler_id="n1", fold=unfolded, estimates=Estimates(rows or {}))
+    around = PlannerContext(
+        state=cluster, handler_id="n1", fold=unfolded, estimates=Estimates(rows or {}, cluster.tables)
+    )
     return plan_analyzed_query(AnalyzedQuery(relation=relation, columns=output_columns(relation)), around)
 
 

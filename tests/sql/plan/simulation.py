@@ -255,6 +255,10 @@ class Oracle:
         name = call.function
         if name == "op_isnull":
             return f"({texts[0]} IS NULL)"
+        if name in ("op_is_true", "op_is_false", "op_is_distinct_from"):
+            return f"({texts[0]} {name.removeprefix('op_').replace('_', ' ')} {''.join(texts[1:])})"
+        if name == "unnest":
+            return texts[0]  # The ProjectSet unnests it.
         if name == "op_not":
             return f"(NOT {texts[0]})"
         if name == "_array":

@@ -107,7 +107,7 @@ class RuleContext:
         table, so with ``fears_skew`` any key that repeats on both sides counts, unless the right side is far larger.
         """
         if self.is_forced:
-            return True
+            return not _reads_only_catalogs(join)
         left, right = map(self.estimate_rows, children(join))
         pairs_max = max(REWRITTEN_PAIRS_MIN, pairs_per_row * (left + right))
         if left * right <= pairs_max or _reads_only_catalogs(join):
