@@ -94,6 +94,7 @@ from cratepy.model.plan.plans import (
     RestoreSnapshotPlan,
     RewritePlan,
     RolePlan,
+    RoutinePlan,
     ScriptPlan,
     SessionCallsPlan,
     SetPlan,
@@ -343,6 +344,7 @@ class PlanExecutor:
                 | ClosePlan()
                 | SessionCallsPlan()
                 | ScriptPlan()
+                | RoutinePlan()
                 | ConstraintPlan()
                 | UniquePlan()
                 | AddColumnsPlan()

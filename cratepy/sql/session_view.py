@@ -13,6 +13,7 @@ import msgspec
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH, RelationName
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.external import FileCall, FileTable
+from cratepy.model.plan.routines import Routine
 from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES, TIME_ZONE
 from cratepy.sql.search_words import SearchWords
 from cratepy.sql.target import Target
@@ -38,6 +39,8 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     has_exact_times: bool = True
     #: Conditions in SQL for the rows of some tables, also within views. Rules use them to learn what a view shows.
     table_conditions: Mapping[RelationName, str] = {}
+    #: The session's functions in PL/pgSQL, by name. The plans that use one are not cached.
+    routines: Mapping[str, Routine] = {}
     #: The files that have been inspected for this statement.
     files: Mapping[FileCall, FileTable] = {}
     #: The indexes and values of the parameters that are texts of ``search`` or options, once the statement is about

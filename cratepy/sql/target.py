@@ -29,6 +29,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     has_partial_covariances: bool = True  # ``corr`` and the like are computed on one node.
     has_table_rewrites: bool = True  # A change of the schema that may be skipped gives a notice.
     has_declared_varchar: bool = True  # A column does not record that it was declared as ``varchar``.
+    has_written_precisions: bool = True  # A column does not record whether its timestamp named a precision.
     has_low_precisions: bool = True  # ``timestamp(0)`` and the like do not round.
     has_width_units: bool = True  # A computed width of ``time_bucket`` is not checked for its unit.
     has_joins_in_rollups: bool = True  # A view with a join or an unusual bucket is not incremental.

@@ -79,6 +79,8 @@ CONSTRUCTS: Final = {
     "A fuzzy MATCH on {}, which has no fulltext index,": Capability.FUZZY_VALUES,
     "Adding a key with a default, a constraint or a generation expression": Capability.KEY_RULES,
     "A unique constraint": Capability.UNIQUE_CONSTRAINTS,
+    "A foreign key": Capability.DECLARED_SCHEMAS,
+    "Renaming a type": Capability.DECLARED_SCHEMAS,
     "An index": Capability.SORTED_INDEXES,
     "The name {} for gen_random_uuid": Capability.THIRD_REVISION,
 }
@@ -144,6 +146,7 @@ def make_target(level: int) -> Target:
         has_postgres_output=level >= Capability.LEVEL_13_FUNCTIONS,
         has_match_formulas=level >= Capability.MATCH_FORMULAS,
         has_named_shards=level >= Capability.UNIQUE_CONSTRAINTS,
+        has_written_precisions=level >= Capability.DECLARED_SCHEMAS,
         has_source_keys=level >= Capability.LOG_FILES,
         has_exact_rollups=level >= Capability.EXACT_ROLLUPS,
         has_set_positions=level >= Capability.SET_POSITIONS,

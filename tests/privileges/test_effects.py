@@ -32,6 +32,7 @@ INDIRECT = (
     plans.ExplainPlan,
     plans.DeclarePlan,
     plans.ScriptPlan,
+    plans.RoutinePlan,
     plans.PreparePlan,
     plans.CopyStreamPlan,
     plans.SessionCallsPlan,

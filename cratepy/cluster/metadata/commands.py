@@ -28,7 +28,9 @@ from cratepy.cluster.metadata import (
     table_commands,
 )
 from cratepy.cluster.metadata.catalog_objects import check_new_objects, drop_objects, put_objects
+from cratepy.cluster.metadata.foreign_keys import update_foreign_keys
 from cratepy.cluster.metadata.publications import change_publications, publish_new_tables
+from cratepy.cluster.metadata.renamed_types import rename_type
 from cratepy.cluster.metadata.schema_limits import check_schema_limits
 from cratepy.cluster.metadata.sequences import change_sequences
 from cratepy.cluster.metadata.subscriptions import change_subscriptions
@@ -115,6 +117,7 @@ from cratepy.model.cluster.commands import (
     RecordRetention,
     RecordUpkeep,
     RenameTable,
+    RenameType,
     ReportMirrors,
     ReportRepositoryWait,
     ReportShardMove,
@@ -172,6 +175,8 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
             check_schema_limits(before, changed, other)
     if isinstance(command, _CHANGES_OF_SOURCES):
         changed = materialized_views.notify_broken_views(state, changed)
+    if isinstance(command, DropTable | DropSchema | RenameTable | ChangeTable):
+        changed = update_foreign_keys(state, changed)
     if isinstance(command, _DROPS_OF_RELATIONS):
         changed = role_identities.remember_denials(state, changed)
     if not isinstance(command, UpdateColdOwner):  # It leaves the holders that it replaces to another cluster.
@@ -343,6 +348,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case PutObjects():
             check_new_objects(state, command)
             return put_objects(state, command.objects, command.if_exists)
+        case RenameType():
+            return rename_type(state, command)
         case DropObjects():
             names = [known.name for known in command.objects if isinstance(known, ForeignTable)]
             materialized_views.refuse_dependent_views(state, names)

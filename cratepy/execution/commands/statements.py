@@ -114,6 +114,7 @@ from cratepy.model.cluster.commands import (
     RecordRetention,
     RecordUpkeep,
     RenameTable,
+    RenameType,
     ReportMirrors,
     ReportRepositoryWait,
     ReportShardMove,
@@ -446,7 +447,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | DropObjects(objects=[RuleGroup() | Receiver() as changed])
         ):
             return int(before.objects.get(changed.key) != after.objects.get(changed.key))
-        case PutObjects() | DropObjects():
+        case PutObjects() | DropObjects() | RenameType():
             return 1
         case ReserveNumbers() | SetCounter():
             return UNKNOWN_ROWS

@@ -13,6 +13,7 @@ from functools import cache
 from typing import Any, Final, NamedTuple
 
 from cratepy import limits
+from cratepy.execution.system import foreign_keys
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.functions.analysis.analyzers import (
     BUILTIN_ANALYZERS,
@@ -25,7 +26,6 @@ from cratepy.model.catalog.full_text import AnalyzerDefinition, subcolumn_path
 from cratepy.model.catalog.index_text import list_unique_constraints
 from cratepy.model.catalog.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, RelationName
 from cratepy.model.catalog.schema import CheckConstraint, ColumnDefinition, TableDefinition, primary_key_name
-from cratepy.model.catalog.sequences import shown_default
 from cratepy.model.catalog.sort_keys import SORT_KEY, show_sort_key
 from cratepy.model.catalog.stored_sql import list_quoted_names, print_stored_sql
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
@@ -238,7 +238,9 @@ def _columns(view: SystemView) -> Iterator[Row]:
         for natural, (printed, path, data_type) in enumerate(flat, start=1):
             column = by_name[path[0]] if len(path) == 1 else None
             ordinal = places.get(printed, natural)
-            yield _column_row(naming, definition.name, printed, path, data_type, ordinal, column, definition)
+            row = _column_row(naming, definition.name, printed, path, data_type, ordinal, column, definition)
+            default = column and view.show_default(definition, column)
+            yield {**row, "column_default": print_stored_sql(default)} if default else row
     foreign = {
         foreign_table.name: tuple((c.name, c.type) for c in foreign_table.columns)
         for foreign_table in view.state.objects_of_kind(ForeignTable)
@@ -269,7 +271,7 @@ def _find_expressions(
     if definition is None:
         return None, None
     if column is not None:
-        return shown_default(definition, column), column.generated_shown or column.generated_sql
+        return column.default_sql, column.generated_shown or column.generated_sql
     for part in definition.part_defaults:
         if part.path == path:
             return None if part.is_generated else part.sql, part.generated_shown
@@ -299,6 +301,23 @@ def _describe_type(naming: _TypeNaming, data_type: DataType, column: ColumnDefin
     return {"data_type": general, "udt_schema": None if is_unknown else schema, "udt_name": short_type_name(data_type)}
 
 
+def _describe_identity(naming: _TypeNaming, column: ColumnDefinition | None) -> Row:
+    """Return the fields about an identity. CrateDB has booleans where PostgreSQL has YES and NO."""
+    no, yes = ("NO", "YES") if naming.has_postgres_types else (False, True)
+    if column is None or column.identity is None or column.identity.kind == "serial":
+        return {"is_identity": no}
+    options = column.identity.options
+    return {
+        "is_identity": yes,
+        "identity_generation": column.identity.kind.upper(),
+        "identity_start": str(options.start),
+        "identity_increment": str(options.increment),
+        "identity_minimum": str(options.minimum),
+        "identity_maximum": str(options.maximum),
+        "identity_cycle": no,
+    }
+
+
 def _column_row(
     naming: _TypeNaming,
     table: RelationName,
@@ -317,7 +336,6 @@ def _column_row(
         definition and (printed in definition.primary_key or printed in definition.required_parts)
     )
     default, generated = _find_expressions(definition, column, printed)
-    identity = column.identity.kind.upper() if column and column.identity and column.identity.kind != "serial" else None
     digits = data_type.precision if data_type.kind == TypeKind.NUMERIC else _NUMERIC_PRECISION.get(data_type.kind)
     return {
         "table_catalog": CATALOG_NAME,
@@ -335,8 +353,7 @@ def _column_row(
         "numeric_precision_radix": None if digits is None else (10 if data_type.kind == TypeKind.NUMERIC else 2),
         "numeric_scale": data_type.scale if data_type.kind == TypeKind.NUMERIC else None,
         "datetime_precision": data_type.second_digits if data_type.is_timestamp else None,
-        "is_identity": identity is not None,
-        "identity_generation": identity,
+        **_describe_identity(naming, column),
         "udt_catalog": CATALOG_NAME,
         "column_details": {
             "name": path[0],
@@ -403,6 +420,7 @@ def _table_constraints(view: SystemView) -> Iterator[Row]:
             if not column.is_nullable or column.name in definition.primary_key:
                 name = f"{definition.name.schema}_{definition.name.name}_{column.name}_not_null"
                 yield base | {"constraint_name": name, "constraint_type": "CHECK"}
+    yield from foreign_keys.table_constraints(view)
 
 
 def _list_key_parts(definition: TableDefinition) -> Iterator[tuple[str, int, str]]:
@@ -428,6 +446,7 @@ def _key_column_usage(view: SystemView) -> Iterator[Row]:
                 "column_name": column,
                 "ordinal_position": position,
             }
+    yield from foreign_keys.key_column_usage(view)
 
 
 def list_checked_columns(definition: TableDefinition, check: CheckConstraint) -> list[str]:
@@ -452,6 +471,7 @@ def _constraint_column_usage(view: SystemView) -> Iterator[Row]:
                 "table_name": definition.name.name,
                 "column_name": column,
             }
+    yield from foreign_keys.constraint_column_usage(view)
 
 
 def _character_sets(view: SystemView) -> Iterable[Row]:
@@ -542,6 +562,7 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
     "table_constraints": _table_constraints,
     "key_column_usage": _key_column_usage,
     "constraint_column_usage": _constraint_column_usage,
+    "referential_constraints": foreign_keys.referential_constraints,
     "character_sets": _character_sets,
     "collations": _collations,
     "routines": _routines,

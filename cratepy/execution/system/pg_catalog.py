@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import cache, partial
 from typing import Any, Final
 
+from cratepy.execution.system.foreign_keys import describe_for_pg_constraint, list_references
 from cratepy.execution.system.information_schema import schema_names, user_tables, visible_columns
 from cratepy.execution.system.pg_indexes import (
     list_index_columns,
@@ -18,6 +19,7 @@ from cratepy.execution.system.pg_indexes import (
     number_key_columns,
     pg_index,
     pg_indexes,
+    pg_stat_user_indexes,
 )
 from cratepy.execution.system.pg_types import OPERATOR_CLASS_OID, composite_relation_oid, list_io_functions
 from cratepy.execution.system.view import Provider, Row, SystemView
@@ -118,6 +120,9 @@ def _relations(
 def _pg_class(view: SystemView) -> Iterator[Row]:
     tables = {definition.oid: definition for definition in view.list_selected_tables()}
     views = {found.oid: found for found in view.state.views.values()}
+    # PostgreSQL checks foreign keys with triggers, so psql and pg_dump look for keys only where there are triggers.
+    references = list_references(view) if "relhastriggers" in view.wanted_columns else ()
+    linked = {table.oid for reference in references for table in (reference.table, reference.target)}
     for oid, name, kind, columns in _relations(view, describes_views="relnatts" in view.wanted_columns):
         table = tables.get(oid)
         row = _class_row(oid, name, kind, len(columns), has_index=table is not None and any(list_indexes(table)))
@@ -126,7 +131,7 @@ def _pg_class(view: SystemView) -> Iterator[Row]:
         elif oid in views:
             row["relowner"] = role_oid(views[oid].owner)
             row["reloptions"] = ["security_barrier=true"] if views[oid].is_barrier else None
-        yield row if table is None else row | {"relchecks": len(table.checks)}
+        yield row if table is None else row | {"relchecks": len(table.checks), "relhastriggers": oid in linked}
     for sequence in view.state.all_sequences():
         yield _class_row(sequence.oid, sequence.name, "S", 0, has_index=False)
     for listed in list_selected_indexes(view):
@@ -176,6 +181,7 @@ def _class_row(oid: int, name: RelationName, kind: str, columns: int, *, has_ind
 def _pg_attribute(view: SystemView) -> Iterator[Row]:
     attribute_row = partial(_attribute_row, view)
     declared: dict[tuple[int, str], DataType] = {}
+    precisions: dict[tuple[int, str], int] = {}
     required: dict[int, frozenset[str]] = {}
     defaulted: dict[int, frozenset[str]] = {}
     generated: dict[int, frozenset[str]] = {}
@@ -190,12 +196,17 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
         identities |= {(definition.oid, c.name): _IDENTITIES[c.identity.kind] for c in columns if c.identity}
         if view.has_postgres_types:
             declared |= {(definition.oid, c.name): c.declared_type for c in columns if c.is_varchar}
+            precisions |= {
+                (definition.oid, c.name): innermost(c.type).second_digits if c.has_written_precision else -1
+                for c in columns
+                if c.has_written_precision is not None
+            }
     nothing: frozenset[str] = frozenset()
     for table, table_oid in system_relation_oids().items():
         required[table_oid] = required_system_columns()[table]
     for oid, _, _, columns_of in _relations(view):
         for number, (name, data_type) in enumerate(columns_of, start=1):
-            yield attribute_row(
+            row = attribute_row(
                 oid,
                 number,
                 name,
@@ -205,6 +216,7 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
                 is_generated=name in generated.get(oid, nothing),
                 identity=identities.get((oid, name), ""),
             )
+            yield {**row, "atttypmod": precisions[oid, name]} if (oid, name) in precisions else row
     for listed in list_selected_indexes(view):
         for number, (name, data_type) in enumerate(list_index_columns(view, listed), start=1):
             yield attribute_row(
@@ -261,7 +273,7 @@ def _attribute_row(
 def _pg_attrdef(view: SystemView) -> Iterator[Row]:
     for definition in map(view.show_table, view.list_selected_tables()):
         for number, column in enumerate(definition.columns, start=1):
-            text = column.generated_sql or shown_default(definition, column)
+            text = column.generated_sql or view.show_default(definition, column)
             if text is not None:
                 yield {
                     "oid": default_oid(definition.oid, number),
@@ -302,6 +314,8 @@ def _pg_constraint(view: SystemView) -> Iterator[Row]:
                 "convalidated": index.is_enforced and definition.is_verified(index),
                 "conenforced": index.is_enforced,
             }
+    for reference in list_references(view):
+        yield {**_constraint_row(reference.table, reference.key.name, "f"), **describe_for_pg_constraint(reference)}
 
 
 def _constraint_row(
@@ -497,6 +511,7 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
     "pg_opclass": _pg_opclass,
     "pg_opfamily": _pg_opfamily,
     "pg_proc": _pg_proc,
+    "pg_stat_user_indexes": pg_stat_user_indexes,
     "pg_tables": _pg_tables,
     "pg_tablespace": _pg_tablespace,
     "pg_views": _pg_views,

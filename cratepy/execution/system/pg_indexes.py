@@ -75,6 +75,18 @@ def pg_index(view: SystemView) -> Iterator[Row]:
         }
 
 
+def pg_stat_user_indexes(view: SystemView) -> Iterator[Row]:
+    """Yield the names of the indexes, without statistics. drizzle-kit finds the indexes of constraints here."""
+    for listed in list_selected_indexes(view):
+        yield {
+            "relid": listed.table.oid,
+            "indexrelid": listed.oid,
+            "schemaname": listed.name.schema,
+            "relname": listed.table.name.name,
+            "indexrelname": listed.name.name,
+        }
+
+
 def pg_indexes(view: SystemView) -> Iterator[Row]:
     printer = IndexPrinter(shows_postgres_sql(view.context))
     for listed in list_selected_indexes(view):

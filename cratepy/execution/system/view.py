@@ -2,24 +2,32 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import field
 from operator import attrgetter
-from typing import Any
+from typing import Any, Final
 
 from cratepy.execution.local_view import LocalView
-from cratepy.functions.catalog.pg_functions import is_dumping, shows_postgres_sql
+from cratepy.functions.catalog.pg_functions import is_dumping, shows_postgres_sql, split_qualified_name
+from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.oids import system_relation_oids
-from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition, ViewDefinition
+from cratepy.model.catalog.sequences import shown_default
+from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.stored_compatibility import show_query, show_table, without_default_marks
 from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.catalog.system_tables import system_tables
+from cratepy.model.cluster.index_names import list_taken_names
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.session_settings import CATALOG_TYPES, COMPATIBILITY, POSTGRES
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
+
+#: Matches a default that calls ``nextval``, as it is stored.
+_NEXTVAL: Final = re.compile(r"nextval\('((?:[^']|'')*)'::regclass\)")
 
 Row = Mapping[str, Any]
 #: Returns the columns of a view in a cluster state. It is injected, because compiling a view needs ``sql``, which
@@ -96,6 +104,21 @@ class SystemView:
         is_postgres = shows_postgres_sql(self.context)
         shown = show_table(table, is_postgres=is_postgres)
         return without_default_marks(shown) if is_postgres and not is_dumping(self.context) else shown
+
+    def show_default(self, table: TableDefinition, column: ColumnDefinition) -> str | None:
+        """Return a column's default. With PostgreSQL's types, it spells a sequence as a cast of ``regclass`` does.
+
+        Tools recognize a serial column by comparing the two.
+        """
+        sql = shown_default(table, column)
+        if not self.has_postgres_types or is_dumping(self.context) or not (call := _NEXTVAL.fullmatch(sql or "")):
+            return sql
+        parts, path = split_qualified_name(call[1].replace("''", "'")), self.context.search_path
+        if len(parts) > 1 and parts[0] in path:
+            earlier = (schema for schema in path[: path.index(parts[0])] if schema != "pg_catalog")
+            if not any(parts[1] in list_taken_names(self.state, schema) for schema in earlier):
+                parts = parts[1:]
+        return f"nextval({quote_literal(format_identifier(*parts))}::regclass)"
 
     def show_query(self, sql: str) -> str:
         """Return the query of a view as the session would have to write it, without secrets."""

@@ -19,7 +19,8 @@ from cratepy.errors import ConversionError, NothingDrawn, RelationUnknown, Schem
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.catalog_facts import CatalogFacts
 from cratepy.model.catalog.catalog_objects import ForeignTable, RuleGroup, UserFunction
-from cratepy.model.catalog.dump_hints import format_dumped_column
+from cratepy.model.catalog.dump_hints import UNENFORCED_HINT, format_dumped_column
+from cratepy.model.catalog.foreign_keys import format_foreign_key, resolve_foreign_keys
 from cratepy.model.catalog.index_text import IndexPrinter, ListedIndex, list_indexes, list_unique_constraints
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName
@@ -29,6 +30,7 @@ from cratepy.model.catalog.rule_text import make_carrier
 from cratepy.model.catalog.schema import (
     CheckConstraint,
     ColumnDefinition,
+    ForeignKey,
     TableDefinition,
     ViewDefinition,
     primary_key_name,
@@ -77,6 +79,8 @@ class _CatalogIndex:
     views: dict[int, ViewDefinition] = field(default_factory=dict)
     indexes: dict[int, ListedIndex] = field(default_factory=dict)
     constraints: dict[int, str] = field(default_factory=dict)
+    #: The text of a foreign key depends on the search path.
+    foreign_keys: dict[int, ForeignKey] = field(default_factory=dict)
     sequences: dict[int, SequenceDefinition] = field(default_factory=dict)
     #: The columns of all tables, by the type modifiers that pg_dump sees.
     dumped_columns: dict[int, tuple[TableDefinition, ColumnDefinition]] = field(default_factory=dict)
@@ -109,6 +113,7 @@ def _get_catalog_index(context: StatementContext) -> _CatalogIndex:
     index = _CatalogIndex(is_postgres)
     for name, oid in system_relation_oids().items():
         index.add(oid, name)
+    by_name = {table.name: table for table in facts.tables}
     for stored in facts.tables:
         table = show_table(stored, is_postgres=is_postgres)
         index.add(table.oid, table.name)
@@ -116,6 +121,8 @@ def _get_catalog_index(context: StatementContext) -> _CatalogIndex:
         index.indexes.update((listed.oid, listed) for listed in list_indexes(table))
         if table.primary_key:
             index.constraints[constraint_oid(table.oid, primary_key_name(table))] = key_definition(table)
+        for key, _ in resolve_foreign_keys(table, by_name):
+            index.foreign_keys[constraint_oid(table.oid, key.name)] = key
         for check in table.checks:
             index.constraints[constraint_oid(table.oid, check.name)] = check_definition(check)
         for unique in (listed.definition for listed in list_unique_constraints(table)):
@@ -239,7 +246,13 @@ def _regclass(context: StatementContext, text: str) -> int:
 
 def _get_constraintdef(context: StatementContext, oid: int, _pretty: bool = False) -> str | None:
     """Return the SQL definition of a constraint, or None if the oid is unknown."""
-    return _get_catalog_index(context).constraints.get(oid)
+    index = _get_catalog_index(context)
+    if (key := index.foreign_keys.get(oid)) is None:
+        return index.constraints.get(oid)
+    if is_dumping(context):  # Rows may violate the key, and PostgreSQL must restore them all the same.
+        target = format_identifier(key.target.schema, key.target.name)
+        return f"{format_foreign_key(key, target)} NOT VALID{UNENFORCED_HINT}"
+    return f"{format_foreign_key(key, _regclass_text(context, index.oids[key.target]))} NOT ENFORCED"
 
 
 def _get_indexdef(context: StatementContext, oid: int, column: int = 0, is_pretty: bool = False) -> str | None:
@@ -327,14 +340,15 @@ def _to_regtype(context: StatementContext, text: str) -> int | None:
     """Return the oid of the named built-in or user-defined type, or None if it is unknown."""
     *schema, name = split_qualified_name(text.removesuffix("[]"))
     types = (context.catalog or _EMPTY_CATALOG).types
+    # The array type of a user-defined type has the next oid, and an underscore before its name.
     found = (
-        kind
+        kind.oid + (text.endswith("[]") or kind.name != name)
         for place in schema[-1:] or context.search_path
+        for wanted in (name, name.removeprefix("_"))
         for kind in types
-        if (kind.schema, kind.name) == (place, name)
+        if (kind.schema, kind.name) == (place, wanted)
     )
-    # The oid of a user-defined type's array type is the type's own plus one.
-    return type_oid_of_name(text) or next((kind.oid + text.endswith("[]") for kind in found), None)
+    return type_oid_of_name(text) or next(found, None)
 
 
 def _regtype(context: StatementContext, text: str) -> int:

@@ -32,6 +32,8 @@ from cratepy.types.temporal import MICROS
 
 #: The notice for OWNER TO, which a dump has for every object. Only views have owners.
 NO_OWNERS: Final = "OWNER TO has no effect: use GRANT to give privileges"
+#: Stands for NOT ENFORCED after a foreign key, which PostgreSQL reads only from version 18 on.
+UNENFORCED_HINT: Final = " /* cratepy constraint: NOT ENFORCED */"
 
 _HINT: Final = re.compile(r" /\* cratepy (\w+): ([^*]*) \*/")
 #: The type that holds the values of each of our types that PostgreSQL lacks.
@@ -62,7 +64,8 @@ def read_hints(sql: str) -> dict[str, str]:
 
 def format_dumped_column(table: TableDefinition, column: ColumnDefinition) -> str:
     """Return what a dump has in the place of a column's type: PostgreSQL's type, and the hints."""
-    text, clauses = _postgres_type(column.declared_type), table_text.storage_clauses(column)
+    text = _postgres_type(column.declared_type, has_written_precision=bool(column.has_written_precision))
+    clauses = table_text.storage_clauses(column)
     if column.generated_sql is not None:
         clauses += f" GENERATED ALWAYS AS {print_stored_sql(column.generated_sql)}"
     if clauses or _is_own_type(column.type):
@@ -109,17 +112,18 @@ def _is_own_type(data_type: DataType) -> bool:
     return (inner.kind in _NEAREST_TYPES and inner != INET) or data_type.element not in (None, inner)
 
 
-def _postgres_type(data_type: DataType) -> str:
+def _postgres_type(data_type: DataType, *, has_written_precision: bool) -> str:
     """Return the name of the PostgreSQL type that holds the values of a type."""
     if (element := data_type.element) is not None:
         is_sent_as_json = element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE)
-        return "json" if is_sent_as_json else f"{_postgres_type(element)}[]"
+        name = _postgres_type(element, has_written_precision=has_written_precision)
+        return "json" if is_sent_as_json else f"{name}[]"
     if data_type.named is not None and data_type.named.schema != "pg_catalog":
         return format_identifier(data_type.named.schema, data_type.named.name)
     if data_type.kind in (TypeKind.TEXT, TypeKind.UNDEFINED) and data_type.length is None and data_type != VARCHAR:
         return "text"
     modifier = type_modifier(spell_out_type(data_type))
-    is_default = data_type.is_timestamp and modifier == MICROS.digits
+    is_default = data_type.is_timestamp and modifier == MICROS.digits and not has_written_precision
     return _NEAREST_TYPES.get(data_type.kind) or str(format_type(type_oid(data_type), None if is_default else modifier))
 
 

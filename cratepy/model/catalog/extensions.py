@@ -16,4 +16,7 @@ class Extension(NamedTuple):
 
 EXTENSIONS: Final = {
     "pg_stat_statements": Extension(13_200, "1.10", "the totals of the statements of the whole cluster"),
+    # ORMs create one of these before a table whose key is a random UUID.
+    "pgcrypto": Extension(13_201, "1.3", "only the function gen_random_uuid"),
+    "uuid-ossp": Extension(13_202, "1.1", "only the function uuid_generate_v4"),
 }

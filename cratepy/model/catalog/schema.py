@@ -30,6 +30,7 @@ TABLE_COLUMNS_MAX: Final = 1_000
 SettingValue = bool | int | float | str | None
 #: The path from a column to a key of its objects; empty for the column itself.
 Keys = tuple[str, ...]
+NO_ACTION: Final = "NO ACTION"
 #: The setting that the master gives a table while one of its disks is full.
 FULL_DISK_BLOCK: Final = "blocks.read_only_allow_delete"
 
@@ -58,6 +59,24 @@ class Identity(msgspec.Struct, frozen=True, gc=False):
 
     kind: str
     options: SequenceOptions
+
+
+class ForeignKey(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """A foreign key as it was declared. Only the catalogs read it: nothing is checked, and no action is taken."""
+
+    name: str
+    columns: tuple[str, ...]
+    target: RelationName
+    target_columns: tuple[str, ...]
+    is_full_match: bool = False
+    on_update: str = NO_ACTION
+    on_delete: str = NO_ACTION
+    #: The DEFERRABLE clause as PostgreSQL prints it, if there is one.
+    deferral: str = ""
+
+    @property
+    def is_deferred(self) -> bool:
+        return self.deferral.endswith("DEFERRED")
 
 
 class ColumnDefinition(
@@ -111,6 +130,11 @@ class ColumnDefinition(
     source_key: str | None = None
     #: For a hidden column of a rollup, the places in the view's query whose values it has stored.
     roles: tuple[str, ...] = ()
+    #: The table's foreign keys that start with this column.
+    foreign_keys: tuple[ForeignKey, ...] = ()
+    #: True if it was declared as ``timestamp(6)`` or the like, and False if as ``timestamp``. Only the catalogs tell
+    #: the two apart. It is None for other types, and if the session had CrateDB's compatibility.
+    has_written_precision: bool | None = None
 
     @property
     def declared_type(self) -> DataType:

@@ -12,7 +12,16 @@ from functools import cache
 from typing import Final
 
 from cratepy.model.catalog.names import RelationName
-from cratepy.types.data_types import CATALOG_CHAR, CATALOG_NAME_TYPE, INT2VECTOR, DataType, Field, array_of, object_of
+from cratepy.types.data_types import (
+    CATALOG_CHAR,
+    CATALOG_NAME_TYPE,
+    INT2VECTOR,
+    TEXT,
+    DataType,
+    Field,
+    array_of,
+    object_of,
+)
 from cratepy.types.registry import TYPE_NAMES
 from cratepy.types.system_relations import read_system_declarations
 
@@ -76,13 +85,15 @@ def system_tables() -> dict[RelationName, SystemColumns]:
 
 
 def with_postgres_types(columns: SystemColumns) -> SystemColumns:
-    """Return the columns of a pg_catalog table with PostgreSQL's types in the places where CrateDB's break clients."""
+    """Return the columns of a catalog's table with PostgreSQL's types in the places where CrateDB's break clients."""
     types = {
         "indkey": INT2VECTOR,
         "indoption": INT2VECTOR,
         "attname": CATALOG_NAME_TYPE,
         "enumlabel": CATALOG_NAME_TYPE,
         "typname": CATALOG_NAME_TYPE,
+        "is_identity": TEXT,
+        "identity_cycle": TEXT,
     }
     return tuple((name, types.get(name, kind)) for name, kind in columns)
 

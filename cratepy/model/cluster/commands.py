@@ -864,6 +864,14 @@ class PutObjects(msgspec.Struct, frozen=True, tag_field="$", tag="put_objects", 
     expected: CatalogObject | None = None
 
 
+class RenameType(msgspec.Struct, frozen=True, tag_field="$", tag="rename_type", kw_only=True):
+    """Renames an enum or a composite type within its schema. By its oid, a repeated command finds its work done."""
+
+    name: RelationName
+    oid: int
+    new_name: str
+
+
 class DropObjects(msgspec.Struct, frozen=True, tag_field="$", tag="drop_objects", kw_only=True):
     """Drops catalog objects. Fails if any other object uses one of them."""
 
@@ -951,4 +959,5 @@ Command = (
     | SequenceCommand
     | PutObjects
     | DropObjects
+    | RenameType
 )

@@ -41,12 +41,13 @@ def name_indexes(state: ClusterState, table: TableDefinition) -> TableDefinition
         if not index.name or index.name in taken:
             siblings = {other.name for other in indexes}
             ending = "key" if index.is_constraint else "idx"
-            name = _choose_name(table.name.name, "_".join(name_index_columns(index)), ending, taken | siblings)
+            name = choose_name(table.name.name, "_".join(name_index_columns(index)), ending, taken | siblings)
             indexes[position] = replace(index, name=name)
     return replace(table, sorted_indexes=tuple(indexes))
 
 
-def _choose_name(table: str, columns: str, ending: str, taken: Collection[str]) -> str:
+def choose_name(table: str, columns: str, ending: str, taken: Collection[str]) -> str:
+    """Return the name that PostgreSQL would generate for an index or a constraint, such as ``users_email_key1``."""
     names = (_join_name(table, columns, f"{ending}{number or ''}") for number in range(len(taken) + 1))
     return next(name for name in names if name not in taken)
 

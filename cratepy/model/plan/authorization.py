@@ -127,7 +127,13 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             access.require("DDL", plan.name.schema)
         case plans.ClusterPlan() | plans.SubscribePlan():
             access.require("AL")
-        case plans.ScriptPlan() | plans.PreparePlan() | plans.ExecutePlan() | plans.CopyStreamPlan():
+        case (
+            plans.ScriptPlan()
+            | plans.RoutinePlan()
+            | plans.PreparePlan()
+            | plans.ExecutePlan()
+            | plans.CopyStreamPlan()
+        ):
             pass  # The session compiles the statements that these stand for.
         case plans.KillPlan() | plans.ReadPublicationPlan() | plans.SessionCallsPlan():
             pass  # The job, table or sequence is a run-time value, and is checked when it is known.
@@ -204,6 +210,8 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
                 if isinstance(group, RuleGroup) and group.owner != access.user:
                     if not group.differs_only_by_pause(state.objects.get(group.key)):
                         _authorize_new_owner(group.owner, "rule group", access)
+        case commands.RenameType():
+            access.require("DDL", command.name.schema)
         case commands.DropObjects():
             _authorize_drop_objects(command.objects, state, access)
         case (

@@ -45,6 +45,7 @@ from cratepy.model.plan.expressions import Column, Expression, Literal
 from cratepy.model.plan.lookup_steps import LookupStep
 from cratepy.model.plan.relations import Item, KeyRead, Limit, OutputColumn, Project, Relation, RowCount, Sort
 from cratepy.model.plan.rollup_reads import RollupRead
+from cratepy.model.plan.routines import Routine
 from cratepy.model.plan.row_conversions import RowConversion
 from cratepy.model.plan.statement_tally import StatementShape, Tally
 from cratepy.model.settings.access_paths import PathNotes, add_former_names
@@ -845,6 +846,17 @@ class UniquePlan(msgspec.Struct, frozen=True, tag_field="$", tag="unique", kw_on
     accepts_unenforced: bool
 
 
+class RoutinePlan(msgspec.Struct, frozen=True, tag_field="$", tag="routine", kw_only=True):
+    """The plan of DO, or of a statement that creates, calls or drops a temporary function in PL/pgSQL."""
+
+    #: None drops the function.
+    routine: Routine | None
+    #: The name of the function to create or drop. Without one, the routine is run.
+    stored_as: str = ""
+    #: For each column of a call, the OUT parameter and the index of its field.
+    outputs: tuple[tuple[str, int], ...] = ()
+
+
 class ConstraintPlan(msgspec.Struct, frozen=True, tag_field="$", tag="constraint", kw_only=True):
     """The plan for adding a CHECK or NOT NULL constraint to a table that may have rows.
 
@@ -931,6 +943,7 @@ Plan = (
     | ExplainPlan
     | MultiStepPlan
     | ScriptPlan
+    | RoutinePlan
     | ConstraintPlan
     | UniquePlan
     | AddColumnsPlan

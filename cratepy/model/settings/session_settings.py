@@ -148,6 +148,8 @@ MAX_ROWS_PER_SECOND: Final = "max_rows_per_second"
 MAX_ACTIVE_SERIES: Final = "max_active_series"
 USER_CEILINGS: Final = (MAX_STATEMENT_TIME, MAX_STATEMENT_MEMORY, MAX_ROWS_PER_SECOND, MAX_ACTIVE_SERIES)
 UNENFORCED: Final = "unenforced"
+#: The settings of a user whose application was written for PostgreSQL. Some tools look for tables only in ``public``.
+APPLICATION_SETTINGS: Final = "compatibility = 'postgres', unenforced = 'notice', search_path = 'public'"
 VIEW_READS: Final = "materialized_view_reads"
 TIMESTAMP_PRECISION: Final = "default_timestamp_precision"
 CATALOG_TYPES: Final = "catalog_types"

@@ -115,6 +115,7 @@ class Capability(IntEnum):
     SESSION_NAMES = 24  # Restores a saved HTTP session that has a name.
     THIRD_REVISION = 25  # Obeys the comment ``revised rules 3`` in stored SQL, and has the functions of those rules.
     SORTED_INDEXES = 26  # Keeps ``TableDefinition.sorted_indexes``, and builds those indexes.
+    DECLARED_SCHEMAS = 27  # Keeps the foreign keys and written precisions of columns, and renames types as master.
     UNIQUE_CONSTRAINTS = 27  # Keeps unique indexes, and refuses their duplicates as a primary.
     STATEMENT_TOTALS = 27  # Answers ``statements/totals`` and ``statements/reset``.
 

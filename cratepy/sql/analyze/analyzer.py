@@ -25,6 +25,7 @@ from cratepy.sql.analyze.admin import sessions, snapshots
 from cratepy.sql.analyze.admin.privileges import check_statement_privileges
 from cratepy.sql.analyze.admin.publications import analyze_replication_statement
 from cratepy.sql.analyze.admin.roles import analyze_role_statement
+from cratepy.sql.analyze.admin.routines import analyze_routine, analyze_routine_use
 from cratepy.sql.analyze.admin.snapshot_policies import analyze_policy_statement
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Fold, Stored
@@ -44,6 +45,7 @@ from cratepy.sql.analyze.option_parameters import describe_without_values
 from cratepy.sql.analyze.query import shows
 from cratepy.sql.analyze.query.origins import find_origins
 from cratepy.sql.analyze.query.queries import analyze_query
+from cratepy.sql.analyze.query.relation_names import name_relations
 from cratepy.sql.analyzed_statements import (
     Analysis,
     AnalyzedDeclare,
@@ -167,7 +169,12 @@ def _analyze_statement(
 def _analyze_by_kind(
     context: Context, node: statement_tree.Statement, parsed: ParsedStatement
 ) -> tuple[AnalyzedStatement, str]:
+    if context.session.routines and (use := analyze_routine_use(context, node)):
+        return use, use.tag
     match node:
+        case statement_tree.RoutineNode():
+            routine = analyze_routine(context, node)
+            return routine, routine.tag
         case tree.Query():
             node, calls = extract_session_calls(context, node)
             context.final_query = None if context.session.maintained_uuid else node
@@ -236,7 +243,7 @@ def _analyze_by_kind(
 
 def analyze_top_level_query(context: Context, node: tree.Query) -> AnalyzedQuery:
     """Analyze a top-level query."""
-    result = analyze_query(context, node, parent=None, with_names={})
+    result = name_relations(context, analyze_query(context, node, parent=None, with_names={}))
     scales = find_column_scales(context, result.relation, result.columns)
     return AnalyzedQuery(
         relation=result.relation,

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.model.catalog.cut_keys import WarningText
-from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.stored_compatibility import (
     LATEST_REVISION,
@@ -28,7 +29,7 @@ from cratepy.model.catalog.stored_compatibility import (
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
-from cratepy.model.settings.session_settings import DUMP_MODE, RESTORE, UNENFORCED
+from cratepy.model.settings.session_settings import APPLICATION_SETTINGS, DUMP_MODE, RESTORE, UNENFORCED
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.parse.search_syntax import Term
 from cratepy.sql.parse.tree import Query, Select
@@ -345,7 +346,13 @@ class Context:
         Add a notice if the session accepts that, and raise UnsupportedFeature otherwise.
         """
         if not self.accepts_unenforced:
-            raise UnsupportedFeature(f"{reason}. To go on without it: SET {UNENFORCED} = notice")
+            # The superuser has no settings of its own.
+            user = format_identifier(self.session.user)
+            head = "CREATE USER app WITH" if self.session.user == SUPERUSER else f"ALTER USER {user} SET"
+            raise UnsupportedFeature(
+                f"{reason}. To go on without it: SET {UNENFORCED} = notice. "
+                f"To prepare the user of a new application or framework: {head} ({APPLICATION_SETTINGS})"
+            )
         self.notices.append(reason)
 
     def require(self, used: Use, name: Name = "") -> None:

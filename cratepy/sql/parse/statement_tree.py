@@ -10,6 +10,7 @@ from typing import Literal
 
 import msgspec
 
+from cratepy.model.plan.routines import Block
 from cratepy.sql.parse.tree import Node, Query, SelectItem, TableNode, TypeName, WithItem
 
 
@@ -23,6 +24,19 @@ class SequenceClauses(msgspec.Struct, frozen=True, kw_only=True):
     maxvalue: int | None = None
     #: The SEQUENCE NAME of an identity column, without its schema.
     name: str | None = None
+
+
+class ForeignKeyNode(msgspec.Struct, frozen=True, kw_only=True):
+    """A foreign key. That of a column has no ``columns`` yet, and no ``target_columns`` stand for the primary key."""
+
+    name: str
+    columns: tuple[str, ...]
+    target: tuple[str, ...]
+    target_columns: tuple[str, ...]
+    is_full_match: bool
+    on_update: str
+    on_delete: str
+    deferral: str
 
 
 class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,6 +64,7 @@ class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
     #: ``serial``, ``by default`` or ``always``.
     identity: str | None = None
     sequence: SequenceClauses = SequenceClauses()
+    foreign_keys: tuple[ForeignKeyNode, ...] = ()
     #: Its UNIQUE constraints, which have no keys yet.
     uniques: tuple[CreateIndexNode, ...] = ()
 
@@ -71,6 +86,7 @@ class CreateTableNode(msgspec.Struct, frozen=True, kw_only=True):
     primary_key_name: str | None = None
     checks: tuple[tuple[str | None, Node, str], ...] = ()
     indexes: tuple[IndexDef, ...] = ()
+    foreign_keys: tuple[ForeignKeyNode, ...] = ()
     uniques: tuple[CreateIndexNode, ...] = ()
     partitioned_by: tuple[Node, ...] = ()
     clustered_by: Node | None = None
@@ -154,7 +170,7 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     """An ALTER TABLE statement with one action.
 
     ``action`` is add, set, reset, rename, rename_column, drop, drop_constraint, set_default, drop_default, open, close,
-    add_check, add_primary_key, set_not_null, drop_not_null, set_type, set_index, owner, unenforced, move, reroute,
+    add_check, add_primary_key, set_not_null, drop_not_null, set_type, set_index, owner, add_foreign_key, move, reroute,
     add_unique or rename_constraint.
     For reroute, ``names`` holds the command, and ``settings`` holds the shard, node, target and options. For owner,
     ``names`` is empty for CURRENT_USER. For move, it holds the repository, or is empty for LOCAL.
@@ -183,6 +199,7 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     key: tuple[Node, ...] = ()
     #: For add_unique, the constraint. With USING INDEX it has no keys, and ``names`` has the index.
     unique: CreateIndexNode | None = None
+    foreign_keys: tuple[ForeignKeyNode, ...] = ()
     #: For an add whose columns have UNIQUE constraints, the text of the action without those.
     without_uniques: str = ""
     #: ALTER TABLE ONLY: existing partitions are not changed.
@@ -654,6 +671,16 @@ class WithNode(msgspec.Struct, frozen=True):
     statement: Query | ChangeNode | MergeNode
 
 
+class RoutineNode(msgspec.Struct, frozen=True, kw_only=True):
+    """DO, or with a ``name``, CREATE FUNCTION of a temporary function in PL/pgSQL with these OUT parameters."""
+
+    body: Block
+    name: str = ""
+    parameters: tuple[tuple[str, TypeName], ...] = ()
+    or_replace: bool = False
+    source_chars: int = 0
+
+
 class ScriptNode(msgspec.Struct, frozen=True):
     """A statement that expands to several, given by their texts, such as ``DROP TABLE a, b``.
 
@@ -748,6 +775,11 @@ class CreateTypeNode(msgspec.Struct, frozen=True, kw_only=True):
     attributes: tuple[tuple[str, TypeName], ...] = ()
 
 
+class RenameTypeNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: tuple[str, ...]
+    new_name: str
+
+
 class AddLabelNode(msgspec.Struct, frozen=True, kw_only=True):
     """An ALTER TYPE … ADD VALUE, which adds a label before or after ``neighbour``."""
 
@@ -820,6 +852,7 @@ DdlStatement = (
     | CreateBlobTableNode
     | CreateTypeNode
     | AddLabelNode
+    | RenameTypeNode
     | CommentNode
     | CreateIndexNode
     | ChangeIndexNode
@@ -857,6 +890,7 @@ Statement = (
     | CopyFromNode
     | CopyToNode
     | CopyStreamNode
+    | RoutineNode
     | ShowStatement
     | DeclareStatement
     | ExplainStatement

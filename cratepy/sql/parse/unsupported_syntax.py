@@ -33,7 +33,7 @@ _CONSTRUCTS: Final = (
     # Statements
     (rf"^(create|alter|drop) §{_MODIFIERS}({_OBJECTS}) [^§]", "{} {}"),
     (r"^create §(?:local |global )?temp(?:orary)? sequence ", "CREATE TEMPORARY SEQUENCE"),
-    (r"^§(call(?= NAME \()|do(?= (?:'|language) )|load(?= ')|reassign owned|security label) ", "{}"),
+    (r"^§(call(?= NAME \()|load(?= ')|reassign owned|security label) ", "{}"),
     (r"^(commit|rollback) §prepared ' ", "{} PREPARED"),
     (r"^set (?:session |local )?(role|schema|xml) §[\w'\"]+ (?:\w+ )?$", "SET {}"),
     (r"^set .*§from current ", "SET FROM CURRENT"),

@@ -85,6 +85,7 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.plan.routines import Routine
 from cratepy.model.plan.statement_tally import Tally
 from cratepy.model.settings.access_paths import CLOSED_PATHS, FORCE_OPTIMIZATIONS, close_inline_paths
 from cratepy.model.settings.session_settings import (
@@ -349,6 +350,9 @@ class Session:
         #: The statements created by SQL PREPARE, by name.
         self.prepared: dict[str, PreparePlan] = {}
         self.prepared_memory = KeptMemory(services.client_memory)
+        #: The temporary functions in PL/pgSQL, by name.
+        self.routines: dict[str, Routine] = {}
+        self.routine_memory = KeptMemory(services.client_memory)
         #: The sequence values that this session allocated last, as passed to :class:`StatementContext`.
         self.sequence_values: dict[str, int] = {}
         self.backend_pid = -1
@@ -564,6 +568,8 @@ class Session:
             view, view_key = replace(view, is_ingest=True), (*view_key, "ingest")
         if search_texts:
             view = replace(view, search_texts=search_texts)
+        if self.routines:
+            view = replace(view, routines=self.routines)
         try:
             compiled = await self.services.compiler.compile(
                 text if self.settings.dump_mode == "off" else unescape_dumped(text),
@@ -1074,6 +1080,7 @@ class Session:
         self.services.sessions.remove(self.id)
         self.end_dump()
         self.prepared_memory.hold(0)
+        self.routine_memory.hold(0)
         await self.close_cursors()
 
     def get_result_columns(self, compiled: CompiledStatement) -> tuple[OutputColumn, ...] | None:

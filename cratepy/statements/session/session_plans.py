@@ -40,6 +40,7 @@ from cratepy.model.plan.plans import (
     NoOperationPlan,
     PreparePlan,
     ResetPlan,
+    RoutinePlan,
     ScriptPlan,
     SessionCallsPlan,
     SetPlan,
@@ -54,6 +55,7 @@ from cratepy.statements.session import nested_statements, new_columns, unique_co
 from cratepy.statements.session.admission import settle
 from cratepy.statements.session.cursors import Cursor
 from cratepy.statements.session.explain import run_explain
+from cratepy.statements.session.routines import keep_routines, run_routine
 from cratepy.statements.session.session_calls import run_session_calls
 from cratepy.statements.session.transactions import run_transaction_statement
 from cratepy.types.data_types import TEXT
@@ -244,6 +246,7 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
 
 async def _drop_temporary_schemas(session: Session) -> None:
     """Drop the session's temporary relations. That takes no privileges, as they may belong to a role it has left."""
+    keep_routines(session, {})
     relations = session.temporary_relations
     if relations is None or not relations.schemas:
         return
@@ -274,6 +277,7 @@ SESSION_PLANS: Final[dict[type, Handler]] = {
     TransactionPlan: run_transaction_statement,
     PreparePlan: nested_statements.prepare,
     ExecutePlan: nested_statements.execute,
+    RoutinePlan: run_routine,
     ScriptPlan: nested_statements.run_script,
     ConstraintPlan: nested_statements.add_constraint,
     UniquePlan: unique_constraints.add_unique,

@@ -24,7 +24,7 @@ def test_no_valid_statement_of_postgresql_is_a_syntax_error() -> None:
     ("text", "name"),
     [
         ("CREATE OR REPLACE PROCEDURE p() AS ''", "CREATE PROCEDURE"),
-        ("DO $$ BEGIN END $$", "DO"),
+        ("CALL tidy()", "CALL"),
         ("ALTER TABLE t SET SCHEMA s", "SET SCHEMA in ALTER TABLE"),
         ("CREATE TABLE t (a int) INHERITS (u)", "INHERITS in a table's definition"),
         ("DELETE FROM t WHERE CURRENT OF c", "WHERE CURRENT OF"),

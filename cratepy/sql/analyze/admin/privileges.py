@@ -91,6 +91,7 @@ def check_statement_privileges(context: Context, node: statement_tree.Statement)
             | statement_tree.CreateBlobTableNode()
             | statement_tree.CreateTypeNode()
             | statement_tree.AddLabelNode()
+            | statement_tree.RenameTypeNode()
             | statement_tree.CommentNode()
             | statement_tree.CreateIndexNode()
             | statement_tree.ChangeIndexNode()
@@ -103,7 +104,12 @@ def check_statement_privileges(context: Context, node: statement_tree.Statement)
             raise MissingPrivilege(f"Only '{SUPERUSER}' may write files")
         case statement_tree.ExplainStatement() | statement_tree.DeclareStatement():
             pass  # the inner statement is checked
-        case statement_tree.ScriptNode() | statement_tree.PrepareNode() | statement_tree.ExecuteNode():
+        case (
+            statement_tree.ScriptNode()
+            | statement_tree.RoutineNode()
+            | statement_tree.PrepareNode()
+            | statement_tree.ExecuteNode()
+        ):
             pass  # the statements that they run are checked
         case statement_tree.ReadPublicationNode():
             pass  # checked at execution time, for each table that it reads

@@ -16,6 +16,7 @@ from collections.abc import Callable
 import msgspec
 
 from cratepy.errors import ResourceUnknown, SQLParseError, UnsupportedFeature, VersionConflict
+from cratepy.model.catalog.foreign_keys import change_foreign_keys, list_foreign_keys
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.key_rules import list_generated
 from cratepy.model.catalog.names import check_key_name, quoted_name
@@ -78,7 +79,7 @@ def change_table(
                 return rename_key(context, table, old, new[-1])
             changed = adapt_indexes(context, table, _rename_column(table, old[0], new[0]))
         case "drop_constraint":
-            # Unenforced constraints are not stored, so a session that accepts them may drop a name that does not exist.
+            # Earlier releases recorded no unenforced constraint, so a session that accepts them may drop any name.
             changed = _without_constraint(replace(node, if_exists=node.if_exists or context.accepts_unenforced), table)
         case "rename_constraint":
             changed = _rename_constraint(context, table, *node.names)
@@ -127,6 +128,7 @@ def _drop_columns(node: statement_tree.AlterTableNode, table: TableDefinition) -
     gone = set(names)
     if len(gone) == len(table.columns):
         raise UnsupportedFeature("Dropping all columns of a table is not allowed")
+    table = change_foreign_keys(table, lambda key: key if gone.isdisjoint(key.columns) else None)
     return replace(
         table,
         columns=tuple(column for column in table.columns if column.name not in gone),
@@ -227,6 +229,7 @@ def _rename_column(table: TableDefinition, old: str, new: str) -> TableDefinitio
         sql = rename_column_in_sql(known.sql, old, new)
         return SubcolumnDefault(moved(known.path), sql, format_stored_sql(sql) if known.is_generated else None)
 
+    table = change_foreign_keys(table, lambda key: replace(key, columns=tuple(map(moved, key.columns))))
     columns = tuple(map(column, table.columns))
     ordinals = tuple(map(moved, table.ordinals))
     return replace(
@@ -264,6 +267,8 @@ def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinit
         raise UnsupportedFeature("A primary key cannot be dropped: it determines the shard of each row")
     if (index := _find_unique_constraint(table, name)) is not None:
         return replace(table, sorted_indexes=tuple(other for other in table.sorted_indexes if other != index))
+    if _has_foreign_key(table, name):
+        return change_foreign_keys(table, lambda key: None if key.name == name else key)
     left = tuple(check for check in table.checks if check.name != name)
     if len(left) == len(table.checks) and not node.if_exists:
         names = ", ".join(check.name for check in table.checks)
@@ -276,6 +281,8 @@ def _rename_constraint(context: Context, table: TableDefinition, old: str, new: 
     check_index_name(context, table, new)
     if (index := _find_unique_constraint(table, old)) is not None:
         return with_index(table, replace(index, name=new))
+    if _has_foreign_key(table, old):
+        return change_foreign_keys(table, lambda key: replace(key, name=new) if key.name == old else key)
     if table.primary_key and old == primary_key_name(table):
         return replace(table, primary_key_name=new)
     if any(verification.constraint == old for verification in table.unverified):
@@ -285,6 +292,10 @@ def _rename_constraint(context: Context, table: TableDefinition, old: str, new: 
     return replace(
         table, checks=tuple(replace(check, name=new) if check.name == old else check for check in table.checks)
     )
+
+
+def _has_foreign_key(table: TableDefinition, name: str) -> bool:
+    return any(key.name == name for key in list_foreign_keys(table))
 
 
 def _find_unique_constraint(table: TableDefinition, name: str) -> SortedIndexDefinition | None:
@@ -327,6 +338,8 @@ def add_constraint(context: Context, node: statement_tree.AlterTableNode, table:
             )
         if any(known.name == check.name for known in table.checks):
             raise SQLParseError(f"a check constraint of the same name is already declared [{check.name}]")
+        if _has_foreign_key(table, check.name):
+            raise SQLParseError(f"a foreign key of the same name is already declared [{check.name}]")
         changed = replace(table, checks=(*table.checks, check))
         condition, undo = check.sql, f"DROP CONSTRAINT {quoted_name(check.name)}"
         constraint = check.name

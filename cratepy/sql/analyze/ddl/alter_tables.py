@@ -51,6 +51,7 @@ from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl import alter_columns, rewrites, table_definitions
 from cratepy.sql.analyze.ddl.column_definitions import resolve_column_type
+from cratepy.sql.analyze.ddl.foreign_keys import with_foreign_keys
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
 from cratepy.sql.analyze.ddl.indexes import custom_analyzers, nested_indexes, subcolumn_indexes
 from cratepy.sql.analyze.ddl.new_columns import plan_new_columns, plan_new_keys
@@ -93,8 +94,9 @@ def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Comman
             new = (column for column in node.columns if (column.name, *column.path) not in skipped)
             node = msgspec.structs.replace(node, columns=tuple(new))
             return _plan_add_columns(context, node, table)
-        case "unenforced":
-            return NoOperationPlan()
+        case "add_foreign_key":
+            changed = with_foreign_keys(context, table, (), node.foreign_keys)
+            return NoOperationPlan() if changed == table else ChangeTable(definition=changed)
         case "add_unique":
             return add_unique(context, node, table)
         case "add_check" | "set_not_null":
@@ -250,6 +252,7 @@ def _plan_add_columns(
     target = analyze_generated_columns(context, target, node.columns)
     if list_column_uniques(node.columns):
         return add_unique_columns(context, node, target)
+    target = with_foreign_keys(context, target, node.columns)
     checks = _new_column_checks(context, node, target)
     target = msgspec.structs.replace(target, checks=(*table.checks, *checks))
     key = tuple(path for path, written in walk_declarations(node.columns) if written.is_primary_key)

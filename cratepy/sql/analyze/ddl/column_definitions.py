@@ -78,6 +78,13 @@ def is_declared_varchar(context: Context, written: tree.TypeName | None, kind: D
     return written.name.lower() in ("varchar", "_varchar", "character varying")
 
 
+def has_written_precision(context: Context, written: tree.TypeName | None, kind: DataType) -> bool | None:
+    """Return ``ColumnDefinition.has_written_precision``. Only a session with PostgreSQL's compatibility records it."""
+    if written is None or not (context.is_postgres and context.target.has_written_precisions):
+        return None
+    return bool(written.arguments) if innermost(kind).is_timestamp else None
+
+
 def _is_open(kind: DataType) -> bool:
     """Return True for NUMERIC without a precision, and for arrays of it."""
     return innermost(kind) == NUMERIC

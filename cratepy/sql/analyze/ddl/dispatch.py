@@ -56,7 +56,7 @@ from cratepy.sql.analyze.ddl.owners import change_owner
 from cratepy.sql.analyze.ddl.sequences import analyze_sequence_ddl, drop_sequences
 from cratepy.sql.analyze.ddl.sorted_indexes import analyze_index_ddl
 from cratepy.sql.analyze.ddl.user_functions import analyze_function_ddl
-from cratepy.sql.analyze.ddl.user_types import add_label, create_type, drop_types
+from cratepy.sql.analyze.ddl.user_types import add_label, create_type, drop_types, rename_type
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.ddl.view_options import alter_view_options, with_view_options
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
@@ -112,6 +112,8 @@ def analyze_ddl(context: Context, node: statement_tree.DdlStatement) -> tuple[An
             return wrap_plan(create_blob_table(context, node.table), "CREATE")
         case statement_tree.CreateTypeNode():
             return _wrap_command(create_type(context, node), "CREATE")
+        case statement_tree.RenameTypeNode():
+            return _wrap_command(rename_type(context, node), "ALTER")
         case statement_tree.AddLabelNode():
             return _wrap_command(add_label(context, node), "ALTER")
         case statement_tree.CommentNode():

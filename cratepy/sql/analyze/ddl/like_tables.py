@@ -77,6 +77,7 @@ def _copy_column(column: ColumnDefinition, including: frozenset[str]) -> ColumnD
         column,
         identity=column.identity if including & {"identity", "defaults"} else None,
         missing_value=None,
+        foreign_keys=(),
         comment=column.comment if "comments" in including else "",
         default_sql=column.default_sql if "defaults" in including else None,
         generated_sql=column.generated_sql if "generated" in including else None,

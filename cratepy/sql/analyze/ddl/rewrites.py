@@ -32,7 +32,13 @@ from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.column_definitions import column_at, is_declared_varchar, resolve_column_type, with_column
+from cratepy.sql.analyze.ddl.column_definitions import (
+    column_at,
+    has_written_precision,
+    is_declared_varchar,
+    resolve_column_type,
+    with_column,
+)
 from cratepy.sql.analyze.ddl.index_keys import adapt_indexes
 from cratepy.sql.analyze.ddl.indexes import column_index, custom_analyzers
 from cratepy.sql.analyze.ddl.table_definitions import analyze_key_columns, check_key_column
@@ -200,7 +206,11 @@ def change_type(
     assert node.type is not None
     column = column_at(table, node.paths[0])
     new = resolve_column_type(context, statement_tree.ColumnDef(name=column.name, type=node.type))
-    column = replace(column, is_varchar=is_declared_varchar(context, node.type, new))
+    column = replace(
+        column,
+        is_varchar=is_declared_varchar(context, node.type, new),
+        has_written_precision=has_written_precision(context, node.type, new),
+    )
     old, itself = column.type, tree.Name((column.name,))
     is_plain = node.using is None or _is_cast_of(node.using, column.name, node.type)
     is_longer = new.length is None or (old.length is not None and old.length <= new.length)

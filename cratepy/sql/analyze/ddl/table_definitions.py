@@ -52,7 +52,13 @@ from cratepy.model.settings.session_settings import RESTORE
 from cratepy.model.settings.values import boolean_value
 from cratepy.sql.analyze.admin.settings import table_settings
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, is_declared_varchar, resolve_column_type
+from cratepy.sql.analyze.ddl.column_definitions import (
+    analyze_default_sql,
+    has_written_precision,
+    is_declared_varchar,
+    resolve_column_type,
+)
+from cratepy.sql.analyze.ddl.foreign_keys import with_foreign_keys
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
 from cratepy.sql.analyze.ddl.indexes import column_index, custom_analyzers, named_indexes, nested_indexes
 from cratepy.sql.analyze.ddl.like_tables import like_definition
@@ -134,6 +140,7 @@ def _plan_create(context: Context, definition: TableDefinition, node: statement_
     if exists and not node.if_not_exists:
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
     definition = with_unique_constraints(context, definition, node)
+    definition = with_foreign_keys(context, definition, node.columns, node.foreign_keys)
     if exists:
         del context.notices[notice_count:]
     return CommandPlan(command=CreateTable(definition=definition, if_not_exists=node.if_not_exists))
@@ -194,6 +201,7 @@ def column_definition(context: Context, written: statement_tree.ColumnDef, oid: 
         is_inferred=() in written.inferred,
         inferred_keys=tuple(keys for keys, _ in types_by_keys(kind) if keys and keys in written.inferred),
         is_varchar=is_declared_varchar(context, written.type, kind),
+        has_written_precision=has_written_precision(context, written.type, kind),
         source_key=written.source_key if context.target.has_source_keys else None,
     )
 

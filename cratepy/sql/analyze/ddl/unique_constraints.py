@@ -20,6 +20,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.model.catalog.cut_keys import WarningText
+from cratepy.model.catalog.foreign_keys import list_foreign_keys
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.index_text import IndexPrinter, list_indexes
 from cratepy.model.catalog.names import quoted_name
@@ -127,7 +128,12 @@ def check_index_name(context: Context, table: TableDefinition, name: str) -> Non
 
 def _list_own_names(table: TableDefinition) -> list[str]:
     indexes = (index.name.name for index in list_indexes(table))
-    return [table.name.name, *indexes, *(check.name for check in table.checks)]
+    return [
+        table.name.name,
+        *indexes,
+        *(check.name for check in table.checks),
+        *(key.name for key in list_foreign_keys(table)),
+    ]
 
 
 def _quote_path(path: str) -> str:

@@ -14,12 +14,12 @@ from msgspec.structs import replace
 
 from cratepy.errors import DuplicateObject, SQLParseError, TypeUnknown
 from cratepy.model.catalog.catalog_objects import user_type
-from cratepy.model.catalog.names import check_relation_name
-from cratepy.model.cluster.commands import DropObjects, PutObjects
+from cratepy.model.catalog.names import RelationName, check_relation_name
+from cratepy.model.cluster.commands import DropObjects, PutObjects, RenameType
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.analyze.expression.storable import check_composite
-from cratepy.sql.parse.statement_tree import AddLabelNode, CreateTypeNode, DropNode
+from cratepy.sql.parse.statement_tree import AddLabelNode, CreateTypeNode, DropNode, RenameTypeNode
 from cratepy.types.data_types import DataType, Field, NamedType, TypeKind
 from cratepy.types.registry import TYPE_NAMES, type_oid
 
@@ -30,10 +30,7 @@ ENUM_LABEL_BYTES_MAX: Final = 63
 
 def create_type(context: Context, node: CreateTypeNode) -> PutObjects:
     """Analyze CREATE TYPE for an enum or a composite type."""
-    name = context.catalog.new_relation(node.name)
-    check_relation_name(name)
-    if name.name in TYPE_NAMES or context.catalog.user_type((name.schema, name.name)) is not None:
-        raise DuplicateObject(f'type "{name.name}" already exists')
+    name = _check_new_name(context, node.name)
     named = NamedType(name.schema, name.name, _new_oid(context))
     if node.labels is not None:
         return PutObjects(objects=(user_type(_build_enum(named, node.labels)),))
@@ -42,6 +39,24 @@ def create_type(context: Context, node: CreateTypeNode) -> PutObjects:
     made = DataType(TypeKind.COMPOSITE, named=replace(named, attributes=attributes))
     check_composite(made)
     return PutObjects(objects=(user_type(made),))
+
+
+def rename_type(context: Context, node: RenameTypeNode) -> RenameType:
+    """Analyze ALTER TYPE … RENAME TO, with which tools set an enum aside before they create its next version."""
+    context.require("Renaming a type")
+    known = _resolve_type_for_ddl(context, node.name)
+    name = user_type(known).name
+    _check_new_name(context, (name.schema, node.new_name))
+    return RenameType(name=name, oid=type_oid(known), new_name=node.new_name)
+
+
+def _check_new_name(context: Context, parts: tuple[str, ...]) -> RelationName:
+    """Return the qualified name of a new type, if it is free and the user may take it."""
+    name = context.catalog.new_relation(parts)
+    check_relation_name(name)
+    if name.name in TYPE_NAMES or context.catalog.user_type((name.schema, name.name)) is not None:
+        raise DuplicateObject(f'type "{name.name}" already exists')
+    return name
 
 
 def _new_oid(context: Context) -> int:

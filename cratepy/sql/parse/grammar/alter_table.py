@@ -23,7 +23,7 @@ from cratepy.sql.parse.grammar.table_elements import (
     parse_with_text,
 )
 from cratepy.sql.parse.grammar.type_names import parse_type
-from cratepy.sql.parse.grammar.unenforced import take_deferral, take_reference
+from cratepy.sql.parse.grammar.unenforced import parse_foreign_key, take_deferral
 from cratepy.sql.parse.statement_tree import AlterTableNode, ColumnDef, ScriptNode, Statement
 from cratepy.sql.parse.tokens import Cursor
 
@@ -179,7 +179,7 @@ def _is_constraint(cursor: Cursor, ahead: int) -> bool:
 
 
 def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
-    """Parse the constraint after ALTER TABLE … ADD. A foreign key is recorded as unenforced."""
+    """Parse the constraint after ALTER TABLE … ADD."""
     constraint = cursor.name() if cursor.take("constraint") else None
     if cursor.take_words("check", "("):
         check = (constraint, *parse_with_text(cursor))
@@ -198,10 +198,9 @@ def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNo
         existing = (cursor.any_word(),) if cursor.take_words("using", "index") else ()
         unique = parse_unique(cursor, constraint, has_columns=not existing)
         return AlterTableNode(name=name, action="add_unique", unique=unique, names=existing)
-    if not take_reference(cursor):
+    if (foreign_key := parse_foreign_key(cursor, constraint)) is None:
         raise cursor.error("expecting {'CHECK', 'UNIQUE', 'FOREIGN', 'PRIMARY'}")
-    take_deferral(cursor)
-    return AlterTableNode(name=name, action="unenforced")
+    return AlterTableNode(name=name, action="add_foreign_key", foreign_keys=(foreign_key,))
 
 
 def _parse_drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:

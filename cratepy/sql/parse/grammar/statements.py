@@ -52,6 +52,7 @@ from cratepy.sql.parse.grammar.roles import (
     parse_drop_token,
     parse_privileges,
 )
+from cratepy.sql.parse.grammar.routines import parse_routine
 from cratepy.sql.parse.grammar.rules import parse_dumped_group, parse_rule_statement
 from cratepy.sql.parse.grammar.sequences import parse_alter_sequence, parse_create_sequence
 from cratepy.sql.parse.grammar.session_statements import (
@@ -127,6 +128,8 @@ def _dispatch_statement(cursor: Cursor) -> Statement:
         return parse_query(cursor)
     if (index := parse_index_statement(cursor)) is not None:
         return index
+    if cursor.key in ("do", "create") and (routine := parse_routine(cursor, parse_statement)) is not None:
+        return routine
     parse = _STATEMENTS.get(cursor.key)
     if parse is None:
         if (no_op := parse_no_op_statement(cursor)) is not None:

@@ -23,7 +23,7 @@ from cratepy.sql.parse.grammar.indexes import is_at_unique, parse_unique
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.sequences import SERIAL_TYPES, parse_identity_options
 from cratepy.sql.parse.grammar.type_names import parse_type, skip_array_sizes
-from cratepy.sql.parse.grammar.unenforced import take_reference
+from cratepy.sql.parse.grammar.unenforced import parse_foreign_key
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tokens import QUOTED, STRING, Cursor, tokenize_statements
 from cratepy.sql.parse.tree import Node
@@ -156,7 +156,7 @@ def _parse_constraint(
 ) -> bool:
     """Parse one column constraint into ``fields`` or ``checks``. Return False if there is none at the cursor.
 
-    ``name`` is the constraint's name, if it has one. A REFERENCES constraint is only recorded as unenforced.
+    ``name`` is the constraint's name, if it has one.
     """
     if cursor.take_words("primary", "key"):
         fields["is_primary_key"] = True
@@ -196,8 +196,10 @@ def _parse_constraint(
         fields["uniques"] = (*fields.get("uniques", ()), replace(unique, span=(first, cursor.start)))
     elif cursor.take("collate"):
         fields["collation"] = parse_qualified_name(cursor)[-1]
+    elif (foreign_key := parse_foreign_key(cursor, name)) is not None:
+        fields["foreign_keys"] = (*fields.get("foreign_keys", ()), foreign_key)
     else:
-        return take_reference(cursor)
+        return False
     return True
 
 
@@ -329,7 +331,7 @@ def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
             cursor.advance()
             fields["uniques"] = (*fields.get("uniques", ()), parse_unique(cursor, name, has_columns=True))
         elif cursor.key == "foreign" and cursor.peek() == "key":
-            take_reference(cursor)
+            fields["foreign_keys"] = (*fields.get("foreign_keys", ()), parse_foreign_key(cursor, name))
         elif name is not None:
             raise cursor.error()
         elif cursor.key == "index" and cursor.peek(2) == "using":

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from cratepy.model.catalog.dump_hints import UNENFORCED_HINT
+from cratepy.model.catalog.foreign_keys import ACTIONS
+from cratepy.model.catalog.schema import NO_ACTION
+from cratepy.sql.parse.statement_tree import ForeignKeyNode
 from cratepy.sql.parse.tokens import Cursor
 
 
@@ -36,24 +40,41 @@ def take_deferral(cursor: Cursor) -> str:
     return "DEFERRABLE" if "deferrable" in found else ""
 
 
-def take_reference(cursor: Cursor) -> bool:
-    """Skip ``[FOREIGN KEY (…)] REFERENCES table …`` and record it as unenforced. Return False if it is not there."""
+def parse_foreign_key(cursor: Cursor, name: str | None) -> ForeignKeyNode | None:
+    """Parse ``[FOREIGN KEY (…)] REFERENCES table …``, or return None if it is not there.
+
+    A key that says NOT ENFORCED itself promises nothing, so any session accepts it.
+    """
+    start, columns = cursor.start, []
     if cursor.take_words("foreign", "key"):
-        parse_column_list(cursor)
+        columns = parse_column_list(cursor)
         cursor.expect("references")
     elif not cursor.take("references"):
-        return False
-    table = ".".join(_parse_separated_words(cursor, "."))
-    if cursor.key == "(":
-        parse_column_list(cursor)
-    if cursor.take("match"):
-        cursor.any_word()
-    while cursor.take_words("on", "delete") or cursor.take_words("on", "update"):
-        if cursor.any_word() in ("no", "set"):
-            cursor.any_word()
-    take_deferral(cursor)
-    cursor.unenforced.append(f"REFERENCES {table} is not enforced: rows of two tables are never written atomically")
-    return True
+        return None
+    target = _parse_separated_words(cursor, ".")
+    target_columns = parse_column_list(cursor) if cursor.key == "(" else []
+    is_full_match = cursor.take("match") and cursor.any_word() == "full"
+    actions = {"update": NO_ACTION, "delete": NO_ACTION}
+    while cursor.peek() in actions and cursor.take("on"):
+        event = cursor.advance()
+        actions[event] = next((action for action in ACTIONS if cursor.take_words(*action.lower().split())), "")
+        if not actions[event]:
+            raise cursor.error("expecting {'CASCADE', 'RESTRICT', 'SET', 'NO'}")
+    deferral = take_deferral(cursor)
+    if not cursor.take_words("not", "enforced") and not cursor.snippet(start, cursor.index).endswith(UNENFORCED_HINT):
+        cursor.unenforced.append(
+            f"REFERENCES {'.'.join(target)} is not enforced: rows of two tables are never written atomically"
+        )
+    return ForeignKeyNode(
+        name=name or "",
+        columns=tuple(columns),
+        target=tuple(target),
+        target_columns=tuple(target_columns),
+        is_full_match=is_full_match,
+        on_update=actions["update"],
+        on_delete=actions["delete"],
+        deferral=take_deferral(cursor) or deferral,
+    )
 
 
 def take_row_lock(cursor: Cursor) -> bool:

@@ -64,6 +64,10 @@ _CONSTRAINTS: Final = """
     WHERE conrelid = $1 AND contype = $2::text::"char" AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'
     ORDER BY 1
 """
+_FOREIGN_KEYS: Final = """
+    SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint
+    WHERE conrelid = $1 AND contype = 'f' AND conparentid = 0 ORDER BY 1
+"""
 _INDEXES: Final = """
     SELECT relname, pg_get_indexdef(oid), obj_description(oid, 'pg_class'), indisunique,
         (SELECT pg_get_constraintdef(c.oid) FROM pg_constraint c WHERE conindid = indexrelid AND contype = 'u')
@@ -165,6 +169,8 @@ class Table:
     batched_by: Column | None
     #: True if a unique index lacks a column of the primary key, by which rows are routed.
     needs_one_shard: bool
+    #: The clause of each foreign key, by name.
+    foreign_keys: dict[str, str]
     kind: str = "table"
 
 
@@ -309,6 +315,7 @@ class _CatalogReader:
             indexes=tuple(self._read_indexes(relation["oid"])),
             comment=relation["comment"],
             batched_by=max(ranks, key=ranks.__getitem__, default=None),
+            foreign_keys={row[0]: row[1] for row in self._source.fetch(_FOREIGN_KEYS, relation["oid"])},
             needs_one_shard=bool(self._source.fetch(_UNROUTED_INDEXES, relation["oid"])),
         )
 

@@ -31,6 +31,8 @@ class PostgresMove:
         self._target = target
         self._client = target.client
         self._batch_rows = batch_rows
+        #: The tables that this run has imported, or has found to be equal.
+        self._complete: list[Table] = []
 
     @contextlib.contextmanager
     def prepare(self) -> Iterator[None]:
@@ -45,6 +47,7 @@ class PostgresMove:
             self._client.sql(f"CREATE USER MAPPING FOR CURRENT_USER SERVER {self._server} {_format_options(login)}")
             counters = self._create_types_and_sequences()
             yield
+            self._record_foreign_keys()
             for counter in counters:  # The copied rows may have taken further numbers.
                 self._advance(quote_relation(counter.name), counter)
         except KeyboardInterrupt:
@@ -52,6 +55,13 @@ class PostgresMove:
             raise
         finally:
             self._client.sql(drop)
+
+    def _record_foreign_keys(self) -> None:
+        """Record the keys once all tables exist. The report lists each one anyway, because it is not enforced."""
+        for table in self._complete:
+            for name, clause in table.foreign_keys.items():
+                add = f"ADD CONSTRAINT {quoted_name(name)} {clause.removesuffix(' NOT ENFORCED')} NOT ENFORCED"
+                self._target.find_refusal(f"ALTER TABLE {quote_relation(table.name)} {add}")
 
     def _create_types_and_sequences(self) -> list[Counter]:
         """Create the types and the sequences, and return the sequences that cratepy has accepted."""
@@ -93,6 +103,7 @@ class PostgresMove:
                 self._target.omit(Consequence.ANSWERS, f"unique index {table.name.schema}.{index.name} on {table.name}")
             elif not self._has_index(target, index):
                 self._target.omit(Consequence.HARMLESS, f"index {table.name.schema}.{index.name} on {table.name}")
+        self._complete.append(table)
         return count
 
     def format_definition(self, table: Table) -> str:
@@ -151,6 +162,7 @@ class PostgresMove:
         self._create_indexes(table, target)
         self._comment(f"TABLE {target}", table.comment, on=str(table.name))
         self._client.sql(f"ALTER TABLE {target} RENAME TO {quoted_name(table.name.name)}")
+        self._complete.append(table)
 
     def _create_indexes(self, relation: Table | View, target: str) -> None:
         """Create the indexes, and list the others with the notice that CREATE INDEX gives in place of an error."""

@@ -1,0 +1,45 @@
+"""Lets foreign keys follow the tables and columns that they name when those are renamed or dropped."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from cratepy.cluster.metadata.table_commands import with_definitions
+from cratepy.model.catalog.foreign_keys import change_foreign_keys, list_foreign_keys
+from cratepy.model.catalog.schema import ForeignKey, TableDefinition
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.table_changes import skip_partitions
+
+
+def update_foreign_keys(before: ClusterState, after: ClusterState) -> ClusterState:
+    """Return the state after a command with the new names in its foreign keys, and without keys to what is gone.
+
+    A key never prevents a DROP, because it protects no rows. Subscribed tables keep the keys of their publisher.
+    """
+    tables = [entry.definition for entry in skip_partitions(after.tables) if entry.definition.is_relation]
+    referring = [table for table in tables if not table.subscription and list_foreign_keys(table)]
+    if not referring:
+        return after
+    by_oid = {table.oid: table for table in tables}
+    earlier = (entry.definition for entry in skip_partitions(before.tables))
+    by_name = {table.name: table for table in earlier if table.is_relation}
+
+    def follow(key: ForeignKey) -> ForeignKey | None:
+        if (old := by_name.get(key.target)) is None:
+            return key
+        if (new := by_oid.get(old.oid)) is None:
+            return None
+        names = tuple(map(partial(_find_new_name, old, new), key.target_columns))
+        return replace(key, target=new.name, target_columns=names) if all(names) else None
+
+    changed = [new for old in referring if (new := change_foreign_keys(old, follow)) != old]
+    return with_definitions(after, changed) if changed else after
+
+
+def _find_new_name(old: TableDefinition, new: TableDefinition, name: str) -> str:
+    """Return the name that a column has in the new definition of its table, or "" if it was dropped."""
+    if (column := old.column(name)) is None:
+        return name
+    return next((other.name for other in new.columns if other.oid == column.oid), "")

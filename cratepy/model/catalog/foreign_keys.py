@@ -1,0 +1,59 @@
+"""Finds, changes and prints the foreign keys of tables, which are recorded for tools and never enforced.
+
+A key is stored with its first column, so every way of adding, copying or dropping that column takes the key along.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import NO_ACTION, ForeignKey, TableDefinition
+
+#: The actions of ON UPDATE and ON DELETE, with their letters in ``pg_constraint``.
+ACTIONS: Final = {NO_ACTION: "a", "RESTRICT": "r", "CASCADE": "c", "SET NULL": "n", "SET DEFAULT": "d"}
+
+
+def list_foreign_keys(table: TableDefinition) -> list[ForeignKey]:
+    return [key for column in table.columns for key in column.foreign_keys]
+
+
+def resolve_foreign_keys(
+    table: TableDefinition, tables: Mapping[RelationName, TableDefinition]
+) -> Iterator[tuple[ForeignKey, TableDefinition]]:
+    """Yield the keys that refer to one of ``tables``, each with that table.
+
+    Others are left out: their table is hidden from the user, or has not been restored together with this one.
+    """
+    for key in list_foreign_keys(table):
+        target = tables.get(key.target)
+        if target is not None and all(map(target.column, key.target_columns)) and all(map(table.column, key.columns)):
+            yield key, target
+
+
+def change_foreign_keys(table: TableDefinition, change: Callable[[ForeignKey], ForeignKey | None]) -> TableDefinition:
+    """Return the table with each key replaced by the result of ``change``. None drops a key."""
+    columns = tuple(
+        replace(column, foreign_keys=tuple(filter(None, map(change, column.foreign_keys))))
+        if column.foreign_keys
+        else column
+        for column in table.columns
+    )
+    return replace(table, columns=columns)
+
+
+def format_foreign_key(key: ForeignKey, target: str) -> str:
+    """Return the clause ``FOREIGN KEY …`` as PostgreSQL prints it, given the SQL name of the referenced table."""
+    own, referenced = (", ".join(map(format_identifier, names)) for names in (key.columns, key.target_columns))
+    clauses = (
+        f"FOREIGN KEY ({own}) REFERENCES {target}({referenced})",
+        "MATCH FULL" if key.is_full_match else "",
+        f"ON UPDATE {key.on_update}" if key.on_update != NO_ACTION else "",
+        f"ON DELETE {key.on_delete}" if key.on_delete != NO_ACTION else "",
+        key.deferral,
+    )
+    return " ".join(filter(None, clauses))

@@ -1,0 +1,225 @@
+"""Parses DO and the temporary functions of PL/pgSQL, as far as migration tools and ORMs use that language.
+
+For example, Sequelize sends ``DO 'BEGIN CREATE TYPE …; EXCEPTION WHEN duplicate_object THEN null; END'``. Anything that
+cannot be run, such as a loop, is refused here, before a step has changed something.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Final
+
+from cratepy.errors import ParsingError, SQLParseError, StatementTooComplex, UnsupportedFeature
+from cratepy.model.catalog.temporary_schemas import PG_TEMP
+from cratepy.model.plan.routines import (
+    DIAGNOSTICS,
+    Block,
+    DiagnosticsStep,
+    ErrorHandler,
+    IfStep,
+    NoticeStep,
+    SqlStep,
+    Step,
+)
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.grammar.expressions import parse_expression
+from cratepy.sql.parse.grammar.type_names import parse_type
+from cratepy.sql.parse.statement_tree import RoutineNode, Statement
+from cratepy.sql.parse.tokens import END, STRING, Cursor, tokenize_statements
+
+#: How deeply blocks and IF statements may be nested.
+ROUTINE_NESTING_MAX: Final = 16
+#: The start of the SQLSTATEs that each of PostgreSQL's conditions stands for.
+_CONDITIONS: Final = {
+    "others": "",
+    "data_exception": "22",
+    "division_by_zero": "22012",
+    "integrity_constraint_violation": "23",
+    "not_null_violation": "23502",
+    "foreign_key_violation": "23503",
+    "unique_violation": "23505",
+    "check_violation": "23514",
+    "dependent_objects_still_exist": "2BP01",
+    "invalid_schema_name": "3F000",
+    "insufficient_privilege": "42501",
+    "undefined_column": "42703",
+    "undefined_object": "42704",
+    "duplicate_object": "42710",
+    "undefined_function": "42883",
+    "undefined_table": "42P01",
+    "duplicate_schema": "42P06",
+    "duplicate_table": "42P07",
+}
+#: The first words of the SQL statements that can be steps.
+_SQL_WORDS: Final = (
+    "alter", "analyze", "comment", "create", "delete", "drop", "grant", "insert", "lock", "merge", "refresh", "reset",
+    "revoke", "select", "set", "truncate", "update", "with",
+)  # fmt: skip
+
+ParseSql = Callable[[Cursor], Statement]
+
+
+def parse_routine(cursor: Cursor, parse_sql: ParseSql) -> RoutineNode | None:
+    """Parse DO, or CREATE FUNCTION of a temporary function with OUT parameters. Return None for other statements."""
+    start = cursor.index
+    if cursor.take("do"):
+        source = _parse_source(cursor)
+        return RoutineNode(body=_BodyParser(source, (), parse_sql).parse())
+    or_replace = cursor.take_words("create", "or", "replace")
+    is_temporary = (or_replace or cursor.take("create")) and cursor.take_words("function", PG_TEMP, ".")
+    if not is_temporary or cursor.peek(2) != "out" or not cursor.find_word("plpgsql"):
+        cursor.rewind(start)
+        return None
+    name = cursor.name()
+    parameters = cursor.parse_parenthesized(lambda: _parse_parameter(cursor))
+    if len(dict(parameters)) < len(parameters):
+        raise SQLParseError(f"The function {name} has two parameters of the same name")
+    if cursor.take("returns"):
+        parse_type(cursor)  # The parameters determine it.
+    source = _parse_source(cursor)
+    body = _BodyParser(source, dict(parameters), parse_sql).parse()
+    return RoutineNode(body=body, name=name, parameters=parameters, or_replace=or_replace, source_chars=len(source))
+
+
+def _parse_parameter(cursor: Cursor) -> tuple[str, tree.TypeName]:
+    if not cursor.take("out"):
+        raise UnsupportedFeature("A function in PL/pgSQL can have only OUT parameters")
+    return cursor.name(), parse_type(cursor)
+
+
+def _parse_source(cursor: Cursor) -> str:
+    """Parse the string with the body, and a LANGUAGE clause before or after it."""
+    _skip_language(cursor)
+    cursor.take("as")
+    source = cursor.string()
+    _skip_language(cursor)
+    return source
+
+
+def _skip_language(cursor: Cursor) -> None:
+    if cursor.take("language") and (name := cursor.string() if cursor.key == STRING else cursor.name()) != "plpgsql":
+        raise UnsupportedFeature(f"A block in the language {name} is not supported")
+
+
+class _BodyParser:
+    """Parses a body. The tokenizer cuts it at each semicolon, so ``_cursor`` moves from one piece to the next."""
+
+    def __init__(self, source: str, parameters: Collection[str], parse_sql: ParseSql) -> None:
+        self._pieces = iter(tokenize_statements(source))
+        self._parameters = parameters
+        self._parse_sql = parse_sql
+        self._cursor = self._take_piece()
+
+    def parse(self) -> Block:
+        if self._cursor.key == "declare":
+            raise UnsupportedFeature("DECLARE is not supported in PL/pgSQL")
+        self._cursor.expect("begin")
+        block = self._parse_block(depth=1)
+        if (rest := self._cursor if self._cursor.key != END else next(self._pieces, None)) is not None:
+            raise rest.error("expecting <EOF>")
+        return block
+
+    def _take_piece(self) -> Cursor:
+        if (piece := next(self._pieces, None)) is None:
+            raise ParsingError("The body in PL/pgSQL lacks an END")
+        return piece
+
+    def _parse_block(self, depth: int) -> Block:
+        steps, handlers = self._parse_steps(depth), []
+        if self._cursor.take("exception"):
+            while self._cursor.take("when"):
+                prefixes = [self._parse_condition()]
+                while self._cursor.take("or"):
+                    prefixes.append(self._parse_condition())
+                self._cursor.expect("then")
+                handlers.append(ErrorHandler(tuple(prefixes), self._parse_steps(depth)))
+        self._cursor.expect("end")
+        return Block(steps, tuple(handlers))
+
+    def _parse_condition(self) -> str:
+        """Parse a condition of WHEN, and return the start of its SQLSTATEs."""
+        if self._cursor.take("sqlstate"):
+            if len(self._cursor.text) != len("23505"):
+                raise self._cursor.error("expecting a SQLSTATE")
+            return self._cursor.string().removesuffix("000")
+        if (name := self._cursor.any_word()) not in _CONDITIONS:
+            raise UnsupportedFeature(f"The condition {name} is not supported in PL/pgSQL")
+        return _CONDITIONS[name]
+
+    def _parse_steps(self, depth: int) -> tuple[Step, ...]:
+        if depth > ROUTINE_NESTING_MAX:
+            raise StatementTooComplex(f"PL/pgSQL may be nested at most {ROUTINE_NESTING_MAX} levels deep")
+        steps: list[Step] = []
+        while self._cursor.key not in ("end", "exception", "when", "else", "elsif", END):
+            if self._cursor.take_words("get", "stacked", "diagnostics"):
+                steps += self._cursor.parse_list(self._parse_diagnostic)
+            elif not self._cursor.take("null"):
+                steps.append(self._parse_step(depth))
+            if self._cursor.key != END:
+                raise self._cursor.error("expecting ';'")
+            self._cursor = self._take_piece()
+        return tuple(steps)
+
+    def _parse_step(self, depth: int) -> Step:
+        cursor = self._cursor
+        if cursor.take("begin"):
+            return self._parse_block(depth + 1)
+        if cursor.take("if"):
+            return self._parse_if(depth + 1)
+        if cursor.take("raise"):
+            if not cursor.take("notice") or cursor.peek() != END:
+                raise UnsupportedFeature("RAISE is supported only as RAISE NOTICE with one string")
+            return NoticeStep(cursor.string().replace("%%", "%"))
+        if cursor.take("perform"):
+            return self._parse_sql_step("SELECT ")
+        if cursor.key not in _SQL_WORDS:
+            raise UnsupportedFeature(f"A statement that starts with {cursor.text.upper()} is not supported in PL/pgSQL")
+        return self._parse_sql_step("")
+
+    def _parse_if(self, depth: int) -> IfStep:
+        branches: list[tuple[str, tuple[Step, ...]]] = []
+        while not branches or self._cursor.take("elsif"):
+            start = self._cursor.start
+            parse_expression(self._cursor)
+            condition = self._cursor.snippet(start, self._cursor.index)
+            self._cursor.expect("then")
+            branches.append((condition, self._parse_steps(depth)))
+        otherwise = self._parse_steps(depth) if self._cursor.take("else") else ()
+        self._cursor.expect("end")
+        self._cursor.expect("if")
+        return IfStep(tuple(branches), otherwise)
+
+    def _parse_sql_step(self, text: str) -> SqlStep:
+        """Append the rest of the piece to ``text``, except for a clause ``INTO parameter``, and check its syntax."""
+        cursor, into, previous = self._cursor, "", ""
+        start, may_have_into = cursor.start, cursor.key in ("select", "with", "insert", "update", "delete")
+        while cursor.key != END:
+            if may_have_into and cursor.key == "into" and previous not in ("insert", "merge"):
+                text += cursor.snippet(start, cursor.index) + "\n"
+                cursor.advance()
+                into, start = self._parse_target(), cursor.start
+                if cursor.key == ",":
+                    raise UnsupportedFeature("INTO with several targets is not supported in PL/pgSQL")
+            else:
+                previous = cursor.advance()
+        text += cursor.snippet(start, cursor.index)
+        (statement,) = tokenize_statements(text)
+        if statement.key == "create" and statement.find_word("plpgsql") and statement.find_word("function"):
+            raise UnsupportedFeature("Creating a function in PL/pgSQL is not supported within PL/pgSQL")
+        self._parse_sql(statement)
+        if statement.parameters:
+            raise SQLParseError("A statement in PL/pgSQL cannot have placeholders")
+        return SqlStep(text, into)
+
+    def _parse_diagnostic(self, cursor: Cursor) -> DiagnosticsStep:
+        into = self._parse_target()
+        if not cursor.take(":="):
+            cursor.expect("=")
+        if (item := cursor.any_word()) not in DIAGNOSTICS:
+            raise UnsupportedFeature(f"{item.upper()} is not supported in GET STACKED DIAGNOSTICS")
+        return DiagnosticsStep(into, item)
+
+    def _parse_target(self) -> str:
+        if (name := self._cursor.any_word()) not in self._parameters:
+            raise SQLParseError(f'"{name}" is not an OUT parameter')
+        return name

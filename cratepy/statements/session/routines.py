@@ -1,0 +1,169 @@
+"""Runs DO statements and temporary functions, one step after the other.
+
+Each step is an ordinary statement of the session, with its privileges, its timeout and its entry in the audit log.
+PostgreSQL undoes the writes of a block whose error is caught. Here they stay, and are reported as after a ROLLBACK.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final, assert_never
+
+import trio
+
+from cratepy.errors import CrateError, SQLParseError, TooManyRequests, TypeMismatch, UnsupportedFeature
+from cratepy.execution.bound_statement import bind_statement
+from cratepy.execution.multi_step import collect_rows
+from cratepy.execution.results import Result
+from cratepy.model.plan.plans import CompiledStatement, QueryPlan, RoutinePlan, ScriptPlan
+from cratepy.model.plan.routines import (
+    DIAGNOSTICS,
+    Block,
+    DiagnosticsStep,
+    IfStep,
+    NoticeStep,
+    Routine,
+    SqlStep,
+    Step,
+)
+from cratepy.model.settings.session_settings import ROLLBACK_AFTER_WRITES
+from cratepy.statements.session.transaction_block import TransactionBlock
+from cratepy.types.cast_rules import can_cast
+from cratepy.types.data_types import TEXT, DataType
+from cratepy.types.zoned_casts import convert_in_zone
+
+if TYPE_CHECKING:
+    from cratepy.statements.session.session import Session
+
+#: The temporary functions of one session.
+SESSION_ROUTINES_MAX: Final = 64
+#: The classes of SQLSTATEs that a handler can catch: errors in the data or in the statement. WHEN OTHERS must not hide
+#: a cancellation, a failure of the cluster, or that a statement which PostgreSQL would run is not supported.
+_CATCHABLE: Final = ("21", "22", "23", "2B", "3F", "42")
+
+
+async def run_routine(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    """Run a DO statement, or create, call or drop a temporary function."""
+    plan = compiled.plan
+    assert isinstance(plan, RoutinePlan)
+    if plan.stored_as:
+        if session.protocol == "http":
+            raise UnsupportedFeature("A temporary function needs a client that speaks PostgreSQL's protocol")
+        others = {name: routine for name, routine in session.routines.items() if name != plan.stored_as}
+        keep_routines(session, others if plan.routine is None else others | {plan.stored_as: plan.routine})
+        return Result(rowcount=1)
+    assert plan.routine is not None
+    call = _Call(session, plan.routine)
+    try:
+        await call.run_steps((plan.routine.body,), None)
+    except CrateError as error:
+        # In a transaction block, the session itself adds this.
+        if session.transaction_status != "I" or not (staying := call.changes.describe_changes()):
+            raise
+        explained = error.copy()
+        explained.message = f"{error.message} ({staying})"
+        raise explained from error
+    notices, warnings = tuple(call.notices), tuple(call.warnings)
+    if compiled.columns is None:
+        return Result(rowcount=0, notices=notices, warnings=warnings)
+    row = tuple(call.values[name][index] for name, index in plan.outputs)
+    return Result(columns=compiled.columns, rows=[row], notices=notices, warnings=warnings)
+
+
+def keep_routines(session: Session, routines: dict[str, Routine]) -> None:
+    """Replace the session's temporary functions. Raise a CrateError if there is no room for them."""
+    if len(routines) > SESSION_ROUTINES_MAX:
+        raise TooManyRequests(f"A session has at most {SESSION_ROUTINES_MAX} functions in PL/pgSQL")
+    size, memory = sum(routine.source_chars for routine in routines.values()), session.routine_memory
+    if size > memory.size_bytes:
+        memory.grow(size)
+    memory.hold(size)
+    session.routines = routines
+
+
+class _Call:
+    """One execution of a routine."""
+
+    def __init__(self, session: Session, routine: Routine) -> None:
+        self._session = session
+        self._fields = {parameter.name: parameter.fields for parameter in routine.parameters}
+        self.values: dict[str, Sequence[Any]] = {name: [None] * len(fields) for name, fields in self._fields.items()}
+        self.changes = TransactionBlock()
+        self.notices: list[str] = []
+        self.warnings: list[str] = []
+
+    async def run_steps(self, steps: Sequence[Step], caught: CrateError | None) -> None:
+        """Run steps in order. ``caught`` is the error whose handler they belong to, if any."""
+        for step in steps:
+            await trio.lowlevel.checkpoint()
+            match step:
+                case SqlStep():
+                    await self._run_sql(step)
+                case NoticeStep():
+                    self.notices.append(step.text)
+                case DiagnosticsStep():
+                    if caught is None:
+                        raise SQLParseError("GET STACKED DIAGNOSTICS cannot be used outside an exception handler")
+                    items = caught.sqlstate, caught.message, caught.detail or ""
+                    self._assign(step.into, [items[DIAGNOSTICS.index(step.item)]], [TEXT])
+                case IfStep():
+                    await self.run_steps(await self._choose_branch(step), caught)
+                case Block():
+                    await self._run_block(step, caught)
+                case _:
+                    assert_never(step)
+
+    async def _choose_branch(self, step: IfStep) -> Sequence[Step]:
+        for condition, steps in step.branches:
+            if await self._run_sql(SqlStep(f"SELECT 1 WHERE {condition}")):
+                return steps
+        return step.otherwise
+
+    async def _run_block(self, block: Block, caught: CrateError | None) -> None:
+        since = self.changes.change_count
+        try:
+            await self.run_steps(block.steps, caught)
+        except CrateError as error:
+            handler = next((known for known in block.handlers if error.sqlstate.startswith(known.prefixes)), None)
+            if handler is None or not error.sqlstate.startswith(_CATCHABLE):
+                raise
+            if staying := self.changes.describe_changes(since):
+                if self._session.settings.show(ROLLBACK_AFTER_WRITES) == "error":
+                    raise
+                self.warnings.append(f"An error was caught, but {staying}")
+            self._session.audit_refusal(self._session.last_statement, error)
+            await self.run_steps(handler.steps, error)
+
+    async def _run_sql(self, step: SqlStep) -> bool:
+        """Run a statement, and return True if it has returned a row."""
+        session, cluster = self._session, self._session.services.cluster
+        compiled = await session.compile(step.text)
+        if isinstance(compiled.plan, RoutinePlan):
+            raise UnsupportedFeature("A function in PL/pgSQL cannot be used within PL/pgSQL")
+        try:
+            # A session over HTTP would not see the writes of the earlier steps by itself.
+            result = await session.execute(compiled, is_refreshed=self.changes.change_count > 0)
+            rows = await collect_rows(result)
+        except CrateError as error:
+            self.changes.record_change(compiled, error, cluster.state)
+            raise
+        if bind_statement(compiled.plan).is_change or isinstance(compiled.plan, ScriptPlan):
+            self.changes.record_change(compiled, len(rows) or result.rowcount, cluster.state)
+        self.notices += result.notices
+        self.warnings += result.warnings
+        if step.into:
+            if len(rows) > 1 and not isinstance(compiled.plan, QueryPlan):
+                raise SQLParseError(f'The statement has returned more than one row for "{step.into}"')
+            types = [column.type for column in compiled.columns or ()]
+            self._assign(step.into, rows[0] if rows else [None] * len(types), types)
+        return bool(rows)
+
+    def _assign(self, name: str, row: Sequence[Any], types: Sequence[DataType]) -> None:
+        wanted = [field.type for field in self._fields[name]]
+        pairs = list(zip(types, wanted, strict=False))
+        if len(types) != len(wanted) or not all(can_cast(*pair, explicit=True) for pair in pairs):
+            raise TypeMismatch(f'Cannot assign ({", ".join(kind.name for kind in types)}) to "{name}"')
+        self.values[name] = [
+            convert_in_zone(value, *pair, self._session.settings.zone, is_implicit=True)
+            for value, pair in zip(row, pairs, strict=True)
+        ]
