@@ -347,9 +347,15 @@ def read_sections(stored: pa.Buffer) -> list[Section] | None:
 
 
 def unpack_sections(sections: Sequence[Section]) -> pa.Buffer:
-    """Return the contents of the sections, each padded with zeros to a multiple of 8 bytes."""
-    data = pa.allocate_buffer(sum(map(_padded_size, sections)))
-    target, at = np.frombuffer(data, np.uint8), 0
+    """Return the contents of the sections, each padded with zeros to a multiple of 8 bytes.
+
+    They end at a multiple of 16 bytes, and so do decimals, which are the last part of their chunk. The engine would
+    otherwise copy those for every query, in order to align them.
+    """
+    size = sum(map(_padded_size, sections))
+    allocated = pa.allocate_buffer(size + size % 16)
+    data = allocated.slice(size % 16)
+    target, at = np.frombuffer(allocated, np.uint8)[size % 16 :], 0
     for section in sections:
         end = at + _padded_size(section)
         target[max(end - 8, at) : end] = 0
