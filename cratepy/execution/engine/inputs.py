@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import field
 from typing import Any, Final, Protocol
 
 import pyarrow as pa
@@ -136,6 +137,8 @@ class FragmentInput:
     found: FoundRows | None = None
     #: The rows of ``partitions`` as tuples of SQL values, if they were read that way.
     rows: list[tuple[Any, ...]] | None = None
+    #: The number of unread rows and their bytes, once they are known. Each takes a pass over all blocks.
+    unread_sizes: dict[str, int] = field(default_factory=dict, init=False, compare=False)
 
     @property
     def row_count(self) -> int:
@@ -145,7 +148,11 @@ class FragmentInput:
         here = sum(batch.num_rows for partition in self.partitions for batch in partition)
         if self.found is not None:
             here += self.found.row_count
-        return here + sum(part.row_count for part in self.unread) + (self.files.row_count if self.files else 0)
+        if self.unread:
+            if "rows" not in self.unread_sizes:
+                self.unread_sizes["rows"] = sum(part.row_count for part in self.unread)
+            here += self.unread_sizes["rows"]
+        return here + (self.files.row_count if self.files else 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,9 +198,13 @@ def unread_bytes(given: EngineInput) -> int:
     """
     if isinstance(given, Series) or not given.unread:
         return 0
-    largest = max(given.unread, key=lambda part: part.row_count)
-    of_wide = sum(part.memory_bytes() for part in given.unread if part.wide_bytes())
-    return max(largest.memory_bytes() * given.row_count // max(1, largest.row_count), of_wide)
+    if "bytes" not in given.unread_sizes:
+        largest = max(given.unread, key=lambda part: part.row_count)
+        of_wide = sum(part.memory_bytes() for part in given.unread if part.wide_bytes())
+        given.unread_sizes["bytes"] = max(
+            largest.memory_bytes() * given.row_count // max(1, largest.row_count), of_wide
+        )
+    return given.unread_sizes["bytes"]
 
 
 class _Binder:

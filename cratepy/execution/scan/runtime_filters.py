@@ -19,6 +19,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.execution.engine.inputs import unread_bytes
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.dictionaries import build_scan_dictionary
 from cratepy.execution.scan.indexes.dictionary_filters import RowTest, apply_row_tests, mask_by_codes
@@ -36,19 +37,23 @@ from cratepy.model.plan.relations import (
     Project,
     Relation,
     ScanColumn,
+    SetOperation,
     Sort,
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import operators
+from cratepy.model.plan.walk import operators, output_ids, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, Declined, note_path, pays
 from cratepy.plan_analysis.can_raise import strip_widening
 from cratepy.storage.operations import ColumnRange
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TEXT
+from cratepy.types.fixed_width import view_numbers
 
 #: A runtime filter is a byte table if its keys span at most this range, and a sorted list otherwise.
 JOIN_FILTER_SPAN_MAX: Final = 32 * limits.MIB
+#: Keys are expected to rule out whole blocks if a block covers less than this share of its column's range.
+_CLUSTERED_SHARE_MAX: Final = 0.2
 
 
 async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Declined | None:
@@ -57,9 +62,13 @@ async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Decli
     targets = [target for target in runtime_filter_targets(join, by_right=join.builds_right) if steps.blocks(target[1])]
     if not targets:
         return None
-    reason = _find_objection(join, sides[built], [number for _, number, _ in targets], steps)
-    if not pays(steps.context, not reason):
+    if not pays(steps.context, not (reason := _find_objection(join, sides[built], steps))):
         return Declined(reason)
+    tests_rows = pays(steps.context, _should_test_rows(join, [number for _, number, _ in targets], steps))
+    if not tests_rows:
+        targets = [target for target in targets if _is_clustered(steps.blocks(target[1]), target[2])]
+    if not targets:
+        return Declined("the join finds the partners as fast as a filter would")
     if (batches := await steps.reduce_and_execute(sides[built])) is None:
         return Declined("the smaller side is too large to keep")
     sides[built] = kept = steps.add_batches(output_columns(sides[built]), batches)
@@ -68,35 +77,62 @@ async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Decli
         if blocks := steps.blocks(number):
             column = next(column for column in blocks[0].columns if column.id == column_id)
             keys = [batch[f"c{key}"] for batch in batches]
-            test = await steps.workers.compute(_build_key_test, keys, blocks, column, steps.context)
-            passing = None if test is None else await apply_row_tests(blocks, [test], steps)
-            if passing is None:
+            blocks, test = await steps.workers.compute(_build_key_test, keys, blocks, column, steps.context)
+            passing = await apply_row_tests(blocks, [test], steps) if tests_rows and blocks and test else None
+            if passing is None and len(blocks) == len(steps.blocks(number)):
                 note_path(AccessPath.JOIN_FILTERS, steps.context, "the keys do not rule out enough rows of a scan")
             else:
-                steps.replace_blocks(number, passing)
+                steps.replace_blocks(number, blocks if passing is None else passing)
     return with_children(join, sides)
 
 
-def _find_objection(join: Join, side: Relation, targets: Sequence[int], steps: PreExecution) -> str:
-    """Return why a runtime filter from ``side`` is likely to cost more than it saves, or an empty string.
-
-    The side must be small and lack rows that the other side may refer to. On a single key, the engine's join finds
-    partners as fast as the filter does. The filter therefore helps only where rows are grouped before the join, have to
-    be decoded or are hashed by several keys, or where the join checks for cancellation after every batch.
-    """
+def _find_objection(join: Join, side: Relation, steps: PreExecution) -> str:
+    """Return why ``side`` gives no useful keys, or an empty string. It must be small, and lack some of its rows."""
     if join.likely_rows is None or min(join.likely_rows) > limits.EARLY_ROWS_MAX:
         return "neither side is known to be small"
     is_in_memory = isinstance(side, ExchangeInput) and not steps.blocks(side.phase)
     is_filtered = any(leaf.phase in steps.filtered for leaf in list_inputs(side))
     if not (is_in_memory or is_filtered or any(isinstance(node, Filter | Limit) for node in operators(side))):
         return "the smaller side is not filtered"
+    return ""
+
+
+def _should_test_rows(join: Join, targets: Sequence[int], steps: PreExecution) -> bool:
+    """Return True if testing the key of each row is likely to save more than it costs.
+
+    On a single key, the engine's join finds partners as fast as the test does. The test therefore helps only where rows
+    are grouped or filtered by a text before the join, have to be decoded or are hashed by several keys, or where the
+    join checks for cancellation after every batch.
+    """
     equalities = sum(isinstance(part, Call) and part.function == "op_=" for part in conjuncts(join.condition))
-    grouped = {leaf.phase for node in operators(join) if isinstance(node, Aggregation) for leaf in list_inputs(node)}
     if not join.follows_key or equalities > 1:
-        return ""
-    if any(number in grouped or steps.are_large(steps.blocks(number)) for number in targets):
-        return ""
-    return "the join finds the partners as fast as a filter would"
+        return True
+    costly = {leaf.phase for node in operators(join) if _is_costly(node) for leaf in list_inputs(node)}
+    return any(number in costly or unread_bytes(steps.inputs[number]) > steps.held_bytes_max for number in targets)
+
+
+def _is_costly(operator: Relation) -> bool:
+    if isinstance(operator, Filter):
+        return any(isinstance(part, Column) and part.type == TEXT for part in subexpressions(operator.predicate))
+    return isinstance(operator, Aggregation)
+
+
+def _is_clustered(blocks: Sequence[BlockRows], column_id: int) -> bool:
+    """Return True if a block has only a small part of an integer column's range, as with the day of a sale."""
+    source = blocks[0].source_of(column_id)
+    sample = blocks[:: len(blocks) // limits.STATISTICS_SAMPLE + 1]
+    ranges = [found for block in sample if (found := _find_range(block, source))]
+    if not ranges:
+        return False
+    least, most = zip(*ranges, strict=True)
+    return bool(sum(most) - sum(least) < len(ranges) * (max(most) - min(least)) * _CLUSTERED_SHARE_MAX)
+
+
+def _find_range(block: BlockRows, source: str) -> tuple[int, int] | None:
+    chunk = block.statistics(source)
+    if chunk is None or type(chunk.minimum) is not int or type(chunk.maximum) is not int:
+        return None
+    return chunk.minimum, chunk.maximum
 
 
 def runtime_filter_targets(join: Join, *, by_right: bool) -> Iterator[tuple[int, int, int]]:
@@ -115,7 +151,7 @@ def _trace_to_inputs(relation: Relation, ids: set[int]) -> Iterator[tuple[int, i
     """Trace key columns down the plan, and yield (input number, column id) for each input that a filter on them can be
     pushed to.
     """
-    ids = ids & _output_ids(relation)
+    ids = ids & output_ids(relation)
     match relation:
         case _ if not ids:
             return
@@ -126,9 +162,15 @@ def _trace_to_inputs(relation: Relation, ids: set[int]) -> Iterator[tuple[int, i
         case Project(items=items) | Aggregation(keys=items):
             passed = [_key_column(item.expression) for item in items if item.id in ids]
             yield from _trace_to_inputs(relation.child, {passed_id for passed_id in passed if passed_id is not None})
+        case SetOperation(kind="union_all"):
+            for branch in relation.children:
+                pairs = zip(relation.columns, output_columns(branch), strict=True)
+                yield from _trace_to_inputs(
+                    branch, {own.id for column, own in pairs if column.id in ids and own.type == column.type}
+                )
         case Join(kind=kind, left=left, right=right) if kind in DROPS_RIGHT:
             # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.
-            ids = ids if kind == "inner" else ids & _output_ids(left)
+            ids = ids if kind == "inner" else ids & output_ids(left)
             ids = ids.union(*(pair for pair in find_equal_columns(relation, left, right) if ids.intersection(pair)))
             yield from _trace_to_inputs(left, ids)
             yield from _trace_to_inputs(right, ids)
@@ -139,7 +181,7 @@ def find_equal_columns(join: Join, side: Relation, other_side: Relation) -> Iter
     for part in conjuncts(join.condition):
         if isinstance(part, Call) and part.function == "op_=":
             for first, second in itertools.permutations(map(_key_column, part.arguments)):
-                if first in _output_ids(side) and second in _output_ids(other_side):
+                if first in output_ids(side) and second in output_ids(other_side):
                     yield first, second
 
 
@@ -155,22 +197,20 @@ def _key_column(expression: Expression) -> int | None:
     )
 
 
-def _output_ids(relation: Relation) -> set[int]:
-    return {column.id for column in output_columns(relation)}
-
-
 def _build_key_test(
-    keys: Sequence[pa.Array], blocks: Sequence[BlockRows], column: ScanColumn, context: StatementContext
-) -> RowTest | None:
-    """Build a test for which rows of the blocks have one of the join keys. Return None if there is no fast test."""
+    keys: Sequence[pa.Array], blocks: list[BlockRows], column: ScanColumn, context: StatementContext
+) -> tuple[list[BlockRows], RowTest | None]:
+    """Return the blocks that may have one of the join keys, and a test of their rows unless there is no fast one."""
     if column.type != TEXT:
-        return partial(_IntegerKeys(keys).mask_block, blocks, column.source)
+        numbers = _IntegerKeys(keys)
+        blocks = [block for block in blocks if numbers.may_be_in(block, column.source)]
+        return blocks, partial(numbers.mask_block, blocks, column.source)
     dictionary = build_scan_dictionary(blocks, column.source, context)
     if dictionary is None:
-        return None
+        return blocks, None
     texts = pa.chunked_array([array.cast(pa.large_string()) for array in keys], pa.large_string())
     found = pc.is_in(dictionary.values.cast(pa.large_string()), texts, skip_nulls=True)
-    return partial(mask_by_codes, dictionary, found.to_numpy(zero_copy_only=False))
+    return blocks, partial(mask_by_codes, dictionary, found.to_numpy(zero_copy_only=False))
 
 
 class _IntegerKeys:
@@ -189,16 +229,25 @@ class _IntegerKeys:
         else:
             self._keys.sort()
 
+    def may_be_in(self, block: BlockRows, source: str) -> bool:
+        """Return False if the bounds of a block rule out every key."""
+        if not len(self._keys) or not block.may_match(ColumnRange(source, *self._bounds)):
+            return False
+        if self._table is None or (bounds := _find_range(block, source)) is None:
+            return True
+        return bool(self._table[max(0, bounds[0] - self._first) : bounds[1] - self._first + 1].any())
+
     def mask_block(self, blocks: Sequence[BlockRows], source: str, block_index: int) -> np.ndarray:
         """Return a mask of the rows of one block whose column value is one of the keys.
 
-        NULL is treated as 0, so it may pass.
+        A NULL is stored as some number, so it may pass.
         """
         block = blocks[block_index]
-        if not len(self._keys) or not block.may_match(ColumnRange(source, *self._bounds)):
-            return np.zeros(block.row_count, bool)
-        column = block.column(source)
-        values = (column.fill_null(0) if column.null_count else column).to_numpy().astype(np.int64, copy=False)
+        if block.positions is None or source.startswith("_"):
+            values = view_numbers(block.column(source))
+        else:
+            values, _ = block.block.numbers(source, block.positions)
+        values = values.astype(np.int64, copy=False)
         if self._table is None:
             return self._keys.take(self._keys.searchsorted(values), mode="clip") == values
         return self._table.take(values - self._first if self._first else values, mode="clip")
