@@ -36,6 +36,7 @@ from cratepy.model.plan.walk import (
     unused_ids,
 )
 from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.repeatability import is_volatile_relation
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.support.records import dataclass
 
@@ -119,6 +120,8 @@ def plan_materialized(
         if not wanted:
             continue
         rows, slots = _restrict(definition.relation, wanted)
+        if not definition.is_shared_by_planner and not is_step:
+            rows = _drop_unwanted_rows(rows, [read.scan for read in readers])
         relation = _with_columns(rows, {column.source for read, _ in wanted for column in read.scan.columns})
         needed = tuple(sorted({needed for slot in slots for needed in early[slot]}))
         planned = plan(relation, len(subqueries) if needed else 0)
@@ -220,6 +223,22 @@ def _restrict(relation: Relation, wanted: Sequence[tuple[_Read, Expression | Non
             aggregates.append(Item(item.id, item.name, call))
         relation = msgspec.structs.replace(relation, aggregates=tuple(aggregates))
     return relation if restriction is None else Filter(relation, restriction), _find_slots(added)
+
+
+def _drop_unwanted_rows(query: Relation, scans: Sequence[MaterializedScan]) -> Relation:
+    """Filter a WITH query by what its readers require, as far as that can neither fail nor skip a volatile call."""
+    columns = {str(position): reference(column) for position, column in enumerate(output_columns(query))}
+    conditions = []
+    for scan in scans:
+        values = {column.id: columns[column.source] for column in scan.columns if column.source in columns}
+        parts = [
+            part
+            for part in conjuncts(scan.filter)
+            if column_ids(part) <= values.keys() and _is_movable(part, set()) and not may_fail(part)
+        ]
+        conditions.append(substitute(conjunction(parts), values) if parts else None)
+    wanted = _combine_conditions(conditions)
+    return query if wanted is None or is_volatile_relation(query) else Filter(query, wanted)
 
 
 def _combine_conditions(conditions: Sequence[Expression | None]) -> Expression | None:
