@@ -521,9 +521,17 @@ def expressions_of(relation: Relation) -> list[Expression]:
 
 def output_ids(relation: Relation) -> frozenset[int]:
     """Return the ids of the relation's output columns, charging the work to the compile budget."""
-    columns = output_columns(relation)
-    spend_steps(len(columns))
-    return frozenset(column.id for column in columns)
+    ids: list[int] = []
+    unvisited = [relation]
+    while unvisited:
+        # Most of the planner's calls are for trees of joins, whose columns need not be built for this.
+        operator = unvisited.pop()
+        if type(operator) is Join:
+            unvisited += (operator.left,) if operator.kind in ("semi", "anti") else (operator.left, operator.right)
+        else:
+            ids += [column.id for column in (operator.columns if type(operator) is Scan else output_columns(operator))]
+    spend_steps(len(ids))
+    return frozenset(ids)
 
 
 def reference(column: OutputColumn | ScanColumn) -> Column:

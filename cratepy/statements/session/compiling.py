@@ -142,10 +142,14 @@ class _SizeRecorder(Mapping[str, int]):
     def __init__(self, rows: Mapping[str, int]) -> None:
         self._rows = rows
         self.asked: set[str] = set()
+        #: The planner asks for a size hundreds of times, and each answer would add up the table's shards.
+        self._answers: dict[str, int] = {}
 
     def __getitem__(self, table_uuid: str) -> int:
-        self.asked.add(table_uuid)
-        return self._rows[table_uuid]
+        if table_uuid not in self._answers:
+            self.asked.add(table_uuid)
+            self._answers[table_uuid] = self._rows[table_uuid]
+        return self._answers[table_uuid]
 
     def __contains__(self, table_uuid: object) -> bool:
         # That a size is known stays true however much the table grows.

@@ -30,6 +30,7 @@ from cratepy.model.plan.walk import column_ids, operators
 from cratepy.plan_analysis.restrictions import INEQUALITIES, AllOf, Restriction, Term, restrictions_of
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality, estimate_distinct
 from cratepy.sql.plan.cost.estimates import Estimates
+from cratepy.types.data_types import TypeKind
 
 #: A smaller table is joined as a whole in about the time that one more step takes.
 LOOKUP_TABLE_ROWS_MIN: Final = 2_000
@@ -38,7 +39,8 @@ LOOKUP_SELECTIVITY_MAX: Final = 0.1
 #: More than a few keys are handed over only if they are expected to find at most this many rows. Otherwise the scan
 #: has to test every row, which a hash join does faster.
 LOOKUP_PARTNERS_MAX: Final = 8_192
-_FEW_KEYS: Final = 128
+#: What counts as a few keys: a number of them, and the share of the column's values that so many may be.
+_FEW_KEYS: Final = ((16, 0.05), (128, 0.002))
 #: The tables that get keys must have this many times the rows of those that are still read in full.
 LOOKUP_GAIN_MIN: Final = 5
 #: The assumed rows of a LIMIT whose count is known only when the statement runs, and of a search in a small table.
@@ -71,6 +73,8 @@ class Sizes:
         self._is_forced = is_forced
         #: The scans that have got keys and those of kept rows, by their identities. The objects are kept alive.
         self._known: dict[int, tuple[Relation, Size]] = {}
+        #: The same for all other inputs, which the search for each lookup asks about again.
+        self._estimated: dict[int, tuple[Relation, Size]] = {}
 
     def record(self, leaf: Relation, size: Size) -> None:
         """Note the size of a leaf that the planner has made."""
@@ -96,7 +100,8 @@ class Sizes:
             return limits.LOOKUP_VALUES_MAX
         values, rows = self._count_values(scan, key), self._estimates.rows(scan) or 1
         with_few_partners = values * LOOKUP_PARTNERS_MAX / rows
-        return int(min(limits.LOOKUP_VALUES_MAX, values * LOOKUP_SELECTIVITY_MAX, max(_FEW_KEYS, with_few_partners)))
+        few = max(min(keys, values * share) for keys, share in _FEW_KEYS)
+        return int(min(limits.LOOKUP_VALUES_MAX, values * LOOKUP_SELECTIVITY_MAX, max(few, with_few_partners)))
 
     def is_selective(self, source: Relation, scan: Scan, key: Expression) -> bool:
         """Return True if the keys of a small input are likely to rule out most rows of a scan."""
@@ -119,8 +124,12 @@ class Sizes:
 
     def estimate(self, rows: Relation) -> Size:
         """Estimate the rows of any input."""
-        if id(rows) in self._known:
-            return self._known[id(rows)][1]
+        found = self._known.get(id(rows)) or self._estimated.get(id(rows))
+        if found is None:
+            found = self._estimated[id(rows)] = rows, self._estimate_operator(rows)
+        return found[1]
+
+    def _estimate_operator(self, rows: Relation) -> Size:
         match rows:
             case Scan() | MaterializedScan():
                 size = Size(is_guess=False, rows=estimate_cardinality(rows, self._estimates) or math.inf)
@@ -161,7 +170,9 @@ class Sizes:
             return is_short and estimate_distinct(restriction.operand, scan, self._estimates) is None
         value = restriction.values[0] if restriction.values else None
         if restriction.operator in INEQUALITIES:
-            return isinstance(value.value, str) if isinstance(value, Literal) else not isinstance(value, SubqueryValue)
+            if isinstance(value, Literal):
+                return isinstance(value.value, str) and value.type.kind is not TypeKind.NUMERIC
+            return not isinstance(value, SubqueryValue)
         if restriction.operator in _PATTERNS:
             return not (isinstance(value, Literal) and str(value.value).startswith("%"))
         # Among the others are the tests of one column, such as "$1 = ANY(tags)" and "paid IS NULL".
