@@ -17,8 +17,8 @@ from dataclasses import replace
 from functools import partial, update_wrapper
 from typing import Final
 
-from cratepy.model.plan.relations import Relation, output_columns
-from cratepy.model.plan.walk import balance_chains, map_all_expressions, unused_ids
+from cratepy.model.plan.relations import Relation, SetOperation, output_columns
+from cratepy.model.plan.walk import balance_chains, map_all_expressions, operators, unused_ids
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
 from cratepy.plan_analysis.time_bounds import round_time_bounds
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
@@ -26,13 +26,14 @@ from cratepy.sql.plan.order_readers import make_orders_explicit
 from cratepy.sql.plan.rules.aggregates import group_distinct_unions, share_sums, split_distinct_aggregates
 from cratepy.sql.plan.rules.barriers import drop_needless_barriers, has_barrier
 from cratepy.sql.plan.rules.columns import merge_projects, prune_columns, remove_redundant_projects
-from cratepy.sql.plan.rules.constants import Fold, count_rows, fold_constants, simplify_booleans
+from cratepy.sql.plan.rules.constants import Fold, count_rows, fold_conditions, fold_constants, simplify_booleans
 from cratepy.sql.plan.rules.disjunctions import split_disjunctions
 from cratepy.sql.plan.rules.filters import drop_constant_filters, narrow_outer_joins, push_filters_down
 from cratepy.sql.plan.rules.group_keys import drop_dependent_keys
 from cratepy.sql.plan.rules.join_order import order_joins
 from cratepy.sql.plan.rules.limits import push_limits_down, push_sorts_down
 from cratepy.sql.plan.rules.matches import require_matches, take_best_matches
+from cratepy.sql.plan.rules.outer_joins import postpone_left_joins
 from cratepy.sql.plan.rules.subcolumns import take_leaves
 from cratepy.sql.plan.subqueries import Subqueries, Subquery, rewrite_subqueries
 from cratepy.sql.plan.subquery_placement import place_subqueries
@@ -55,6 +56,7 @@ RULES: Final[tuple[Rule, ...]] = (
     # After filter pushdown, so that the filters are directly above the joins that they affect.
     narrow_outer_joins,
     order_joins,
+    postpone_left_joins,
     drop_constant_filters,
     require_matches,
     drop_dependent_keys,
@@ -109,12 +111,16 @@ def optimize(
     ``has_positions`` is as in ``OrderColumns``, and ``first_slot`` as in ``Subqueries``.
     Raises the CrateError of a constant expression that cannot be evaluated.
     """
-    by_size = update_wrapper(partial(order_joins, estimates=estimates), order_joins)
     paths = paths or PlanningScope()
-    bound: dict[Rule, Rule] = {rule: _as_path(rule, paths) for rule in _PATHS} | {order_joins: by_size}
+    bound: dict[Rule, Rule] = {rule: _as_path(rule, paths) for rule in _PATHS}
+    for by_size in (order_joins, postpone_left_joins):
+        bound[by_size] = update_wrapper(partial(by_size, estimates=estimates), by_size)
     rules = [bound.get(rule, rule) for rule in RULES]
     if not has_barrier(relation):
         rules.remove(drop_needless_barriers)
+    if any(isinstance(operator, SetOperation) for operator in operators(relation)):
+        folding = update_wrapper(partial(fold_conditions, fold=fold), fold_conditions)
+        rules.insert(rules.index(push_filters_down) + 1, folding)
     steps: list[Step] = []
     # A cast of a column to microseconds can fail, which would keep its condition above a join.
     relation = map_all_expressions(relation, lambda expression: round_time_bounds(balance_chains(expression)))

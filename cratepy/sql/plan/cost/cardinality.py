@@ -25,7 +25,9 @@ from cratepy.model.plan.relations import (
     Relation,
     Scan,
     ScanColumn,
+    SetOperation,
     Sort,
+    WindowCalculation,
     children,
 )
 from cratepy.model.plan.statistics import ColumnStatistics
@@ -43,6 +45,7 @@ from cratepy.plan_analysis.restrictions import (
 )
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.join_keys import find_equi_join_keys
+from cratepy.types.data_types import TypeKind
 
 #: The default selectivity of an equality on a column that is not a key.
 EQUALITY_SELECTIVITY: Final = 0.1
@@ -53,14 +56,15 @@ _RANGE_SELECTIVITY_MIN: Final = 0.001
 #: The assumed length of an array that is known only when the statement runs.
 _ARRAY_VALUES: Final = 10
 SMALL_GROUP_ROWS: Final = 4
+#: If one side of a join has this many times the keys of the other, the ranges of both are compared.
+_LARGER_DOMAIN_FACTOR: Final = 2
 _LOOKUP_SELECTIVITY_MAX: Final = 0.05
 
 
 def estimate_cardinality(relation: Relation, estimates: Estimates) -> float | None:
     """Estimate the number of rows that the relation returns after filters, at least 1.
 
-    Return None if the table sizes are unknown. Filters below other operators than filters, projections, sorts, joins
-    and GROUP BY are ignored.
+    Return None if the table sizes are unknown. Filters below a LIMIT, a subquery or a recursion are ignored.
     """
     match relation:
         case Scan():
@@ -75,8 +79,13 @@ def estimate_cardinality(relation: Relation, estimates: Estimates) -> float | No
                 if below is None
                 else max(1.0, below * _selectivity(analyze_conjuncts(condition), child, estimates))
             )
-        case Project(child=child) | Sort(child=child) | Barrier(child=child):
+        case Project(child=child) | Sort(child=child) | Barrier(child=child) | WindowCalculation(child=child):
             return estimate_cardinality(child, estimates)
+        case SetOperation(kind=kind, children=branches):
+            sizes = [size for branch in branches if (size := estimate_cardinality(branch, estimates)) is not None]
+            if len(sizes) < len(branches):
+                return None
+            return {"intersect": min(sizes), "except": sizes[0]}.get(kind, sum(sizes))
         case Join():
             return _estimate_join(relation, estimates)
         case Aggregation(child=child, keys=keys) if keys:
@@ -155,11 +164,37 @@ def equi_join_selectivity(sides: Sequence[tuple[Expression, Relation]], estimate
     other.
     """
     keys = [values for side in sides if (values := estimate_distinct(*side, estimates)) is not None]
+    if len(keys) == 2 and max(keys) > _LARGER_DOMAIN_FACTOR * min(keys):
+        many, few = sides if keys[0] > keys[1] else reversed(sides)
+        return 1 / max(min(keys), _count_keys_in_use(many, max(keys), few, estimates))
     if keys:
         return 1 / max(keys)
     # Most joins follow a key anyway. Assuming the smaller side's key gives more matches, which is the safer estimate.
     rows = [count for _, relation in sides if (count := estimates.rows(relation)) is not None]
     return EQUALITY_SELECTIVITY if len(rows) < len(sides) else 1 / max(1, min(rows))
+
+
+def _count_keys_in_use(
+    side: tuple[Expression, Relation], distinct: float, other: tuple[Expression, Relation], estimates: Estimates
+) -> float:
+    """Estimate among how many of its ``distinct`` keys the rows of a join's side are, given the other side's key.
+
+    A calendar may have 200 years, of which the sales use five. A query that selects one year surely means one of those,
+    and so finds a fifth of the sales. One that selects more days than five years have, such as all Mondays, does not.
+    """
+    own, used = _find_bounds(*side, estimates), _find_bounds(*other, estimates)
+    origin = _find_source_column(*side)
+    if own is None or used is None or origin is None or own[0] >= own[1]:
+        return distinct
+    in_use = distinct * (min(own[1], used[1]) - max(own[0], used[0])) / (own[1] - own[0])
+    return in_use if (estimate_cardinality(origin[0], estimates) or math.inf) <= in_use else distinct
+
+
+def _find_bounds(column: Expression, relation: Relation, estimates: Estimates) -> tuple[float, float] | None:
+    """Return the least and the greatest value of a column of numbers or times, or None if they are unknown."""
+    origin = _find_source_column(column, relation)
+    known = None if origin is None else _statistics(*origin, estimates)
+    return None if known is None else known.bounds
 
 
 def _selectivity(restriction: Restriction, relation: Relation, estimates: Estimates) -> float:
@@ -184,14 +219,13 @@ def _fraction_outside_range(term: Term, relation: Relation, estimates: Estimates
     """
     if term.operator not in INEQUALITIES or term.column is None:
         return None
-    origin = _find_source_column(term.column, relation)
-    known = None if origin is None else _statistics(*origin, estimates)
-    if known is None or known.bounds is None or not known.bounds[0] < known.bounds[1]:
+    bounds = _find_bounds(term.column, relation, estimates)
+    if bounds is None or not bounds[0] < bounds[1]:
         return None
     domain = compute_bounds(term, (term.column.id,), None).domains.get(term.column.id)
     if domain is None or not isinstance(end := domain.high if domain.low is None else domain.low, int | float):
         return None
-    least, most = known.bounds
+    least, most = bounds
     outside = most - end if domain.low is None else end - least
     return min(1.0, max(0.0, outside / (most - least + isinstance(end, int))))
 
@@ -216,11 +250,9 @@ def _estimate_key_values(key: Expression, relation: Relation, estimates: Estimat
     if (estimates.rows(relation) or 0) <= limits.GATHERED_GROUPS_MAX or (found := find_time_bucket(key)) is None:
         return estimate_distinct(key, relation, estimates)
     bucketing = found.bucketing
-    origin = _find_source_column(bucketing.column, relation)
-    known = None if origin is None else _statistics(*origin, estimates)
-    if known is None or known.bounds is None:
+    if (bounds := _find_bounds(bucketing.column, relation, estimates)) is None:
         return None
-    least, most = known.bounds
+    least, most = bounds
     return (most - least) / max(1, bucketing.width) + 1
 
 
@@ -232,6 +264,8 @@ def estimate_distinct(expression: Expression, relation: Relation, estimates: Est
         return None
     if estimates.has_key(origin[0], {origin[1].id}):
         return max(1, rows)
+    if origin[1].type.kind is TypeKind.NUMERIC:
+        return None  # Blocks of decimals have neither a sketch nor a dictionary.
     known = _statistics(*origin, estimates)
     return None if known is None else max(1, min(rows, known.distinct))
 
@@ -244,8 +278,8 @@ def _statistics(scan: Scan, column: ScanColumn, estimates: Estimates) -> ColumnS
 def _find_source_column(expression: Expression, relation: Relation) -> tuple[Scan, ScanColumn] | None:
     """Return the scan and the table column that an expression refers to, ignoring casts.
 
-    The column is traced down through projections, group keys, filters, sorts, limits and joins. Return None if it is
-    computed or comes from any other operator.
+    The column is traced down through projections, group keys, filters, sorts, limits, windows and joins. Return None if
+    it is computed or comes from any other operator.
     """
     expression = strip_casts(expression)
     if not isinstance(expression, Column):
@@ -258,7 +292,7 @@ def _find_source_column(expression: Expression, relation: Relation) -> tuple[Sca
                 (_find_source_column(item.expression, relation.child) for item in items if item.id == expression.id),
                 None,
             )
-        case Filter() | Sort() | Limit() | Join():
+        case Filter() | Sort() | Limit() | Join() | WindowCalculation():
             return next(
                 filter(None, (_find_source_column(expression, child) for child in reversed(children(relation)))), None
             )

@@ -31,12 +31,21 @@ from cratepy.model.plan.expressions import (
     InList,
     Literal,
     Parameter,
+    conjuncts,
     is_null_literal,
     operands,
 )
-from cratepy.model.plan.relations import Aggregation, ProjectSet, Relation, TableFunction
-from cratepy.model.plan.walk import map_child_expressions, map_expressions, map_relations, subexpressions, transform
+from cratepy.model.plan.relations import Aggregation, Filter, ProjectSet, Relation, Scan, TableFunction
+from cratepy.model.plan.walk import (
+    conjunction,
+    map_child_expressions,
+    map_expressions,
+    map_relations,
+    subexpressions,
+    transform,
+)
 from cratepy.plan_analysis.volatility import is_foldable_function, is_volatile
+from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.row_subqueries import is_row_operand
 from cratepy.types.data_types import BOOLEAN
 from cratepy.types.time_zones import find_zone_or_abbreviation
@@ -75,6 +84,29 @@ def fold_constants(relation: Relation, fold: Fold) -> Relation:
 
     folded = _map_operands(relation, replaced)
     return relation if folded is relation else simplify_booleans(folded)
+
+
+def fold_conditions(relation: Relation, fold: Fold) -> Relation:
+    """Evaluate the conditions that have become constant on their way into the branches of a union.
+
+    Above ``SELECT 'web' AS channel … UNION ALL SELECT 'shop' …``, the condition ``channel = 'web'`` rules out the
+    second branch. One that fails stays, because no row may reach it.
+    """
+
+    def fold_parts(condition: Expression) -> Expression:
+        parts = conjuncts(condition)
+        folded = [try_fold_call(part, fold) if _is_foldable(part) else part for part in parts]
+        return condition if all(map(is_, parts, folded)) else conjunction(folded)
+
+    def change(operator: Relation) -> Relation:
+        match operator:
+            case Filter():
+                return map_expressions(operator, fold_parts)
+            case Scan(filter=written) if written is not None and (folded := fold_parts(written)) is not written:
+                return msgspec.structs.replace(operator, filter=merge_predicates(conjuncts(folded)))
+        return operator
+
+    return map_relations(relation, change)
 
 
 def _map_operands(relation: Relation, change: Callable[[Expression], Expression]) -> Relation:

@@ -20,7 +20,7 @@ from typing import Final
 
 from cratepy.model.plan.expressions import Call, Expression, conjuncts
 from cratepy.model.plan.relations import Join, Project, Relation, children, output_columns, with_children
-from cratepy.model.plan.walk import column_ids, is_pass_through, output_ids, with_output
+from cratepy.model.plan.walk import column_ids, is_pass_through, output_ids, subexpressions, with_output
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.cost.cardinality import (
@@ -64,6 +64,7 @@ class _JoinTree:
     rows: float
     #: The input rows of its joins, plus the row pairs that joins without an equality examine.
     work: float = 0.0
+    #: Its cross products, and its joins that lack a key which a later join tests.
     products: int = 0
 
 
@@ -249,10 +250,24 @@ def _join_subtrees(left: _JoinTree, right: _JoinTree, conditions: Sequence[_Cond
     for condition in conditions:
         rows *= condition.selectivity
     has_equality = any(_equates(condition, left, right) for condition in conditions)
+    lacks_key = any(
+        condition.sides
+        and (condition.members <= left.members or condition.members <= right.members)
+        and _is_offset(condition.expression)
+        for condition in conditions
+    )
     return _JoinTree(
         relation=Join("cross" if on is None else "inner", left.relation, right.relation, on),
         members=left.members | right.members,
         rows=rows,
         work=left.work + right.work + left.rows + right.rows + (0.0 if has_equality else pairs),
-        products=left.products + right.products + (on is None),
+        products=left.products + right.products + (on is None or lacks_key),
+    )
+
+
+def _is_offset(expression: Expression) -> bool:
+    """Return True for an equality such as ``a.day = b.day + 1``, which only an overflow can make fail."""
+    return all(
+        part.function in ("op_=", "op_+", "op_-") if isinstance(part, Call) else not may_fail(part)
+        for part in subexpressions(expression)
     )
