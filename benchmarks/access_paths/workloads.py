@@ -257,6 +257,14 @@ WORKLOADS: Final[Mapping[AccessPath, Workload]] = {
         [EVENTS, USERS],
         _prepared("SELECT n, name FROM events LEFT JOIN users ON id = author ORDER BY n DESC LIMIT 25"),
     ),
+    AccessPath.JOIN_RULES: Workload(
+        "A join of 10,000 rows with themselves on OR",
+        [USERS],
+        _prepared(
+            "SELECT count(*) FROM users a JOIN users b ON a.id = b.id OR a.name = b.name "
+            "WHERE a.id < 10000 AND b.id < 10000"
+        ),
+    ),
     AccessPath.JOIN_FILTERS: Workload(
         "A join of 200 rows with the groups of a million",
         [EVENTS, USERS],

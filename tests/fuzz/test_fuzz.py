@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 import pytest
 
 from cratepy.model.settings.access_paths import AccessPath
+from cratepy.sql.plan.join_rules.rewriting import JOIN_RULES
 from tests import effort
 from tests.fuzz import scalars, small_blocks
 from tests.fuzz.checking import Checker
@@ -87,6 +88,11 @@ def test_lookup_joins_give_the_answers_of_plain_joins(fuzzer: Fuzzer) -> None:
     taken = fuzzer.count_paths() - before
     assert taken[AccessPath.LOOKUP_JOINS] > count // 2
     assert taken[AccessPath.EARLY_LIMITS] > count // 10
+
+
+def test_every_join_rule_fires_and_keeps_the_answers(fuzzer: Fuzzer) -> None:
+    fired = check_and_count_rules(fuzzer, "join_rules", range(effort.choose(short=60, long=400)))
+    assert [rule.__name__ for rule in JOIN_RULES if not fired[rule.__name__]] == []
 
 
 @pytest.mark.long

@@ -28,6 +28,8 @@ IDLE_LOOKS = 3
 WAIT_S = 120
 MARKER = "/* runaway */"
 FORGOTTEN_CONDITION = "SELECT p.t FROM people p, visits v ORDER BY p.t LIMIT 100"
+#: The join rules would answer some of the statements at once, and leave nothing to stop.
+WITH_ALL_PAIRS = "closed_access_paths = 'join_rules'"
 #: A statement may be cancelled, or be refused because of its memory or another limit.
 EXPECTED_STATES = ("57", "53", "54")
 EXPECTED_ERRORS = ("JobKilled", "CircuitBreaking")
@@ -175,7 +177,7 @@ def test_a_generated_runaway_stops(nodes: Nodes, seed: int) -> None:
     statement, random = generate_runaway(seed), Random(f"ending {seed}")
     end, ending = ENDINGS[seed % len(ENDINGS)]
     # Without the first attempt in memory, the engine uses one partition or merge joins.
-    settings = ["closed_access_paths = 'in_memory'"] if random.random() < 0.2 else []
+    settings = ["closed_access_paths = 'in_memory'"] if random.random() < 0.2 else [WITH_ALL_PAIRS] if seed % 3 else []
     print(end.__name__, ending, settings, statement)
     end(nodes, statement, ending, random.uniform(0.2, 0.7), *settings)
     nodes.assert_engine_answers()
@@ -200,11 +202,11 @@ def test_a_generated_runaway_stops(nodes: Nodes, seed: int) -> None:
     ],
 )
 def test_a_known_runaway_stops(nodes: Nodes, statement: str) -> None:
-    end_over_postgres(nodes, statement, "cancel", 0.6)
+    end_over_postgres(nodes, statement, "cancel", 0.6, WITH_ALL_PAIRS)
 
 
 def test_other_queries_run_beside_a_join(nodes: Nodes) -> None:
-    with send(nodes.handler, "SELECT max(a.k) FROM visits a, visits b, visits c") as connection:
+    with send(nodes.handler, "SELECT max(a.k) FROM visits a, visits b, visits c", WITH_ALL_PAIRS) as connection:
         nodes.let_run(connection.fileno(), 0.5)
         nodes.assert_engine_answers()
         assert jobs_like(nodes.handler, MARKER)

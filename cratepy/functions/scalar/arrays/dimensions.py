@@ -87,6 +87,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="cardinality",
         signatures=signatures("E[] -> integer"),
         row=len,
+        can_raise=False,
         arrow=lambda _a, _r: lengths,
     ),
     Declaration(name="collection_count", signatures=signatures("E[] -> bigint"), row=len, arrow=lambda _a, _r: lengths),

@@ -130,6 +130,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="string_to_array",
         signatures=signatures("text,text -> text[]", "text,text,text -> text[]"),
         row=string_to_array,
+        can_raise=False,
         arrow=for_all_types(string_to_array_kernel),
         takes_null=True,
     ),

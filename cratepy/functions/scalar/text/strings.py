@@ -155,6 +155,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ("text -> text", "text,text -> text", "text,text,text -> text"),
         _trim,
         sql=lambda arguments, _result: as_view("btrim({args})") if len(arguments) < 3 else None,
+        can_raise=lambda call: len(call.arguments) > 2,
         arrow=in_slices(trim_kernel),
     ),
     declare_string_function(

@@ -109,7 +109,7 @@ class Expansion:
         whole, part = test.arguments if test.function == _CONTAINMENTS[0] else test.arguments[::-1]
         assert part.type.element is not None
         first = Call("subscript", (part, Literal(1, INTEGER)), part.type.element)
-        is_empty = equal(part, Literal([], part.type))
+        is_empty = equal(Call("cardinality", (part,), INTEGER), Literal(0, INTEGER))
         has_first = Call("op_any_=", (first, whole), BOOLEAN)
         found = self._expand_branches([has_first, is_empty], are_exclusive=True)
         return found and [*found, is_true(test)]
