@@ -18,8 +18,9 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.types import lazy_compute as pc
+from cratepy.types.clock_arrays import CLOCK_PATTERN, format_clocks, read_clocks
 from cratepy.types.data_types import DATETIME_KINDS, DOUBLE, FLOAT_KINDS, TEXT, DataType, TypeKind, decimal_digits
-from cratepy.types.decimal_arrays import DecimalArray
+from cratepy.types.decimal_arrays import DecimalArray, shift
 from cratepy.types.decimal_conversion import (
     ARRAY_ROWS_MIN,
     compute_in_slices,
@@ -31,10 +32,10 @@ from cratepy.types.decimal_conversion import (
     write_integers,
     write_numerics,
 )
-from cratepy.types.fixed_width import from_numpy, view_numbers
+from cratepy.types.fixed_width import from_numpy, unpack_validity, view_numbers
 from cratepy.types.float_format import float_texts
 from cratepy.types.scalar_casts import round_to_precision
-from cratepy.types.temporal import MICROS, MILLIS, unit_of_arrow
+from cratepy.types.temporal import FLOAT_SECONDS_MAX, MICROS, MILLIS, TimeUnit, unit_of_arrow
 from cratepy.types.time_formatting import iso_timestamp_texts
 from cratepy.types.values import DATE_DAYS_MAX, INTEGER_RANGES
 
@@ -43,7 +44,10 @@ Kernel = Callable[[pa.Array], pa.Array]
 _INTEGER: Final = r"-?[0-9]{1,18}"
 _FLOAT: Final = r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]{1,2})?"
 _ZONE: Final = r"(?:Z|[+-](?:0[0-9]|1[0-7])(?::?[0-5][0-9])?)"
-_TIMESTAMP: Final = rf"\d{{4}}-\d\d-\d\d(?:[T ]\d\d:\d\d:\d\d(?:\.\d{{1,6}})?{_ZONE}?)?"
+#: Only days that exist match, because Arrow refuses a whole array for one that does not.
+_MONTH_AND_DAY: Final = r"(?:0[1-9]|1[0-2])-(?:0[1-9]|1\d|2[0-8])|(?:0[13-9]|1[0-2])-(?:29|30)|(?:0[13578]|1[02])-31"
+_DATE: Final = rf"(?:\d{{4}}-(?:{_MONTH_AND_DAY})|(?:2000|\d\d(?:0[48]|[2468][048]|[13579][26]))-02-29)"
+_TIMESTAMP: Final = rf"{_DATE}(?:[T ]{CLOCK_PATTERN}{_ZONE}?)?"
 #: A cast that fails is fifty times slower than one that succeeds, so this many strings are tried first.
 _TRIED_FIRST: Final = 16
 #: Below this, doubles represent every integer, and the error of a product is far less than a thousandth.
@@ -98,17 +102,31 @@ def find_time_cast(source: DataType, target: DataType) -> Kernel | None:
     fit = partial(_to_timestamps, target=target)
     if source.kind == TypeKind.TEXT:
         return _chain(partial(_parse_timestamps, target=target), fit)
+    if source.kind in FLOAT_KINDS:
+        return _chain(partial(_ticks_of_floats, unit=target.unit), fit)
+    if source.kind == TypeKind.NUMERIC:
+        digits = target.unit.digits - MILLIS.digits
+        truncate = _through_limbs(read_numerics, lambda numbers: write_integers(shift(numbers, digits)), pa.int64())
+        return _chain(truncate, lambda ticks: ticks.view(target.unit.arrow), fit)
     return fit if source.is_integer or source.kind in DATETIME_KINDS else None
+
+
+def find_time_of_day_cast(source: DataType, _target: DataType) -> Kernel | None:
+    """Return the kernel for a cast to ``time``, or None if there is none."""
+    return _parse_clocks if source.kind == TypeKind.TEXT else _to_clocks if source.is_timestamp else None
 
 
 def find_text_cast(source: DataType, target: DataType) -> Kernel | None:
     """Return the kernel for a cast to text, or None if there is none."""
     if source.kind == target.kind == TypeKind.TEXT and target.length is not None:
         return lambda texts: _keep(plain := _as_strings(texts), pc.less_equal(pc.utf8_length(plain), target.length))
+    if target.kind == TypeKind.TEXT and target.length is not None:
+        write, fit = find_text_cast(source, TEXT), find_text_cast(TEXT, target)
+        return None if write is None or fit is None else _chain(write, fit)
     if target != TEXT:
         return None
     if source.kind in DATETIME_KINDS:
-        return lambda times: iso_timestamp_texts(times) or pa.nulls(len(times), pa.string())
+        return _format_times
     if source.kind == TypeKind.NUMERIC:
         return _format_numerics(source)
     return float_texts if source.kind in FLOAT_KINDS else _as_strings if source.is_integer else None
@@ -250,6 +268,40 @@ def _to_timestamps(array: pa.Array, target: DataType) -> pa.Array:
     return _build(micros // wanted.micros, wanted.arrow, array, (ticks >= -limit) & (ticks <= limit))
 
 
+def _ticks_of_floats(floats: pa.Array, unit: TimeUnit) -> pa.Array:
+    """Apply ``ticks_of_float`` to the floats that are a whole number of ticks, or are clearly between two."""
+    with np.errstate(over="ignore", invalid="ignore"):
+        numbers: Any = view_numbers(floats).astype(np.float64)
+        factors = np.where(np.abs(numbers) < FLOAT_SECONDS_MAX, unit.per_second, unit.per_millisecond)
+        ticks = np.rint(scaled := numbers * factors)
+        # Below 2**51, no two ticks have the same double. So a tick with this double is also its shortest decimal.
+        is_sure = np.abs(ticks) < 2.0**51
+        if unit is MILLIS:
+            ticks -= numbers < ticks / factors
+        else:
+            is_sure &= (numbers == ticks / factors) | (np.abs(scaled - ticks) < 0.5 - np.abs(scaled) * 2.0**-51)
+        return _build(ticks.astype(np.int64), unit.arrow, floats, is_sure)
+
+
+def _format_times(times: pa.Array) -> pa.Array:
+    """Write the timestamps or dates of the years 1 to 9999."""
+    if (texts := iso_timestamp_texts(times)) is not None:
+        return texts
+    unit = unit_of_arrow(times.type)
+    ticks = view_numbers(times.cast(unit.arrow))
+    return iso_timestamp_texts(_keep(times, pa.array((ticks >= unit.year_1) & (ticks < unit.year_10000))))
+
+
+def _to_clocks(timestamps: pa.Array) -> pa.Array:
+    unit = unit_of_arrow(timestamps.type)
+    return format_clocks(view_numbers(timestamps) % unit.per_day * unit.micros, unpack_validity(timestamps))
+
+
+def _parse_clocks(texts: pa.Array) -> pa.Array:
+    usual = _keep_matching(_as_strings(texts), CLOCK_PATTERN)
+    return format_clocks(read_clocks(usual), unpack_validity(usual))
+
+
 def parse_exact_timestamps(texts: pa.Array, target: DataType) -> pa.Array | None:
     """Parse ISO 8601 strings of one form. Return None if that fails, or the target's unit or zone would change one."""
     unit = target.unit
@@ -269,10 +321,8 @@ def _parse_timestamps(texts: pa.Array, target: DataType) -> pa.Array:
         return _parse_integers(texts)
     usual = _keep_matching(texts, _TIMESTAMP)
     has_zone = pc.match_substring_regex(usual, rf":.*{_ZONE}\z")
-    with contextlib.suppress(pa.ArrowInvalid):  # A day or an hour that does not exist.
-        # Arrow cannot parse strings with and without a zone in one call.
-        local, zoned = pc.if_else(has_zone, None, usual).cast(MICROS.arrow), pc.if_else(has_zone, usual, None)
-        if target.kind == TypeKind.TIMESTAMPTZ:
-            return pc.coalesce(local, zoned.cast(MICROS.arrow_utc).view(MICROS.arrow))
-        return pc.coalesce(local, pc.replace_substring_regex(zoned, rf"{_ZONE}\z", "").cast(MICROS.arrow))
-    return pa.nulls(len(texts), MICROS.arrow)
+    # Arrow cannot parse strings with and without a zone in one call.
+    local, zoned = pc.if_else(has_zone, None, usual).cast(MICROS.arrow), pc.if_else(has_zone, usual, None)
+    if target.kind == TypeKind.TIMESTAMPTZ:
+        return pc.coalesce(local, zoned.cast(MICROS.arrow_utc).view(MICROS.arrow))
+    return pc.coalesce(local, pc.replace_substring_regex(zoned, rf"{_ZONE}\z", "").cast(MICROS.arrow))

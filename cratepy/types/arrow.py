@@ -19,6 +19,7 @@ import pyarrow as pa
 from cratepy.errors import NumericOverflow
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind, decimal_digits, innermost
+from cratepy.types.decimal_conversion import numeric_arrow_type
 from cratepy.types.definition import JSON_STRING
 from cratepy.types.registry import DEFINITIONS
 from cratepy.types.sortable_numbers import decode_sortable, encode_sortable
@@ -52,17 +53,11 @@ def _arrow_type(data_type: DataType, text: pa.DataType) -> pa.DataType:
     if kind in TEXT_KINDS:
         return text
     if kind == TypeKind.NUMERIC:
-        digits = decimal_digits(data_type)
-        return text if digits is None else decimal_type(*digits)
+        return numeric_arrow_type(data_type, text)
     if kind == TypeKind.ARRAY:
         assert data_type.element is not None
         return pa.list_(_arrow_type(data_type.element, text))
     return _FORMS[kind].type if data_type.precision is None else data_type.unit.arrow
-
-
-def decimal_type(digits: int, scale: int) -> pa.DataType:
-    """Return Arrow's decimal128 type if the digits fit, and decimal256 otherwise."""
-    return pa.decimal128(digits, scale) if digits <= DECIMAL128_DIGITS_MAX else pa.decimal256(digits, scale)
 
 
 def decimal_name(digits: int, scale: int) -> str:

@@ -42,6 +42,7 @@ ARRAY_PLACES_MAX: Final = 80
 ARRAY_ROWS_MIN: Final = 48
 #: More rows are computed in slices, whose limbs stay in the processor's cache.
 SLICE_ROWS: Final = 8_192
+_SORTABLE_CHARS_MAX: Final = HEADER_CHARS + ARRAY_WHOLE_DIGITS_MAX + ARRAY_PLACES_MAX + len(NEGATIVE_END)
 _NUMBER: Final = r"\A[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,3})?\z"
 _WORD_BASE: Final = 2**32
 _EACH_BYTE: Final = 0x0101010101010101
@@ -166,6 +167,12 @@ def read_floats(floats: pa.Array) -> DecimalArray:
 
 
 def _read_sortable(array: pa.Array) -> DecimalArray:
+    if array.type == pa.string_view():  # Many views may share one long string, which must not be copied for each.
+        lengths = np.frombuffer(array.buffers()[1], np.int32, 4 * len(array), 16 * array.offset)[::4]
+        is_short = np.packbits(_find_valid(array) & (lengths <= _SORTABLE_CHARS_MAX), bitorder="little")
+        _, views, *buffers = array.buffers()
+        buffers = [pa.py_buffer(is_short), views[16 * array.offset :], *buffers]
+        array = pa.Array.from_buffers(array.type, len(array), buffers)
     data, starts, ends = _split_strings(array.cast(pa.large_string()))
     if not len(data):
         return from_integers(starts, _find_valid(array))  # All are NULL.

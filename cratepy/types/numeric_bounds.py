@@ -2,7 +2,7 @@
 
 A value computed from columns has no more digits than their types allow. While an Arrow decimal can hold those digits,
 the engine computes with decimals. A result of unbounded size, such as a quotient, a power or a parsed string, is a
-string in Arrow and is computed row by row.
+string in Arrow and is computed by :mod:`cratepy.types.decimal_arrays`.
 """
 
 from __future__ import annotations

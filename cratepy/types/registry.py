@@ -464,6 +464,7 @@ _TIME: Final = TypeDefinition(
     in_parquet=ExportForm(pa.time64("us"), strings.time_micros),
     is_ordered_as_text=True,
     cast=scalar_casts.to_time,
+    find_array_cast=array_casts.find_time_of_day_cast,
     cast_from_text=_IMPLICIT,
     cast_to_text=_EXPLICIT,
     implicit_targets={TypeKind.TIMETZ},

@@ -51,7 +51,8 @@ def civil_from_days(days: int) -> tuple[int, int, int]:
 
     This is the inverse of :func:`days_from_civil`.
     """
-    era, day_of_era = divmod(days + _DAYS_BEFORE_EPOCH, 146_097)
+    era = (days + _DAYS_BEFORE_EPOCH) // 146_097
+    day_of_era = days + _DAYS_BEFORE_EPOCH - era * 146_097
     year_of_era = (day_of_era - day_of_era // 1460 + day_of_era // 36_524 - day_of_era // 146_096) // 365
     day_of_year = day_of_era - (365 * year_of_era + year_of_era // 4 - year_of_era // 100)
     shifted = (5 * day_of_year + 2) // 153

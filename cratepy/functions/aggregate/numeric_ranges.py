@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.aggregate.collectors import make_collector
-from cratepy.functions.kernel_utils import as_large_string, to_mask, to_numbers
+from cratepy.functions.kernel_utils import to_mask, to_numbers
 from cratepy.functions.scalar.numbers.arithmetic import QUOTIENT_DIGITS, decimal_quotient
 from cratepy.functions.scalar.numbers.decimal_kernels import find_square_roots
 from cratepy.functions.scalar.numbers.decimal_math import RESULT_DIGITS
@@ -35,6 +35,7 @@ from cratepy.types.decimal_arrays import (
 from cratepy.types.decimal_conversion import SLICE_ROWS, format_numbers, from_integers, read_numerics, write_numerics
 from cratepy.types.memory_checks import reserve
 from cratepy.types.sortable_numbers import decode_sortable
+from cratepy.types.string_arrays import take_string_views
 from cratepy.types.values import EXACT_CONTEXT, numeric_text
 
 #: A variance is computed on arrays from numbers with at most so many digits before and after the point. The row
@@ -43,6 +44,8 @@ _VARIANCE_WHOLE_DIGITS_MAX: Final = 20
 _VARIANCE_PLACES_MAX: Final = 44
 #: A variance has this many digits before its root is taken, or before it becomes a double.
 _VARIANCE_DIGITS: Final = 50
+#: The memory of one numeric in Python, as a string and as a Decimal.
+_OBJECT_BYTES: Final = 200
 
 
 class _RunningTotals:
@@ -79,8 +82,10 @@ class _RunningTotals:
 
 def sum_numeric_ranges(values: pa.Array, starts: Any, ends: Any, *, is_average: bool) -> pa.Array:
     """Return the sum or the average of the numerics of unknown size from each start up to its exclusive end."""
+    if not len(values):
+        return pa.nulls(len(starts), pa.string_view())
     totals = _RunningTotals(values, np.arange(len(values) + 1), read_numerics)
-    long_before = _accumulate_long_numbers(as_large_string(values).take(totals.long_rows), len(starts))
+    long_before = _accumulate_long_numbers(take_string_views(values, totals.long_rows), len(starts))
     found = [pa.nulls(0, pa.string_view())]
     for first in range(0, len(starts), SLICE_ROWS):
         end_if_abandoned()
@@ -128,6 +133,7 @@ def find_numeric_dispersions(name: str, argument: DataType, result: DataType, li
     numbers = find_square_roots(variances, RESULT_DIGITS) if name.startswith("stddev") else variances
     found = format_numbers(numbers).cast(pa.float64()) if result == DOUBLE else write_numerics(numbers, result)
     is_left, collect = (divisors > 0) & ~numbers.is_known, make_collector(name, (argument,), result)
+    reserve(name, 0, work_bytes=_OBJECT_BYTES * int(counts[is_left].max(initial=0)))
     rest = [collect(from_arrow(group.values, argument)) for group in lists.filter(is_left)]
     return pc.replace_with_mask(found, is_left, to_arrow(rest, result, for_storage=True))
 

@@ -14,10 +14,11 @@ import pyarrow as pa
 
 from cratepy.functions.kernel_utils import as_large_string, leave_nulls
 from cratepy.functions.scalar.list_elements import Elements, build_lists
+from cratepy.functions.scalar.time.interval_texts import format_intervals, parse_intervals
 from cratepy.functions.sliced_kernels import in_slices
 from cratepy.types import lazy_compute as pc
 from cratepy.types.array_casts import Kernel
-from cratepy.types.data_types import BOOLEAN, JSON_TEXT_KINDS, JSONB, OBJECT, TEXT, DataType, TypeKind
+from cratepy.types.data_types import BOOLEAN, INTERVAL, JSON_TEXT_KINDS, JSONB, OBJECT, TEXT, DataType, TypeKind
 from cratepy.types.json_columns import AS_JSONB, AS_OBJECT, rewrite
 from cratepy.types.json_members import parse_jsonb_column, to_jsonb
 from cratepy.types.parsing import BOOLEANS
@@ -50,6 +51,8 @@ def find_column_cast(source: DataType, target: DataType) -> Kernel | None:
         inner = find_column_cast(TEXT, target)
         unusual = "^[^tf]" if target == BOOLEAN else r"^-0[.0]*$|[^-.0-9]"
         return None if inner is None else lambda texts: inner(null_matches(texts, unusual))
+    if (source, target) in ((INTERVAL, TEXT), (TEXT, INTERVAL)):
+        return format_intervals if target == TEXT else parse_intervals
     if source.kind == TypeKind.OBJECT and target == JSONB:
         return _objects_to_jsonb
     if source.kind in (TypeKind.TEXT, *JSON_TEXT_KINDS) and target in (JSONB, OBJECT):

@@ -10,17 +10,20 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import CardinalityViolation
-from cratepy.functions.kernel_utils import to_mask
+from cratepy.functions.kernel_utils import null_mask, to_mask
 from cratepy.functions.scalar.operators import make_comparator
-from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.scalar.time.datetime_kernels import interval_fields
+from cratepy.functions.signatures import ArrowMaker, Declaration, signatures
 from cratepy.model.plan.expressions import BIND, BOUND_OPERAND, NEAREST_ROW
 from cratepy.model.plan.rollup_reads import PLACEHOLDERS
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DATETIME_KINDS, FLOAT_KINDS, INTEGER_KINDS, DataType, TypeKind
 from cratepy.types.ordering import order_key
+from cratepy.types.temporal import DAYS_PER_MONTH, MICROS_PER_DAY
 
 _EQUAL_BY_BITS: Final = INTEGER_KINDS | DATETIME_KINDS | {TypeKind.NUMERIC, TypeKind.TEXT}
 
@@ -42,19 +45,29 @@ def _nullif_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[
     return lambda left, right: None if left is not None and right is not None and equal(left, right) else left
 
 
-def _nullif_floats(left: pa.Array, right: pa.Array) -> pa.Array:
-    are_equal = pc.or_(pc.equal(left, right), pc.and_(pc.is_nan(left), pc.is_nan(right)))
-    return pc.if_else(are_equal.fill_null(False), None, left)
+def _is_greater(left: pa.Array, right: pa.Array) -> pa.Array:
+    """Compare intervals by their lengths, or floats, of which NaN is the greatest."""
+    if pa.types.is_floating(left.type):
+        return pc.or_(pc.greater(left, right), pc.and_not(pc.is_nan(left), pc.is_nan(right)))
+    months, days, micros = map(np.subtract, interval_fields(left), interval_fields(right))
+    return pa.array(months * DAYS_PER_MONTH + days > -micros // MICROS_PER_DAY, mask=null_mask(left, right))
 
 
-def _pick_floats(*arrays: pa.Array, is_greatest: bool) -> pa.Array:
-    """Return the first of the greatest or least floats of each row. NaN is greater than any number."""
+def _nullif_arrays(left: pa.Array, right: pa.Array) -> pa.Array:
+    return pc.if_else(pc.or_(_is_greater(left, right), _is_greater(right, left)).fill_null(True), left, None)
+
+
+def _pick_extremes(*arrays: pa.Array, is_greatest: bool) -> pa.Array:
+    """Return the first of the greatest or least values of each row."""
     best, *others = arrays
     for other in others:
-        high, low = (other, best) if is_greatest else (best, other)
-        is_better = pc.or_(pc.greater(high, low), pc.and_not(pc.is_nan(high), pc.is_nan(low)))
+        is_better = _is_greater(other, best) if is_greatest else _is_greater(best, other)
         best = pc.if_else(pc.coalesce(is_better, best.is_null()), other, best)
     return best
+
+
+def _for_floats_and_intervals(kernel: Callable[..., Any]) -> ArrowMaker:
+    return lambda _arguments, result: kernel if result.kind in (*FLOAT_KINDS, TypeKind.INTERVAL) else None
 
 
 def _greatest_least_row(choose: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
@@ -116,7 +129,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("E,E -> E"),
         row_of=_nullif_row,
         sql=lambda arguments, _result: "nullif({0}, {1})" if arguments[0].kind in _EQUAL_BY_BITS else None,
-        arrow=lambda arguments, _result: _nullif_floats if arguments[0].kind in FLOAT_KINDS else None,
+        arrow=_for_floats_and_intervals(_nullif_arrays),
         takes_null=True,
         can_raise=False,
     ),
@@ -125,7 +138,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("E... -> E"),
         row_of=_greatest_least_row(max),
         sql=_greatest_least_sql("greatest"),
-        arrow=lambda _, result: partial(_pick_floats, is_greatest=True) if result.kind in FLOAT_KINDS else None,
+        arrow=_for_floats_and_intervals(partial(_pick_extremes, is_greatest=True)),
         takes_null=True,
         can_raise=False,
     ),
@@ -134,7 +147,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("E... -> E"),
         row_of=_greatest_least_row(min),
         sql=_greatest_least_sql("least"),
-        arrow=lambda _, result: partial(_pick_floats, is_greatest=False) if result.kind in FLOAT_KINDS else None,
+        arrow=_for_floats_and_intervals(partial(_pick_extremes, is_greatest=False)),
         takes_null=True,
         can_raise=False,
     ),

@@ -25,9 +25,9 @@ from cratepy.functions.sliced_kernels import in_slices
 from cratepy.types.array_casts import Kernel
 from cratepy.types.array_format import array_text
 from cratepy.types.canonical_strings import document_text
-from cratepy.types.data_types import BIGINT, INTEGER, TEXT, DataType, TypeKind, innermost
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TEXT, DataType, TypeKind, innermost
 from cratepy.types.display_scales import with_display_scales
-from cratepy.types.float_format import float_texts, postgres_float_text
+from cratepy.types.float_format import postgres_float_text
 from cratepy.types.postgres_output import output_text
 from cratepy.types.string_arrays import find_rows, null_rows
 from cratepy.types.time_formatting import postgres_interval_text
@@ -130,7 +130,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures(*(f"{kind} -> text" for kind in ("boolean", "real", "double", "interval"))),
         row_of=make_text_row,
         sql=_text_sql,
-        arrow=lambda arguments, _result: partial(float_texts, is_postgres=True) if arguments[0].is_numeric else None,
+        arrow=lambda arguments, _result: None if arguments[0] == BOOLEAN else find_output_writer(arguments[0], None),
         can_raise=False,
     ),
     Declaration(

@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.kernel_utils import to_numbers
+from cratepy.functions.scalar.time.interval_texts import format_intervals
 from cratepy.types import lazy_compute as pc
 from cratepy.types.array_casts import Kernel
 from cratepy.types.data_types import CHARACTER_KINDS, FLOAT_KINDS, JSON_TEXT_KINDS, TEXT, DataType, TypeKind
@@ -30,6 +31,8 @@ def find_text_writer(source: DataType) -> Kernel | None:
         return lambda array: pc.if_else(array, "t", "f")
     if source.kind in FLOAT_KINDS:
         return float_texts
+    if source.kind == TypeKind.INTERVAL:
+        return format_intervals
     cast = definition_of(TEXT).find_array_cast(source, TEXT)
     return None if cast is None else lambda array: (cast(array) if len(array) else pa.nulls(0)).cast(pa.string())
 
@@ -40,7 +43,9 @@ def find_output_writer(source: DataType, zone: TimeZone | None) -> Kernel | None
         return partial(_write_timestamps, source, zone)
     if source.kind in FLOAT_KINDS:
         return partial(float_texts, is_postgres=True)
-    if source.kind in (TypeKind.INTERVAL, TypeKind.TIMETZ) or (write := find_text_writer(source)) is None:
+    if source.kind == TypeKind.INTERVAL:
+        return partial(format_intervals, is_postgres=True)
+    if source.kind == TypeKind.TIMETZ or (write := find_text_writer(source)) is None:
         return None
     return write if (scale := source.display_scale) is None else lambda array: pad_numbers(write(array), scale)
 

@@ -22,6 +22,7 @@ from cratepy.types.data_types import (
     bounded_numeric,
     decimal_digits,
     numeric,
+    varchar,
 )
 from cratepy.types.numeric_bounds import bounded_result
 from cratepy.types.values import EXACT_CONTEXT, float32, numeric_text
@@ -157,3 +158,23 @@ def test_functions_of_floats(chance: Random) -> None:
     pairs = list(zip(*itertools.product(floats[:10], repeat=2), strict=True))
     for name in ("nullif", "greatest", "least"):
         assert not check_call(name, (DOUBLE, DOUBLE), DOUBLE, pairs)
+
+
+def test_texts_of_one_shape_are_read_together(chance: Random) -> None:
+    texts = [
+        "",
+        "€ 5",
+        "1" * 70,
+        "<7.5>",
+        "12-",
+        "-0",
+        None,
+        *(f"{chance.uniform(-5e4, 5e4):,.2f}" for _ in range(ROWS)),
+    ]
+    for template in ("9999.9", "L99G999D99S", "99999V99", "9D9PR", "RN", "99G999D99"):
+        left = check_call("to_number", (TEXT, TEXT), NUMERIC, [texts, [template] * len(texts)])
+    assert len(left) < ROWS // 4
+
+
+def test_only_the_texts_that_must_be_cut_are_left() -> None:
+    assert check_cast(MONEY, varchar(5), ["100", *map(str, range(100))]) == [0]

@@ -1,7 +1,7 @@
 """Splits off the window functions that the engine cannot compute, or computes wrongly, into a second stage.
 
-These are moving aggregates over floats, running variances, frames with EXCLUDE or a time zone, most uses of IGNORE
-NULLS, and calls whose offset or default differs from row to row.
+These are moving aggregates over floats, running variances, sums of numerics of unknown size, frames with EXCLUDE or a
+time zone, most uses of IGNORE NULLS, and calls whose offset or default differs from row to row.
 In the first stage the engine numbers the rows of each partition and measures their
 frames. The second stage is one call of :mod:`cratepy.execution.engine.window.window_evaluators` for all rows, however
 many partitions there are. ::

@@ -17,17 +17,21 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+import numpy as np
+import pyarrow as pa
+
 from cratepy.errors import RowDivisionByZero, RowOverflow
+from cratepy.functions.kernel_utils import PartialResult, null_mask, to_numbers
 from cratepy.functions.scalar.numbers.decimal_kernels import numeric_kernel, raise_to_small_powers
 from cratepy.functions.scalar.numbers.decimal_math import raise_to_power
 from cratepy.functions.scalar.numbers.numeric_kernels import checked_arithmetic, float_power
-from cratepy.functions.scalar.time.datetime_kernels import subtract_timestamps
+from cratepy.functions.scalar.time.datetime_kernels import kernel_in_microseconds, subtract_timestamps
 from cratepy.functions.scalar.time.interval_functions import combine_and_carry, make_interval_kernel
 from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, signatures
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types import decimal_arrays, intervals
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, decimal_name
-from cratepy.types.data_types import FLOAT_KINDS, INTEGER_DIGITS, DataType, TypeKind, decimal_digits
+from cratepy.types.data_types import DATETIME_KINDS, FLOAT_KINDS, INTEGER_DIGITS, DataType, TypeKind, decimal_digits
 from cratepy.types.sortable_numbers import WHOLE_DIGITS_MAX, out_of_range
 from cratepy.types.temporal import MICROS, TICKS_PER_DAY, TimeUnit
 from cratepy.types.values import EXACT_CONTEXT, checked_date, checked_integer, decimal_of, float32, numeric_text
@@ -262,9 +266,35 @@ def _arithmetic_arrow(symbol: str) -> ArrowMaker:
             return subtract_timestamps
         if result.kind == TypeKind.INTERVAL:
             return make_interval_kernel(partial(combine_and_carry, _INTEGER[symbol]), arguments)
+        is_time = [argument.kind in DATETIME_KINDS for argument in arguments]
+        if result.kind in DATETIME_KINDS and symbol in "+-" and is_time[0] != is_time[1]:
+            move = partial(_move_times, 1 if symbol == "+" else -1)
+            return kernel_in_microseconds(move if is_time[0] else lambda a, b: move(b, a))(arguments, result)
+        if result.is_timestamp and (symbol in "/%" or (symbol == "*" and result.has_micros)):
+            return partial(_scale_timestamps, symbol, result.unit)
         return checked_arithmetic(symbol)(arguments, result)
 
     return numeric_kernel(_DECIMAL_ARRAYS[symbol], choose)
+
+
+def _move_times(sign: int, micros: Any, steps: Any) -> Any:
+    """Add or subtract the fields of intervals, or numbers of days, to or from an array of microseconds."""
+    months, days, time = steps if isinstance(steps, tuple) else (0, steps, 0)
+    moved = intervals.add_months(micros, sign * months, MICROS) if np.any(months) else micros
+    return moved + sign * (days * MICROS.per_day + time)
+
+
+def _scale_timestamps(symbol: str, unit: TimeUnit, left: pa.Array, right: pa.Array) -> PartialResult:
+    """Compute ``*``, ``/`` or ``%`` for arrays of timestamps, which count as numbers of milliseconds."""
+    first, second = to_numbers(left), to_numbers(right)
+    if symbol == "*":
+        found, is_odd = first * second // unit.per_millisecond, np.abs(first.astype(np.float64) * second) >= 2.0**62
+    else:
+        is_odd = second < unit.per_millisecond
+        divisors = np.where(is_odd, 1, second)
+        rests = np.fmod(first, divisors)
+        found = rests if symbol == "%" else (first - rests) // divisors * unit.per_millisecond
+    return PartialResult(pa.array(found, unit.arrow, mask=null_mask(left, right)), is_odd)
 
 
 def _decimal_sql(symbol: str, arguments: tuple[DataType, ...], result: DataType) -> str | None:

@@ -8,7 +8,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.kernel_utils import PartialResult, null_mask, to_mask, to_numbers
+from cratepy.functions.kernel_utils import PartialResult, leave_nulls, null_mask, to_numbers
 from cratepy.functions.signatures import ArrowMaker
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.decimal_arrays import (
@@ -58,9 +58,7 @@ def numeric_kernel(compute: Callable[..., Any], otherwise: ArrowMaker | None = N
         def kernel(*arrays: pa.Array) -> PartialResult | None:
             if len(arrays[0]) < ARRAY_ROWS_MIN:
                 return None
-            values, nulls = compute_in_slices(compute_slice, *arrays), null_mask(*arrays)
-            is_unknown = to_mask(values.is_null())
-            return PartialResult(values, is_unknown if nulls is None else is_unknown & ~nulls)
+            return leave_nulls(compute_in_slices(compute_slice, *arrays), *arrays)
 
         return kernel
 

@@ -6,15 +6,28 @@ sign and the digits. Each *place* (``9``, ``0`` or the point) consumes one chara
 
 from __future__ import annotations
 
+import contextlib
 from decimal import Decimal
 from typing import Final
 
-from cratepy.errors import ConversionError, NumericOverflow, UnsupportedFeature
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import ConversionError, CrateError, NumericOverflow, UnsupportedFeature
+from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, leave_nulls
 from cratepy.functions.scalar.numbers.number_templates import NumberTemplate, parse_number_template
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import NUMERIC
+from cratepy.types.decimal_conversion import ARRAY_ROWS_MIN, parse_numbers, write_numerics
+from cratepy.types.string_arrays import string_offsets, view_strings
 from cratepy.types.values import EXACT_CONTEXT, numeric_text
 
 _DIGITS: Final = frozenset("0123456789")
+#: The kernel reads the texts of up to this many bytes, and of the first so many shapes in a batch.
+_KERNEL_BYTES_MAX: Final = 64
+_SHAPES_MAX: Final = 128
 _SIGNS: Final = {"MI": ("-",), "PL": ("+",), "SG": ("-", "+")}
 
 
@@ -96,4 +109,33 @@ def _to_number(text: str, written: str) -> str | None:
     return numeric_text(number.scaleb(-template.shift, EXACT_CONTEXT))
 
 
-DECLARATIONS: Final = (Declaration(name="to_number", signatures=signatures("text,text -> numeric"), row=_to_number),)
+def _to_numbers(texts: pa.Array, templates: pa.Array) -> PartialResult | None:
+    """Read an array by a constant template, with one call of the row function for each *shape*.
+
+    A shape is a text with 1 for each digit. If ``1,111.1-`` gives -1111.1, then ``1,234.5-`` is -12345e-1.
+    """
+    template = constant_value_of(templates)
+    if not template or len(template) > limits.PATTERN_KERNEL_CHARS_MAX or len(texts) < ARRAY_ROWS_MIN:
+        return None
+    plain = as_large_string(texts)
+    short = pc.if_else(pc.less_equal(pc.binary_length(plain), _KERNEL_BYTES_MAX).fill_null(False), plain, "")
+    short = short.cast(pa.string())
+    data, offsets = np.frombuffer(short.buffers()[2] or b"", np.uint8), string_offsets(short)
+    is_digit = (data >= ord("0")) & (data <= ord("9"))
+    shapes = view_strings(np.where(is_digit, ord("1"), data).tobytes(), offsets).dictionary_encode()
+    signs, exponents = np.full((2, len(shapes.dictionary)), None)
+    for index, shape in enumerate(shapes.dictionary[:_SHAPES_MAX].to_pylist()):
+        with contextlib.suppress(CrateError):
+            if (number := _to_number(shape, template)) and number.count("1") == shape.count("1"):
+                signs[index], exponents[index] = "-" * (number[0] == "-"), f"e-{len(number.partition('.')[2])}"
+    digits = view_strings(data[is_digit].tobytes(), np.append(0, is_digit.cumsum())[offsets])
+    before, after = (pa.array(parts, pa.string()).take(shapes.indices) for parts in (signs, exponents))
+    numbers = parse_numbers(pc.binary_join_element_wise(before, digits, after, ""))
+    return leave_nulls(write_numerics(numbers, NUMERIC), texts)
+
+
+DECLARATIONS: Final = (
+    Declaration(
+        name="to_number", signatures=signatures("text,text -> numeric"), row=_to_number, arrow=lambda *_: _to_numbers
+    ),
+)

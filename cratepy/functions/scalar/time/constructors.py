@@ -14,6 +14,7 @@ from cratepy.functions.scalar.time.zones import map_by_zone
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.runtime.clock import SystemClock
 from cratepy.types.canonical_strings import time_text
+from cratepy.types.clock_arrays import format_clocks
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.temporal import MICROS, days_from_civil
 from cratepy.types.time_zones import find_iso_zone, require_zone
@@ -95,6 +96,9 @@ def _declare(name: str, build: Builder, *types: str) -> Declaration:
             micros, is_valid = build(
                 *(number.astype(np.int64) if number.dtype.kind == "i" else number for number in numbers)
             )
+            if result.kind == TypeKind.TIME:
+                nulls = null_mask(*arrays)
+                return PartialResult(format_clocks(micros * is_valid, None if nulls is None else ~nulls), ~is_valid)
             ticks = np.where(is_valid, micros, 0) // unit.micros
             found = pa.array(ticks, unit.arrow, mask=null_mask(*arrays))
             if has_zone:
@@ -103,7 +107,7 @@ def _declare(name: str, build: Builder, *types: str) -> Declaration:
                 )
             return None if found is None else PartialResult(found, ~is_valid)
 
-        return None if result.kind == TypeKind.TIME else kernel
+        return kernel
 
     return Declaration(name=name, signatures=signatures(*types), row_of=row_of, arrow=arrow)
 

@@ -24,7 +24,9 @@ from cratepy.functions.kernel_utils import (
 from cratepy.functions.signatures import ArrowMaker, RowMaker
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow
+from cratepy.types.clock_arrays import format_clocks, read_clocks
 from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind
+from cratepy.types.fixed_width import from_numpy
 from cratepy.types.temporal import DAYS_PER_MONTH, MICROS, TimeUnit, unit_of_arrow
 from cratepy.types.values import checked_integer
 
@@ -34,6 +36,8 @@ TICKS_MAX: Final = 2**60
 _DIFFERENCE_TICKS_MAX: Final = 2**56
 #: An interval of up to this many days has a length that fits in 64 bits of microseconds.
 _LENGTH_DAYS_MAX: Final = 10**8
+#: The microseconds of several times this many days, which are 27,000 years, fit in 64 bits.
+_NEAR_DAYS_MAX: Final = 10**7
 #: Arrow's MONTH_DAY_NANO.
 _INTERVAL: Final = np.dtype([("months", "<i4"), ("days", "<i4"), ("nanoseconds", "<i8")])
 #: Values within this span are indexed directly instead of hashed. Timestamps usually arrive nearly sorted.
@@ -93,9 +97,75 @@ def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
                 arrow_type(result)
             )
 
-        return None if types[place].kind == TypeKind.INTERVAL else kernel
+        return None if types[place].kind == TypeKind.INTERVAL else without_extremes(kernel)
 
     return make
+
+
+def without_extremes(kernel: Callable[..., Any], *, is_for_texts: bool = False) -> Callable[..., Any]:
+    """Wrap a kernel so that it sees NULL in place of extreme timestamps, whose rows are left to the row function.
+
+    With ``is_for_texts``, those include the timestamps that may be outside the years 1 to 9999 in some time zone.
+    """
+
+    def guarded(*arrays: Any) -> Any:
+        is_extreme, given = np.zeros(len(arrays[0]), bool), list(arrays)
+        for index, array in enumerate(arrays):
+            if pa.types.is_timestamp(array.type):
+                ticks, unit = to_numbers(array), unit_of_arrow(array.type)
+                years = unit.year_1 + unit.per_day, unit.year_10000 - unit.per_day
+                low, high = years if is_for_texts else (-TICKS_MAX, TICKS_MAX)
+                if ticks.min(initial=0) <= low or ticks.max(initial=0) >= high:
+                    is_extreme |= (ticks <= low) | (ticks >= high)
+                    given[index] = pc.if_else(is_extreme, None, array)
+        if (found := kernel(*given)) is None or not is_extreme.any():
+            return found
+        if isinstance(found, PartialResult):
+            return PartialResult(found.values, found.needs_fallback | is_extreme)
+        return PartialResult(found, is_extreme)
+
+    return guarded
+
+
+def kernel_in_microseconds(compute: Callable[..., Any]) -> ArrowMaker:
+    """Return a kernel factory for a function of NumPy arrays, all of whose arguments may vary.
+
+    Timestamps, dates and times of day count microseconds, and an interval is its three fields, also in the result. The
+    rows with an argument that is far enough from zero to make a sum overflow are left to the row function.
+    """
+
+    def make(types: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+        def kernel(*arrays: Any) -> PartialResult:
+            values, masks = zip(*map(_read_micros, arrays, types), strict=True)
+            found, nulls, is_far = compute(*values), null_mask(*arrays), np.logical_or.reduce(masks)
+            if result.kind == TypeKind.INTERVAL:
+                built = build_intervals(found[0], found[1], found[2], nulls)
+                return PartialResult(built.values, built.needs_fallback | is_far)
+            is_null = is_far if nulls is None else is_far | nulls
+            if result.kind == TypeKind.TIME:
+                return PartialResult(format_clocks(found, ~is_null), is_far)
+            if result.kind in DATETIME_KINDS:
+                return PartialResult(from_numpy(found // result.unit.micros, result.unit.arrow, ~is_null), is_far)
+            return PartialResult(pa.array(found, mask=is_null), is_far)
+
+        return kernel
+
+    return make
+
+
+def _read_micros(array: Any, kind: DataType) -> tuple[Any, Any]:
+    """Return an argument for :func:`kernel_in_microseconds`, and a mask of the rows in which it is far from zero."""
+    if kind.kind == TypeKind.INTERVAL:
+        months, days, micros = fields = interval_fields(array)
+        return fields, (np.abs(months) * DAYS_PER_MONTH + np.abs(days) > _NEAR_DAYS_MAX) | (np.abs(micros) >= 2**53)
+    if kind.kind == TypeKind.TIME:
+        return read_clocks(array), np.zeros(len(array), bool)
+    if kind.is_integer:
+        numbers, factor, limit = to_numbers(array).astype(np.int64), 1, _NEAR_DAYS_MAX
+    else:
+        numbers, factor = to_numbers(array.cast(kind.unit.arrow)), kind.unit.micros
+        limit = _NEAR_DAYS_MAX * kind.unit.per_day
+    return numbers * factor, (numbers < -limit) | (numbers > limit)
 
 
 def _constant_value(array: Any, kind: DataType) -> Any:
@@ -156,12 +226,6 @@ def interval_fields(intervals: Any) -> tuple[Any, Any, Any]:
     if (nulls := null_mask(intervals)) is not None:
         parts = np.where(nulls, np.zeros(1, _INTERVAL), parts)
     return parts["months"].astype(np.int64), parts["days"].astype(np.int64), parts["nanoseconds"] // 1000
-
-
-def interval_seconds(intervals: Any) -> PartialResult:
-    """Return the length of each interval in seconds. Intervals with months are marked for fallback."""
-    months, days, micros = interval_fields(intervals)
-    return PartialResult(pa.array(days * 86_400.0 + micros / MICROS.per_second, mask=null_mask(intervals)), months != 0)
 
 
 def interval_lengths(intervals: Any) -> PartialResult:

@@ -12,15 +12,17 @@ import functools
 from collections.abc import Callable
 from typing import Any, Final
 
+import numpy as np
+
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.time.datetime_kernels import (
     in_microseconds,
     interval_lengths,
-    interval_seconds,
+    kernel_in_microseconds,
     map_by_day,
     time_kernel,
 )
-from cratepy.functions.scalar.time.fields import iso_week
+from cratepy.functions.scalar.time.fields import divide, iso_week, remainder
 from cratepy.functions.scalar.time.truncation import PERIODS, truncate, truncate_to_occurrence
 from cratepy.functions.signatures import Declaration, Signature, Volatility, signatures
 from cratepy.model.plan.expressions import Call, Literal
@@ -44,6 +46,8 @@ from cratepy.types.values import checked_integer
 _EPOCH_WEEKDAY: Final = 3  # 1970-01-01 was a Thursday; Monday is 0.
 _YEAR_S: Final = 31_557_600  # PostgreSQL's 365.25 days.
 _MONTH_S: Final = 2_592_000
+#: For timestamps within this many days, a field is computed faster once for each day than for all rows in NumPy.
+_FEW_DAYS: Final = 128
 _TIMESTAMP_FIELDS: Final = ("timestamp -> integer", "timestamptz -> integer", "date -> integer")
 
 
@@ -66,7 +70,7 @@ def _time_field(unit_micros: int, modulus: int) -> Callable[[int], int]:
 
 
 _FROM_TIMESTAMP: Final[dict[str, Callable[[int], int]]] = {
-    "century": _date_field(lambda year, _m, _d, _n: year // 100 if year >= 0 else -(-year // 100)),
+    "century": _date_field(lambda year, _m, _d, _n: divide(year, 100)),
     "year": _date_field(lambda year, _m, _d, _n: year),
     "decade": _date_field(lambda year, _m, _d, _n: year // 10),
     "millennium": _date_field(lambda year, _m, _d, _n: (year + 999) // 1000 - (year <= 0)),
@@ -83,23 +87,17 @@ _FROM_TIMESTAMP: Final[dict[str, Callable[[int], int]]] = {
 }
 
 
-def _divide_truncating(value: int, by: int) -> int:
-    """Divide by a positive integer, rounding toward zero."""
-    return value // by if value >= 0 else -(-value // by)
-
-
-def _signed_component(value: int, by: int, modulus: int) -> int:
+def _signed_component(value: Any, by: int, modulus: int) -> Any:
     """Return ``abs(value) // by % modulus`` with the sign of ``value``."""
-    magnitude = abs(value) // by % modulus
-    return -magnitude if value < 0 else magnitude
+    return remainder(divide(value, by), modulus)
 
 
 _FROM_INTERVAL: Final[dict[str, Callable[[tuple[int, int, int]], int]]] = {
-    "year": lambda value: _divide_truncating(value[0], 12),
+    "year": lambda value: divide(value[0], 12),
     "quarter": lambda value: _signed_component(value[0], 1, 12) // 3,
     "month": lambda value: _signed_component(value[0], 1, 12),
     "day": lambda value: value[1],
-    "hour": lambda value: _divide_truncating(value[2], MICROS.per_hour),
+    "hour": lambda value: divide(value[2], MICROS.per_hour),
     "minute": lambda value: _signed_component(value[2], MICROS.per_minute, 60),
     "second": lambda value: _signed_component(value[2], MICROS.per_second, 60),
 }
@@ -133,7 +131,17 @@ def _extract_row(field: str) -> Callable[[tuple[DataType, ...], DataType], Calla
 
 def _extract_by_day(field: str, values: Any, unit: TimeUnit) -> Any:
     """Extract a field that depends only on the day from a NumPy array of timestamps."""
-    return map_by_day(lambda day: _FROM_TIMESTAMP[field](day * unit.micros), values, unit)
+    if values.min() <= unit.year_1 or values.max() >= unit.year_10000 or np.ptp(values) < _FEW_DAYS * unit.per_day:
+        return map_by_day(lambda day: _FROM_TIMESTAMP[field](day * unit.micros), values, unit)
+    return _FROM_TIMESTAMP[field](values * unit.micros)
+
+
+def _extract_arrow(field: str, arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    """Return the kernel that extracts a field, or None if the engine does that."""
+    if arguments[0].kind == TypeKind.INTERVAL:
+        return kernel_in_microseconds(_FROM_INTERVAL[field])(arguments, result)
+    by_day = time_kernel(functools.partial(_extract_by_day, field), 0)
+    return None if field in _NATIVE_PARTS else by_day(arguments, result)
 
 
 def _extract_sql(field: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
@@ -153,15 +161,15 @@ _NOT_OF_INTERVALS: Final = frozenset(
 )
 
 
+def _count_seconds(interval: tuple[Any, Any, Any]) -> Any:
+    months, days, micros = interval
+    return divide(months, 12) * _YEAR_S + remainder(months, 12) * _MONTH_S + days * 86_400 + micros / MICROS.per_second
+
+
 def _epoch_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
     """Return the row function that gives a timestamp's seconds since 1970, or an interval's seconds."""
     if arguments[0].kind == TypeKind.INTERVAL:
-        return lambda value: (
-            _divide_truncating(value[0], 12) * _YEAR_S
-            + _signed_component(value[0], 1, 12) * _MONTH_S
-            + value[1] * 86_400
-            + intervals.unpack(value)[2] / MICROS.per_second
-        )
+        return lambda value: _count_seconds(intervals.unpack(value))
     per_second = arguments[0].unit.per_second
     return lambda timestamp: timestamp / per_second
 
@@ -169,7 +177,7 @@ def _epoch_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[.
 def _epoch_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
     """Return the Arrow kernel that gives a timestamp's seconds since 1970, or an interval's seconds."""
     if arguments[0].kind == TypeKind.INTERVAL:
-        return interval_seconds
+        return kernel_in_microseconds(_count_seconds)(arguments, result)
     return time_kernel(lambda values, unit: values / unit.per_second, 0)(arguments, result)
 
 
@@ -184,12 +192,14 @@ def _declare_seconds(field: str, micros: int, result: str) -> Declaration:
             return lambda value: scale(_signed_component(intervals.unpack(value)[2], 1, MICROS.per_minute))
         return in_microseconds(lambda timestamp: scale(timestamp % MICROS.per_minute))(arguments, returned)
 
+    of_times = time_kernel(lambda values, unit: scale(values % unit.per_minute * unit.micros), 0)
+    of_intervals = kernel_in_microseconds(lambda fields: scale(remainder(fields[2], MICROS.per_minute)))
     return Declaration(
         name=f"extract_{field}",
         aliases=(f"extract_{field}s",),
         signatures=signatures(*(f"{kind} -> {result}" for kind in ("timestamp", "timestamptz", "date", "interval"))),
         row_of=row_of,
-        arrow=time_kernel(lambda values, unit: scale(values % unit.per_minute * unit.micros), 0),
+        arrow=lambda arguments, returned: of_times(arguments, returned) or of_intervals(arguments, returned),
         can_raise=False,
     )
 
@@ -320,7 +330,7 @@ def _declare_extract(field: str) -> Declaration:
         signatures=signatures(*_TIMESTAMP_FIELDS, *interval),
         row_of=_extract_row(field),
         sql=_extract_sql(field),
-        arrow=None if field in _NATIVE_PARTS else time_kernel(functools.partial(_extract_by_day, field), 0),
+        arrow=functools.partial(_extract_arrow, field),
         can_raise=field not in _FIELDS_THAT_NEVER_RAISE,
         monotonic_argument=0 if field == "year" else None,
     )
@@ -339,9 +349,24 @@ def _postgres_age(later: int, earlier: int) -> list[int]:
     return intervals.keep_hours(months, days, micros)
 
 
+def _find_ages(left: Any, right: Any, *, is_postgres: bool = False) -> tuple[Any, Any, Any]:
+    """Return the fields of the results of :func:`_age` or :func:`_postgres_age` for arrays."""
+    later, earlier, signs = np.maximum(left, right), np.minimum(left, right), np.sign(left - right)
+    end, start = civil_from_days(later // MICROS.per_day), civil_from_days(earlier // MICROS.per_day)
+    months = 12 * (end[0] - start[0]) + end[1] - start[1]
+    if is_postgres:
+        rest = (end[2] - start[2]) * MICROS.per_day + later % MICROS.per_day - earlier % MICROS.per_day
+        length = days_from_civil(start[0] + start[1] // 12, start[1] % 12 + 1, 1) - days_from_civil(*start[:2], 1)
+        months, rest = months - (rest < 0), rest + (rest < 0) * length * MICROS.per_day
+    else:
+        months -= later < intervals.add_months(earlier, months, MICROS)
+        rest = later - intervals.add_months(earlier, months, MICROS)
+    return signs * months, signs * (rest // MICROS.per_day), signs * (rest % MICROS.per_day)
+
+
 def _postgres_century(year: int) -> int:
     """Return the century of a year. The first begins with the year 1, and the one before it is -1."""
-    return (year + 99) // 100 if year > 0 else -((100 - year) // 100)
+    return (year + 99) // 100 - (year <= 0)
 
 
 _DATE_TRUNC_SIGNATURES: Final = tuple(
@@ -438,6 +463,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="age",
         signatures=signatures("timestamp,timestamp -> interval", "timestamp -> interval"),
         row_of=in_microseconds(_age, takes_context=True),
+        arrow=lambda types, result: kernel_in_microseconds(_find_ages)(types, result) if len(types) == 2 else None,
         takes_context=True,
         volatility=Volatility.STABLE,
     ),
@@ -445,8 +471,13 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="_postgres_age",
         signatures=signatures("timestamp,timestamp -> interval"),
         row_of=in_microseconds(_postgres_age),
+        arrow=kernel_in_microseconds(functools.partial(_find_ages, is_postgres=True)),
     ),
     Declaration(
-        name="_postgres_century", signatures=signatures("integer -> integer"), row=_postgres_century, can_raise=False
+        name="_postgres_century",
+        signatures=signatures("integer -> integer"),
+        row=_postgres_century,
+        arrow=kernel_in_microseconds(_postgres_century),
+        can_raise=False,
     ),
 )

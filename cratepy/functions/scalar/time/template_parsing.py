@@ -61,7 +61,7 @@ _GREGORIAN_KEYWORDS: Final = frozenset(
 _MICROSECOND_KEYWORDS: Final = frozenset({"US", "FF4", "FF5", "FF6"})
 _KERNEL_KEYWORDS: Final = frozenset(
     ["YYYY", "MM", "MON", "DD", "HH", "HH12", "HH24", "AM", "PM", "MI", "SS", "MS", "US", "FF3", "FF6", "TZH", "TZM"]
-)
+) | {"YY", "MONTH", "DAY", "DY"}
 _SPACES: Final = re.compile(r"\s*+", re.ASCII)
 _INTEGER: Final = re.compile(r"[+-]?[0-9]++")
 _YEAR_WITH_COMMA: Final = re.compile(r"([0-9]{1,6}),\s*+([0-9]{1,3})", re.ASCII)
@@ -308,12 +308,17 @@ def _parse_array(result: DataType, texts: Any, templates: Any, zones: Any = None
     keywords = [token.keyword for token in split_template(template)]
     fields: dict[str, Any] = {}
     for group, column in zip(matches.type, matches.flatten(), strict=True):
-        if group.name == "month" and "MON" in keywords:
-            names = pa.array([name.upper() for name in WORDS["MON"][1]], pa.large_string())
+        if group.name == "weekday":
+            continue
+        if group.name == "month" and "MM" not in keywords:
+            words = WORDS["MON" if "MON" in keywords else "MONTH"][1]
+            names = pa.array([name.upper() for name in words], pa.large_string())
             column = pc.add(pc.index_in(pc.ascii_upper(column), names), 1)
         elif group.name in ("is_pm", "is_west"):
             column = pc.match_substring_regex(column, "^[Pp-]")
         fields[group.name] = to_numbers(column.cast(pa.int64()))
+    if "YY" in keywords:
+        fields["year"] = fields["year"] + np.where(fields["year"] < 70, 2000, 1900)
     if "FF3" in keywords:
         fields["micros"] = fields["micros"] * 1000
     date = fields["year"], fields.get("month", 1), fields.get("day", 1)

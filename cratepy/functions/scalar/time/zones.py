@@ -14,10 +14,18 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import SQLParseError
-from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, null_mask, to_numbers
+from cratepy.functions.kernel_utils import (
+    PartialResult,
+    as_large_string,
+    constant_value_of,
+    leave_nulls,
+    null_mask,
+    to_numbers,
+)
 from cratepy.functions.scalar.cast_kernels import find_cast_kernel
-from cratepy.functions.scalar.time.datetime_kernels import TICKS_MAX, interval_fields, time_kernel
+from cratepy.functions.scalar.time.datetime_kernels import TICKS_MAX, interval_fields, time_kernel, without_extremes
 from cratepy.functions.scalar.time.fields import divide, remainder
+from cratepy.functions.scalar.time.interval_texts import parse_intervals
 from cratepy.functions.scalar.time.truncation import truncate_in_zone
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import intervals
@@ -85,7 +93,7 @@ def _timezone_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callab
         ticks = to_numbers(timestamps)
         return map_by_zone(lambda rows, zone: shift(zone, ticks[rows], unit), timestamps, names, _find_named)
 
-    return kernel
+    return without_extremes(kernel)
 
 
 # --- casts -----------------------------------------------------------------------------------------------------------
@@ -101,18 +109,21 @@ def _cast_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[An
 
 
 def _cast_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
-    """Return the kernel of a cast between a timestamptz and a string, a date or a timestamp."""
+    """Return the kernel of a cast between a timestamptz and a string or a local time, or to an interval."""
     source = arguments[0]
+    if source.kind == TypeKind.TEXT and result.kind == TypeKind.INTERVAL:
+        return lambda texts, *_: leave_nulls(parse_intervals(texts, keeps_hours=True), texts)
+    is_to_clock = source.kind == TypeKind.TIMESTAMPTZ and result.kind == TypeKind.TIME
     cast: Callable[[Any, Any], Any]
     if source.kind == TypeKind.TEXT and result.kind == TypeKind.TIMESTAMPTZ:
         cast = partial(_parse_in_zone, result)
     elif source.kind == TypeKind.TIMESTAMPTZ and result == TEXT:
         cast = partial(_format_in_zone, source.unit)
-    elif {source.kind, result.kind} - LOCAL_KINDS == {TypeKind.TIMESTAMPTZ}:
+    elif {source.kind, result.kind} - LOCAL_KINDS == {TypeKind.TIMESTAMPTZ} or is_to_clock:
         cast = partial(_shift_and_cast, source, result)
     else:
         return None
-    return lambda values, names, _modes: cast(values, names)
+    return without_extremes(lambda values, names, _modes: cast(values, names), is_for_texts=result == TEXT)
 
 
 def _shift_and_cast(source: DataType, target: DataType, values: Any, names: Any) -> Any:
@@ -132,6 +143,7 @@ def _parse_in_zone(target: DataType, texts: Any, names: Any) -> Any:
 
 
 def _format_in_zone(unit: TimeUnit, timestamps: Any, names: Any) -> Any:
+    """Write timestamps in the named zones, with their offsets. Return None if a year would need a sign."""
     ticks = to_numbers(timestamps)
     local = map_by_zone(lambda rows, zone: zone.to_local(ticks[rows], unit), timestamps, names)
     if local is None or (texts := iso_timestamp_texts(local)) is None:
@@ -155,7 +167,7 @@ def _truncate_arrow(_arguments: tuple[DataType, ...], result: DataType) -> Calla
             lambda rows, zone: truncate_in_zone(period, ticks[rows], result.unit, zone), timestamps, names
         )
 
-    return kernel
+    return without_extremes(kernel)
 
 
 def _add_row(sign: int, _arguments: tuple[DataType, ...], result: DataType) -> Callable[..., int]:
@@ -179,7 +191,7 @@ def _add_arrow(sign: int, _arguments: tuple[DataType, ...], result: DataType) ->
         is_far = np.maximum(np.abs(fields[0]), np.abs(fields[1])) > _STEPS_MAX
         return PartialResult(pc.if_else(steps.is_valid(), found, None) if steps.null_count else found, is_far)
 
-    return kernel
+    return without_extremes(kernel)
 
 
 def _declare_offset_field(field: str, part: Callable[[Any], Any]) -> Declaration:

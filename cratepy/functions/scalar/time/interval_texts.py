@@ -1,0 +1,61 @@
+"""Converts between arrays of intervals and arrays of their texts."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.kernel_utils import as_large_string, to_mask, to_numbers
+from cratepy.functions.scalar.time.datetime_kernels import build_intervals, interval_fields
+from cratepy.functions.scalar.time.fields import divide, remainder
+from cratepy.types import intervals
+from cratepy.types import lazy_compute as pc
+from cratepy.types.clock_arrays import format_clocks, read_clocks
+from cratepy.types.parsing import parse_interval_fields
+from cratepy.types.temporal import MICROS
+
+_UNITS: Final = ("year", "month", "mon", "week", "day", "hour", "minute", "min", "second", "sec", "millisecond")
+_AMOUNT: Final = rf"-?\d{{1,9}} (?:{'|'.join(_UNITS)})s?"
+_CLOCK: Final = r"\d\d:[0-5]\d:[0-5]\d(?:\.\d{1,6})?"
+
+
+def parse_intervals(texts: pa.Array, *, keeps_hours: bool = False) -> pa.Array:
+    """Read intervals of the forms ``90 minutes``, ``01:30:00`` and ``2 days 01:30:00``. Any other text gives NULL."""
+    texts = as_large_string(texts)
+    is_usual = to_mask(pc.match_substring_regex(texts, rf"\A(?:{_AMOUNT}|(?:-?\d{{1,9}} days? )?{_CLOCK})\z"))
+    lists = pc.split_pattern(pc.if_else(is_usual, texts, "00:00:00"), " ")
+    words, offsets = lists.values, to_numbers(lists.offsets)
+    starts, counts = offsets[:-1], np.diff(offsets)
+    amounts = to_numbers(words.take(pa.array(starts, mask=counts == 1)).cast(pa.int64()))
+    units = words.take(pa.array(starts + 1, mask=counts == 1)).fill_null("day").dictionary_encode()
+    sizes = np.array([intervals.unpack(parse_interval_fields(f"1 {unit}")) for unit in units.dictionary.to_pylist()])
+    months, days, micros = sizes[to_numbers(units.indices)].T * amounts
+    micros += read_clocks(words.take(pa.array(offsets[1:] - 1, mask=counts == 2)))
+    carried = 0 if keeps_hours else divide(micros, MICROS.per_day)
+    found = build_intervals(months, days + carried, micros - carried * MICROS.per_day, None)
+    return pc.if_else(is_usual & ~found.needs_fallback, found.values, None)
+
+
+def format_intervals(array: pa.Array, *, is_postgres: bool = False) -> pa.Array:
+    """Apply ``interval_text`` or ``postgres_interval_text`` to an array."""
+    months, days, micros = interval_fields(array)
+    parts, follows_negative = [], np.zeros(len(array), bool)
+    for amounts, unit in ((divide(months, 12), "year"), (remainder(months, 12), "mon"), (days, "day")):
+        if amounts.any():
+            signs = _choose(["", "+"], follows_negative & (amounts > 0))
+            units = _choose(["", f" {unit} ", f" {unit}s "], (amounts != 0) * (1 + (amounts != 1)))
+            parts += signs, pa.array(amounts, mask=amounts == 0).cast(pa.string()), units
+            follows_negative = np.where(amounts != 0, amounts < 0, follows_negative)
+    parts.append(_choose(["", "+", "-"], (follows_negative & (micros > 0)) + 2 * (micros < 0)))
+    parts.append(format_clocks(np.abs(micros), (micros != 0) | ((months == 0) & (days == 0)) if is_postgres else None))
+    if not is_postgres:  # A fraction has at least three digits.
+        zeros = sum(micros % step == 0 for step in (10_000, 100_000)) * (micros % MICROS.per_second != 0)
+        parts.append(_choose(["", "0", "00"], zeros))
+    texts = pc.ascii_rtrim(pc.binary_join_element_wise(*parts, "", null_handling="replace"), " ")
+    return pc.if_else(array.is_valid(), texts, None) if array.null_count else texts
+
+
+def _choose(texts: list[str], indexes: Any) -> pa.Array:
+    return pa.array(texts).take(indexes.astype(np.int8))
