@@ -23,7 +23,7 @@ COMPARED_ROWS: Final = 2_000
 #: An expression should take at most this multiple of PostgreSQL's time, plus an allowance for the statement and scan.
 FACTOR: Final = 3
 ALLOWANCE_US: Final = 1
-#: The type and the value of each column. ``event`` has three shapes of about 80 bytes, and ``profile`` about 700 bytes.
+#: The type and the value of each column. ``event`` has three shapes of about 80 bytes.
 COLUMNS: Final = {
     "id bigint": "i",
     "amount numeric(12, 2)": "(i * 7919 % 100003 * 0.01)::numeric(12, 2)",
@@ -36,6 +36,10 @@ COLUMNS: Final = {
     "event jsonb": """('{"id": ' || i || ', "items": [' || i % 7 || ', 20], ' || CASE i % 3
         WHEN 0 THEN '"user": {"city": "c' || i % 99 || '", "vip": true}, "total": ' || i || '.50'
         WHEN 1 THEN '"user": {"city": null}, "note": "say \\"hi\\""' ELSE '"kind": "view"' END || '}')::jsonb""",
+}
+#: Documents of about 750 bytes have a table of their own, because wide rows would slow all of PostgreSQL's scans.
+WIDE_COLUMNS: Final = {
+    "id bigint": "i",
     "profile jsonb": "('{' || "
     + " || ".join(f"""'"field{number}": "some value ' || i * {number} || '", '""" for number in range(22))
     + """ || '"id": ' || i || '}')::jsonb""",
@@ -62,16 +66,16 @@ def compare(node: Node, expressions: Sequence[str]) -> Iterator[Claim]:
         ours.execute("SET compatibility = postgres")
         theirs.execute("SET max_parallel_workers_per_gather = 0; SET jit = off; SET TimeZone = UTC")
         for connection, finish in ((ours, "OPTIMIZE TABLE"), (theirs, "VACUUM")):
-            connection.execute(f"CREATE TABLE orders ({', '.join(COLUMNS)})")
-            connection.execute(
-                f"INSERT INTO orders SELECT {', '.join(COLUMNS.values())} FROM generate_series(1::bigint, {ROWS}) g (i)"
-            )
-            connection.execute(f"{finish} orders")
+            for table, columns in (("orders", COLUMNS), ("profiles", WIDE_COLUMNS)):
+                query = f"SELECT {', '.join(columns.values())} FROM generate_series(1::bigint, {ROWS}) g (i)"
+                connection.execute(f"CREATE TABLE {table} ({', '.join(columns)})")
+                connection.execute(f"INSERT INTO {table} {query}")
+                connection.execute(f"{finish} {table}")
         sides = (ours, [process.pid for process in node.list_processes()]), (theirs, [theirs.info.backend_pid])
         different = []
         for expression in expressions:
             value, _, joined = expression.partition(" OF ")
-            source = f"orders, {joined}" if joined else "orders"
+            source = ("profiles" if "profile" in expression else "orders") + (joined and f", {joined}")
             sample = f"SELECT id, {value} FROM {source} WHERE id <= {COMPARED_ROWS}"
             rows, expected = (sorted(side.execute(sample), key=lambda row: (row[0], str(row[1]))) for side, _ in sides)
             different += [expression] * (rows != expected)

@@ -6,6 +6,7 @@ both and fit the processor's cache. Between two slices, the statement can be can
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
@@ -20,7 +21,8 @@ from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.runtime.loop_priority import give_way
 
 #: The arguments of one call of a kernel. A larger row goes to the row function, which checks the node's memory.
-KERNEL_SLICE_BYTES_MAX: Final = 512 * limits.KIB
+KERNEL_SLICE_BYTES_MAX: Final = limits.MIB
+_SLICE_FILL: Final = 0.9
 _BYTE_NS: Final = 15
 
 
@@ -53,8 +55,10 @@ def _compute_slices(kernel: Callable[..., Any], arrays: Sequence[pa.Array]) -> I
         give_way()
         found = kernel(*arrays)
     elif count > 1:
-        for half in (slice(count // 2), slice(count // 2, count)):
-            yield from _compute_slices(kernel, [array[half] for array in arrays])
+        # Slices aim below the limit, so that few have to be divided again.
+        length = math.ceil(count / math.ceil(size / (_SLICE_FILL * KERNEL_SLICE_BYTES_MAX)))
+        for start in range(0, count, length):
+            yield from _compute_slices(kernel, [array.slice(start, length) for array in arrays])
         return
     if isinstance(found, PartialResult):
         yield found

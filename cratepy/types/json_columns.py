@@ -22,7 +22,15 @@ import pyarrow as pa
 from cratepy.support.decoders import make_json_decoder
 from cratepy.types import lazy_compute as pc
 from cratepy.types.canonical_strings import spell_jsonb_number
-from cratepy.types.string_arrays import change_rows, concatenate, cut_strings, find_rows, null_rows, string_bytes
+from cratepy.types.string_arrays import (
+    change_rows,
+    concatenate,
+    cut_strings,
+    find_rows,
+    null_rows,
+    string_bytes,
+    take_strings,
+)
 
 #: The keys whose decoders are kept.
 KEY_DECODERS_CACHED_MAX: Final = 256
@@ -39,6 +47,8 @@ _KINDS[list(b'n"tf[{')] = NULL, STRING, BOOLEAN, BOOLEAN, ARRAY, OBJECT
 _ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
 _NOTHING: Final = msgspec.Raw()
 _FIELD_NAME: Final = re.compile(r'[^"\\\x00-\x1f]{1,200}')
+#: Other threads can run after this many documents.
+_ROWS_PER_CALL: Final = 128
 _SHORT_NUMBER_CHARS_MAX: Final = 100
 
 
@@ -59,9 +69,28 @@ def can_read_key(key: object) -> bool:
 
 def read_key(texts: pa.Array, key: str) -> pa.Array:
     """Return the value of a key as it is written. The decoder validates the rest of each text, but builds nothing."""
-    documents, unsure = _decode_each(texts, _make_key_decoder(key))
-    values = list(map(getattr, documents, itertools.repeat("value"), itertools.repeat(_NOTHING)))
-    return null_rows(_split(b"\0".join([*values, b""]), 0), unsure)
+    documents, unsure = _decode_each(texts, _make_key_decoder((key,)).decode)
+    return null_rows(_split(b"\0".join([*_get_values(documents), b""]), 0), unsure)
+
+
+def read_path(texts: pa.Array, *keys: str) -> pa.Array:
+    """Return the value under nested keys. The texts must be valid and without white space at the start or newlines."""
+    kinds = kinds_of(texts)
+    is_object = kinds == OBJECT
+    objects = texts if is_object.all() else texts.filter(is_object)
+    try:
+        # The decoder needs no newline between two objects, so it reads Arrow's buffer in place.
+        values: Iterable[Any] = _make_key_decoder(keys).decode_lines(string_bytes(objects)[0].data)
+    except (msgspec.ValidationError, RecursionError):
+        return functools.reduce(read_key, keys, texts)  # This finds the row with a huge number or depth.
+    for _ in keys:
+        values = _get_values(values)
+    found = write_values(values)
+    if objects is texts:
+        return found
+    return null_rows(
+        take_strings(found, is_object.cumsum() - 1, is_object).fill_null(""), np.flatnonzero(kinds == UNSURE)
+    )
 
 
 def rewrite(texts: pa.Array, decode: Callable[[bytes], Any]) -> pa.Array:
@@ -110,9 +139,17 @@ def _read_jsonb_number(text: str) -> Any:
 
 
 @functools.lru_cache(KEY_DECODERS_CACHED_MAX)
-def _make_key_decoder(key: str) -> Callable[[bytes], Any]:
-    holder: Any = msgspec.defstruct("Holder", [("value", msgspec.Raw, _NOTHING)], rename={"value": key}, gc=False)
-    return make_json_decoder(holder | list[msgspec.Raw] | str | float | bool | None).decode
+def _make_key_decoder(keys: tuple[str, ...]) -> msgspec.json.Decoder[Any]:
+    """Return a decoder that turns each object on a path into a struct, whose only field ``value`` is the next key."""
+    kind: Any = msgspec.Raw
+    for key in reversed(keys):
+        holder: Any = msgspec.defstruct("Holder", [("value", kind, _NOTHING)], rename={"value": key}, gc=False)
+        kind = holder | list[msgspec.Raw] | str | float | bool | None
+    return make_json_decoder(kind)
+
+
+def _get_values(holders: Iterable[Any]) -> Iterable[Any]:
+    return map(getattr, holders, itertools.repeat("value"), itertools.repeat(_NOTHING))
 
 
 def _decode_each(texts: pa.Array, decode: Callable[[bytes], Any]) -> tuple[list[Any], np.ndarray]:
@@ -124,7 +161,7 @@ def _decode_each(texts: pa.Array, decode: Callable[[bytes], Any]) -> tuple[list[
     documents: list[Any] = []
     while len(documents) < len(texts):
         try:
-            documents.extend(waiting)  # An error leaves the earlier documents in the list.
+            documents.extend(itertools.islice(waiting, _ROWS_PER_CALL))  # An error keeps the earlier documents.
         except (msgspec.DecodeError, RecursionError, ArithmeticError, ValueError):
             unsure.append(len(documents))
             documents.append(None)

@@ -10,7 +10,7 @@ from cratepy.functions.scalar.time.date_format import _MYSQL
 from cratepy.functions.scalar.time.templates import _SPELLINGS
 from cratepy.model.plan.expressions import Call, Column, Literal
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.types.data_types import INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ
+from cratepy.types.data_types import INTERVAL, JSONB, TEXT, TIMESTAMP, TIMESTAMPTZ
 from tests.execution.engine.evaluation import computed, expected
 
 CHANCE = random.Random(1)
@@ -62,7 +62,7 @@ def test_time_kernels_agree_with_the_row_functions(engine, expression):
 
 def test_repeated_values_give_the_same_results_as_row_by_row_evaluation(engine):
     for expression in (call("initcap", TEXT, WORD), call("concat_ws", TEXT, "-", WORD, "z")):
-        check(engine, expression, ["", None, "a b", "longer than a view is", "longer than a view"] * 100)
+        check(engine, expression, ["", None, "a b", "longer than a view is", "longer than a view"] * 300)
 
 
 def test_regexp_replace_in_the_engine_agrees_with_python_on_random_patterns(engine):
@@ -72,3 +72,14 @@ def test_regexp_replace_in_the_engine_agrees_with_python_on_random_patterns(engi
     for _ in range(150):
         pattern = chance.choice(["", "^"]) + "".join(chance.choices(atoms, k=3)) + chance.choice(["", "$", ".*$", "|b"])
         check(engine, call("regexp_replace", TEXT, WORD, pattern, chance.choice(["", "$1", "<$1x"])), texts)
+
+
+@pytest.mark.parametrize("keys", [("a", "b"), ("a", "0"), ("0", "b"), ("a", "b", "c")])
+def test_a_chain_of_keys_does_not_index_arrays(engine, keys):
+    documents = ['{"a": {"0": 1, "b": {"c": "x"}}}', '{"a": [5]}', '[{"b": 2}]', '{"a": null}', "1", None]
+    chain = Column(1, "x", JSONB)
+    for key in keys[:-1]:
+        chain = call("op_->", JSONB, chain, key)
+    given = rows_input((OutputColumn(1, "x", JSONB),), [(text,) for text in documents])
+    for expression in (call("op_->", JSONB, chain, keys[-1]), call("op_->>", TEXT, chain, keys[-1])):
+        assert trio.run(computed, engine, expression, given) == [expected(expression, {1: text}) for text in documents]

@@ -127,6 +127,7 @@ def list_string_calls() -> Iterator[tuple[str, Any]]:
     yield from cases("initcap quote_ident quote_literal quote_nullable sha1", [TEXT])
     yield from cases("lpad rpad", [TEXT, INTEGER], [TEXT, 9, "0"], [TEXT, INTEGER, "éx"])
     yield from cases("repeat", [TEXT, INTEGER])
+    yield from cases("concat_ws", ["-", TEXT, "b"])
     yield from cases("chr", [INTEGER])
     yield from cases("overlay", [TEXT, TEXT, INTEGER], [TEXT, TEXT, INTEGER, INTEGER])
     yield from cases("trim", [TEXT, "aé", "leading"], [TEXT, " a", "TRAILING"], [TEXT, "", "BOTH"])
@@ -251,6 +252,17 @@ def test_a_cast_agrees_with_its_row_function(source: DataType, target: DataType)
     _, (values,) = make_columns(target.name, [source])
     assert len(check_cast(source, target, values)) < 0.2 * len(values)
     check_cast(source, target, [None])
+
+
+def test_digits_and_spaces_of_other_scripts_are_left_but_letters_are_not() -> None:
+    texts = ["".join(map(chr, range(start, start + 32))) for start in range(0, 0xD000, 32)]
+    left = check_call("regexp_count", (TEXT, TEXT), INTEGER, [texts, [r"\d|\s"] * len(texts)])
+    assert not {ord(letter) // 32 for letter in "éж東"} & set(left)
+
+
+def test_numbers_that_decoding_respells_are_left() -> None:
+    texts = [f'{{"a": {{"b": {value}}}}}' for value in ("-0", "5", "[1e-7]", '"3e4-0"', "-0.5")] + ['{"a": 1E+500}']
+    assert check_call("op_#>>", (JSONB, TEXTS), TEXT, [texts, [["a", "b"]] * 6]) == [0, 2, 5]
 
 
 def test_uuids_in_braces_are_left_to_the_row_function() -> None:

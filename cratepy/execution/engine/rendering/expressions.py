@@ -69,6 +69,7 @@ from cratepy.functions.registry import declaration_of, table_function_of
 from cratepy.functions.scalar.cast_kernels import cast_name, find_cast_kernel
 from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan, comparison_key
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name, native_cast
+from cratepy.functions.scalar.json.reading_kernels import fuse_keys
 from cratepy.functions.scalar.operators import array_depth, flatten_levels
 from cratepy.functions.scalar.text.like import compile_like, expand_quantified_like
 from cratepy.functions.scalar.text.splitting import is_native_split_part
@@ -497,6 +498,7 @@ def _render_call(expression: Call, ctx: RenderContext) -> str:
     (inner, *_) = expression.arguments or (expression,)
     if expression.function == "op_not" and isinstance(inner, Call) and inner.function == "op_is_distinct_from":
         expression = msgspec.structs.replace(inner, function="op_is_not_distinct_from")
+    expression = fuse_keys(expression)
     declaration = declaration_of(expression.function)
     types = tuple(argument.type for argument in expression.arguments)
     result = expression.type

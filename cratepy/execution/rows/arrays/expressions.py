@@ -37,6 +37,7 @@ from cratepy.execution.rows.arrays.vectors import (
 from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import declaration_of, is_scalar
+from cratepy.functions.scalar.json.reading_kernels import fuse_keys
 from cratepy.functions.user_functions import USER_FUNCTION
 from cratepy.model.plan.expressions import (
     BIND,
@@ -359,6 +360,7 @@ def _has_numerics(expression: Call | Cast) -> bool:
 
 def _compile_call(expression: Call | Cast) -> Compute:
     """Compile a call or cast. A kernel of numerics is used only for as many rows as make it faster than Python."""
+    expression = fuse_keys(expression) if isinstance(expression, Call) else expression
     operation, kernel = _find_implementations(expression)
     if operation or not kernel or not _has_numerics(expression):
         return _compile_implementations(expression, operation, kernel)

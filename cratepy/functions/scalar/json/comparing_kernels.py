@@ -21,7 +21,7 @@ from cratepy.types.json_columns import (
     UNSURE,
     can_read_key,
     kinds_of,
-    read_key,
+    read_path,
     unquote,
 )
 from cratepy.types.json_members import JSON_KERNEL_DEPTH_MAX, Members
@@ -66,9 +66,13 @@ def compare(test: Callable[[Any, Any], Any], left: pa.Array, right: pa.Array) ->
 
 def contains(whole: pa.Array, part: pa.Array) -> PartialResult:
     """Compute ``@>``. Only at the top can an array contain a bare scalar."""
-    bare = np.flatnonzero((kinds_of(whole) == ARRAY) & (kinds_of(part) < ARRAY))
-    answers = _contain(whole, change_rows(part, bare, lambda scalars: concatenate("[", scalars, "]")), 0)
-    return leave_nulls(pa.array(answers == _YES, mask=answers == _MAYBE), whole, part)
+    kinds, part_kinds = kinds_of(whole), kinds_of(part)
+    if (part_kinds == OBJECT).all():
+        answers = np.where(kinds == OBJECT, _contain_objects(whole, part, 0), _NO)
+    else:
+        bare = np.flatnonzero((kinds == ARRAY) & (part_kinds < ARRAY))
+        answers = _contain(whole, change_rows(part, bare, lambda scalars: concatenate("[", scalars, "]")), 0)
+    return leave_nulls(pa.array(answers == _YES, mask=(answers == _MAYBE) | (kinds == UNSURE)), whole, part)
 
 
 def _contain(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
@@ -90,7 +94,7 @@ def _contain_objects(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
         if len(keys) <= _LOOKED_UP_KEYS_MAX and all(map(can_read_key, keys)):
             for key, value in zip(keys, wanted.values, strict=True):
                 rows = np.flatnonzero(answers)
-                found = read_key(whole if len(rows) == len(whole) else whole.take(rows), key)
+                found = read_path(whole if len(rows) == len(whole) else whole.take(rows), key)
                 answers[rows] = np.minimum(answers[rows], _contain(found, pa.repeat(value, len(rows)), depth))
             return answers
     given, wanted = Members(whole), Members(part)

@@ -20,7 +20,7 @@ from cratepy.functions.scalar.json.path_parser import COMPARISONS, Step, parse_p
 from cratepy.functions.scalar.json.reading_kernels import keep_stable
 from cratepy.functions.scalar.list_elements import build_lists
 from cratepy.types.canonical_strings import json_document, jsonb_text
-from cratepy.types.json_columns import ARRAY, MISSING, NULL, UNSURE, can_read_key, kinds_of, read_key
+from cratepy.types.json_columns import ARRAY, MISSING, NULL, UNSURE, can_read_key, kinds_of, read_path
 from cratepy.types.json_members import Members, assemble
 from cratepy.types.string_arrays import change_rows, concatenate, null_rows, take_strings
 
@@ -105,7 +105,7 @@ class _Evaluation:
             case Step("[*]"):
                 return items
             case Step("key") if can_read_key(step.value):
-                return self._keep_present(items, read_key(items.texts, step.value))
+                return self._keep_present(items, read_path(items.texts, step.value))
             case Step(".*"):
                 members = Members(items.texts)
                 return items.derive(members.values, members.rows).select(members.has_key)

@@ -6,6 +6,7 @@ A part of a canonical ``jsonb`` text is canonical too, so it is cut out and neve
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
@@ -19,6 +20,7 @@ from cratepy.functions.scalar.json.json_documents import parse_index
 from cratepy.functions.scalar.list_elements import Elements, build_lists, is_in_same_row
 from cratepy.functions.signatures import ArrowMaker
 from cratepy.functions.sliced_kernels import in_slices
+from cratepy.model.plan.expressions import Call, Expression, Literal
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import JSONB, TEXT, DataType, TypeKind
 from cratepy.types.json_columns import (
@@ -31,12 +33,21 @@ from cratepy.types.json_columns import (
     can_read_key,
     kinds_of,
     read_key,
+    read_path,
     rewrite,
     unquote,
     write_values,
 )
 from cratepy.types.json_members import JSON_KERNEL_DEPTH_MAX, Members
-from cratepy.types.string_arrays import change_rows, concatenate, find_rows, null_matches, null_rows, take_strings
+from cratepy.types.string_arrays import (
+    change_rows,
+    concatenate,
+    find_rows,
+    null_matches,
+    null_rows,
+    string_bytes,
+    take_strings,
+)
 
 #: Matches a number that may be written differently once it has been decoded: ``1e-7`` or ``-0``.
 _UNSTABLE_NUMBER: Final = r"(?:^|[ \[])(?:-?[0-9.]+[eE][-+]?\d+|-0)(?:[,\]}]|$)"
@@ -52,7 +63,16 @@ def for_documents(kernel: Callable[..., Any]) -> ArrowMaker:
 
 def keep_stable(texts: pa.Array) -> pa.Array:
     """Replace the ``jsonb`` texts that a row function might write differently by NULL."""
-    return null_matches(texts, _UNSTABLE_NUMBER)
+    data, offsets = string_bytes(texts)
+    # NumPy finds the candidates several times faster than the regular expression would.
+    is_digit = data - ord("0") < 10
+    is_followed = np.append(is_digit, False)
+    is_followed[offsets] = False
+    is_zero = (data[:-1] == ord("-")) & (data[1:] == ord("0")) & ~is_followed[2:]
+    if not len(candidates := np.flatnonzero(is_zero | (is_digit[:-1] & (data[1:] | 0x20 == ord("e"))))):
+        return texts
+    rows = np.flatnonzero((np.diff(np.searchsorted(candidates, offsets)) > 0) & (kinds_of(texts) > STRING))
+    return null_rows(texts, rows[find_rows(pc.match_substring_regex(texts.take(rows), _UNSTABLE_NUMBER))])
 
 
 def make_regular(texts: pa.Array, source: DataType) -> pa.Array:
@@ -86,22 +106,41 @@ def descendant(source: DataType, result: DataType, texts: pa.Array, *steps: pa.A
     path = constants[0] if pa.types.is_list(steps[0].type) else constants
     if path is None or None in path or len(path) > JSON_KERNEL_DEPTH_MAX:
         return None
-    if path and _is_only_key(path[0]):
+    if source != JSONB and path and _is_only_key(path[0]):
         found, path = _read_first_key(texts, path[0], source), path[1:]
     else:
         found = make_regular(texts, source)
-    for step in path:
-        found = read_key(found, step) if _is_only_key(step) else (parts := Members(found)).pick(find_step(parts, step))
+    for are_keys, group in itertools.groupby(path, _is_only_key):
+        if are_keys:
+            found = read_path(found, *group)
+            continue
+        for step in group:
+            members = Members(found)
+            found = members.pick(find_step(members, step))
     return _finish(found, source, result, texts)
 
 
-def _is_only_key(step: str) -> bool:
+def fuse_keys(call: Call) -> Call:
+    """Rewrite ``doc -> 'a' ->> 'b'`` of ``jsonb`` as one path, which reads each document once. Keep any other call."""
+    document: Expression = call
+    keys: list[Expression] = []
+    while isinstance(document, Call) and document.function in ("op_->", "op_->>") and len(keys) < JSON_KERNEL_DEPTH_MAX:
+        inner, key = document.arguments
+        if inner.type != JSONB or not isinstance(key, Literal) or not _is_only_key(key.value):
+            break
+        document, keys = inner, [key, *keys]
+    if len(keys) < 2:
+        return call
+    return Call("jsonb_extract_path_text" if call.type == TEXT else "jsonb_extract_path", (document, *keys), call.type)
+
+
+def _is_only_key(step: Any) -> bool:
     return can_read_key(step) and parse_index(step) is None
 
 
 def _read_first_key(texts: pa.Array, key: str, source: DataType) -> pa.Array:
     if source == JSONB:
-        return read_key(texts, key)
+        return read_path(texts, key)
     return rewrite(read_key(null_matches(texts, _UNREADABLE), key), AS_JSON)
 
 
@@ -130,7 +169,7 @@ def has_keys(
     documents = make_regular(texts, source)
     kinds = kinds_of(documents)
     if can_read_key(key := constant_value_of(keys)) and not ((kinds == ARRAY) | (kinds == STRING)).any():
-        return leave_nulls(pc.not_equal(read_key(documents, key), ""), texts)
+        return leave_nulls(pc.not_equal(read_path(documents, key), ""), texts)
     members = Members(change_rows(documents, np.flatnonzero(kinds == STRING), lambda bare: concatenate("[", bare, "]")))
     rows, names = quote_keys(keys)
     is_found = is_in_same_row(rows, names, members.rows, names_of(members))

@@ -57,6 +57,8 @@ _GROUPS_MAX: Final = 32
 _JAVA_GROUP: Final = re.compile(r"\$(\d)(?!\d)")
 #: The Turkish dotted and dotless I, which RE2 does not case-fold.
 _ODD_CASES: Final = "\u0130\u0131"
+#: Latin, Greek, Cyrillic, Hebrew and the common Chinese and Japanese characters have no other digits or spaces.
+_OTHER_DIGITS_AND_SPACES: Final = r"\x0b\x1c-\x1f\x{85}\x{a0}\x{660}-\x{3000}\x{a000}-\x{10ffff}"
 _BEYOND_ASCII: Final = r"\x0b\x1c-\x1f\x{80}-\x{10ffff}"
 
 
@@ -115,7 +117,8 @@ def _translate_for_re2(pattern: str | None, *, ignores_case: bool = False) -> _R
     except (pa.ArrowInvalid, regex.error):
         return None
     odd = r"\n" if "$" in bare or "m" in letters else ""
-    odd += _BEYOND_ASCII if escapes & set("dDwWsSbB") else _ODD_CASES if "i" in letters or "(?i:" in bare else ""
+    odd += _BEYOND_ASCII if escapes & set("wWbB") else _OTHER_DIGITS_AND_SPACES if escapes & set("dDsS") else ""
+    odd += _ODD_CASES if "i" in letters or "(?i:" in bare else ""
     outside, repeated = _split_groups(bare)
     has_edges = bool(escapes & set("bBAZ"))
     inner = bare if "|" in outside else bare.removeprefix("^").removesuffix("$")

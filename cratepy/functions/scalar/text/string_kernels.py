@@ -165,6 +165,8 @@ def concat_ws_kernel(separators: pa.Array, *parts: pa.Array) -> pa.Array | None:
     separator = constant_value_of(separators)
     if separator is None or not parts or 4 * len(separator) * len(parts) * len(separators) > batch_bytes_max():
         return None
+    if not any(part.null_count for part in parts):
+        return pc.binary_join_element_wise(*map(as_large_string, parts), string_scalar(separator))
     # Put the separator before each part that is not NULL, join them, and cut off the first separator.
     led = (
         pc.binary_join_element_wise(string_scalar(separator), as_large_string(part), string_scalar("")).fill_null("")
