@@ -966,6 +966,7 @@ CLIENT_ERRORS: Final[dict[str, type[CrateError]]] = {cls.__name__: cls for cls i
 _WIRE_WORDING: Final[tuple[tuple[type[CrateError], re.Pattern[str], Fault | None], ...]] = (
     (NotNullViolation, re.compile("A primary key value must not be NULL"), Fault.NULL_KEY),
     (NotNullViolation, re.compile('"(?P<subject>.{1,1000}?)" must not be null'), None),
+    (DuplicateKey, re.compile('^the new values violate unique constraint "(?P<subject>.{1,1000}?)": '), None),
     (CheckViolation, re.compile(r"Failed CONSTRAINT (?P<subject>.{1,1000}?) CHECK \("), None),
     (ValueConversionError, re.compile("^Cannot cast value `"), Fault.INVALID_VALUE),
     (ValueConversionError, re.compile(r"' is too long for the \w+ type of length: \d+$"), Fault.WRONG_LENGTH),

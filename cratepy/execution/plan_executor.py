@@ -14,6 +14,7 @@ from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError, NoMaster, PublicationTimeout, RequestTimeout, StaleRouting, VersionConflict
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.cold_moves import run_move
+from cratepy.execution.commands.duplicates import DuplicateSearch
 from cratepy.execution.commands.key_updates import run_key_update
 from cratepy.execution.commands.passwords import run_role_command
 from cratepy.execution.commands.receivers import ReceiverTests
@@ -38,6 +39,7 @@ from cratepy.model.cluster.commands import (
     ChangeTable,
     CreateTable,
     DropRepository,
+    DropSubscription,
     EnableSubscription,
     ForgetDeletions,
     KeepTable,
@@ -160,6 +162,7 @@ class PlanExecutor:
         cluster: ClusterService,
         clock: Clock,
         writes: WriteService,
+        duplicates: DuplicateSearch,
         killer: KillExecutor,
         alter_cluster: AlterClusterExecutor,
         snapshots: SnapshotService,
@@ -176,6 +179,7 @@ class PlanExecutor:
         self._cluster = cluster
         self._clock = clock
         self._writes = writes
+        self._duplicates = duplicates
         self._killer = killer
         self._alter_cluster = alter_cluster
         self._snapshots = SnapshotStatements(
@@ -279,6 +283,11 @@ class PlanExecutor:
                     result = await self._run_command(plan)
                 await wait_for_shrinking(self._cluster, table)
                 result.warnings = (*result.warnings, *await self._writes.update_indexes(table.uuid))
+                await self._duplicates.verify_new_index(state, table)
+                return result
+            case CommandPlan(command=DropSubscription(name)):
+                result = await self._run_command(plan)
+                result.warnings = (*result.warnings, *await self._duplicates.check_promoted(state, name))
                 return result
             case CommandPlan():
                 if isinstance(plan.command, AddColumns) and (error := find_error_if_rows(plan)) is not None:

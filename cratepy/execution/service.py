@@ -26,6 +26,7 @@ from cratepy.errors import CLIENT_DISCONNECTED, CrateError, JobKilled, StaleRout
 from cratepy.execution.abandoned_work import STOPPING_S_MAX
 from cratepy.execution.cluster_totals import ClusterTotals
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
+from cratepy.execution.commands.duplicates import DuplicateSearch
 from cratepy.execution.commands.key_updates import refuse_bulk_key_update
 from cratepy.execution.commands.statements import KillExecutor, classify_plan
 from cratepy.execution.commands.unfilled_tables import drop_unfilled_table
@@ -177,6 +178,7 @@ class ExecutionService:
         self.load_history = LoadHistory(self._jobs.durations, clock)
         self._admission = WriteAdmission(cluster=cluster, jobs=self._jobs)
         self.verifications = Verifications(cluster=cluster, clock=clock)
+        self._duplicates = DuplicateSearch(cluster=cluster, store=store, durability=shards.durability)
         self._killer = KillExecutor(cluster=cluster, jobs=self._jobs)
         self.alter_cluster = AlterClusterExecutor(
             cluster=cluster,
@@ -224,6 +226,7 @@ class ExecutionService:
             cluster=cluster,
             clock=clock,
             writes=self._writes,
+            duplicates=self._duplicates,
             killer=self._killer,
             alter_cluster=self.alter_cluster,
             snapshots=shards.snapshots,
@@ -267,6 +270,7 @@ class ExecutionService:
             self.alter_cluster.register()
             self._writes.register()
             self._admission.register()
+            self._duplicates.register()
             self._readers.register()
             self._shards.start(nursery)
             nursery.start_soon(self.verifications.run)

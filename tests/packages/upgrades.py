@@ -369,6 +369,27 @@ def test_indexes_are_ignored_until_the_last_node_is_upgraded_and_then_cover_the_
         assert read_answers(first) == answers
 
 
+def test_unique_constraints_wait_for_the_last_node_and_then_shrink_an_old_table(tmp_path):
+    add = "ALTER TABLE old ADD UNIQUE (n)"
+    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
+        first, *others = cluster.nodes
+        first.sql("CREATE TABLE old (id int PRIMARY KEY, n int)")
+        first.sql("INSERT INTO old SELECT g, g FROM generate_series(1, 100) g")
+        wait_for(first, "green")
+        upgrade(cluster, [first])
+        with psycopg.connect(first.dsn, autocommit=True) as session:
+            with pytest.raises(psycopg.errors.FeatureNotSupported, match="A unique constraint"):
+                session.execute(add)
+            session.execute("CREATE TABLE keyed (id int PRIMARY KEY, n int, UNIQUE (id, n)) CLUSTERED INTO 1 SHARDS")
+            session.execute(f"SET unenforced = notice; {add}; ALTER TABLE old ADD COLUMN m int UNIQUE")
+            wait_for(first, "green")
+            upgrade(cluster, others)
+            assert "gets one shard" in str(first.sql(add)["warnings"])
+            with pytest.raises(psycopg.errors.UniqueViolation):
+                session.execute("INSERT INTO old (id, n) VALUES (101, 1)")
+        goes_on()
+
+
 def test_users_keep_their_sessions_views_and_tokens_through_a_rolling_upgrade(tmp_path):
     with written_cluster(SECOND_RELEASE, tmp_path, f"path.repo={tmp_path / 'repos'}") as (cluster, _):
         first = cluster.nodes[0]

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from cratepy.cluster.metadata.roles import forget_relations
@@ -32,9 +33,13 @@ from cratepy.model.catalog.catalog_objects import (
     UserType,
     user_types_in,
 )
+from cratepy.model.catalog.sorted_indexes import IndexKey, SortedIndexDefinition
 from cratepy.model.cluster.commands import PutObjects
 from cratepy.model.cluster.dependencies import find_dependents
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.walk import transform
+from cratepy.support.decoders import make_msgpack_decoder
 from cratepy.types.data_types import DataType, Field, array_of
 
 #: The rules and the receivers of a schema. They are in the cluster state.
@@ -88,7 +93,8 @@ def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists
     for table in state.tables.values() if labels else ():
         columns = tuple(replace(c, type=_replace_enum_labels(c.type, labels)) for c in table.definition.columns)
         if columns != table.definition.columns:
-            state = with_definitions(state, (replace(table.definition, columns=columns),))
+            indexes = tuple(_relabel_index(index, labels) for index in table.definition.sorted_indexes)
+            state = with_definitions(state, (replace(table.definition, columns=columns, sorted_indexes=indexes),))
     return state if updated == state.objects else replace(state, objects=updated)
 
 
@@ -117,6 +123,23 @@ def _replace_enum_labels(data_type: DataType, labels: dict[int, tuple[str, ...]]
         return data_type
     attributes = tuple(Field(field.name, _replace_enum_labels(field.type, labels)) for field in named.attributes)
     return replace(data_type, named=replace(named, labels=labels[named.oid], attributes=attributes))
+
+
+def _relabel_index(index: SortedIndexDefinition, labels: dict[int, tuple[str, ...]]) -> SortedIndexDefinition:
+    """Give new labels to the expressions of a unique index. If they did not fit its columns, all writes would fail."""
+
+    def relabel_node(node: Expression) -> Expression:
+        return replace(node, type=_replace_enum_labels(node.type, labels))
+
+    def relabel(key: IndexKey) -> IndexKey:
+        if not key.expression:
+            return key
+        expression = transform(make_msgpack_decoder(Expression).decode(key.expression), relabel_node)
+        return replace(key, expression=msgspec.msgpack.encode(expression), type=expression.type)
+
+    if not index.is_unique:
+        return index
+    return replace(index, keys=tuple(map(relabel, index.keys)), condition=index.condition and relabel(index.condition))
 
 
 def drop_objects(state: ClusterState, objects: Sequence[CatalogObject]) -> ClusterState:

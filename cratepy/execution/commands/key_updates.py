@@ -55,6 +55,10 @@ async def run_key_update(
         try:
             await run_rewrite(plan.rewrite, context, cluster, clock)
         except DuplicateKey as error:
+            # The error of the rewrite has values, which this user may have no right to read.
+            if error.subject is not None:
+                message = f'duplicate key value violates unique constraint "{error.subject}"'
+                raise DuplicateKey(message, subject=error.subject) from error
             raise DuplicateKey(DUPLICATE_KEY_MESSAGE) from error
     return Result(rowcount=matching)
 

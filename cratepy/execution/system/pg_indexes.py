@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from cratepy.execution.system.information_schema import user_tables
 from cratepy.execution.system.pg_types import OPERATOR_CLASS_OID
 from cratepy.execution.system.view import Row, SystemView
-from cratepy.functions.catalog.pg_functions import shows_postgres_sql
+from cratepy.functions.catalog.pg_functions import is_dumping, shows_postgres_sql
 from cratepy.model.catalog.index_text import IndexPrinter, ListedIndex, list_indexes, name_index_columns
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column, split_path
@@ -61,7 +61,8 @@ def pg_index(view: SystemView) -> Iterator[Row]:
             "indisexclusion": False,
             "indimmediate": not index.deferral,
             "indisclustered": False,
-            "indisvalid": listed.table.is_verified(index),
+            # pg_dump leaves out an invalid index. One that is only recorded would make the restore fail.
+            "indisvalid": listed.table.is_verified(index) and (index.is_enforced or not is_dumping(view.context)),
             "indcheckxmin": False,
             "indisready": True,
             "indislive": True,

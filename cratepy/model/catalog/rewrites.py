@@ -6,7 +6,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cratepy.model.catalog.inferred_types import may_reference
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition
+from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
+from cratepy.model.catalog.unique_placement import is_implied_by_key
 from cratepy.types.data_types import TEXT
 
 #: The column in which a mirror keeps the id that each row has in the source, if the rewrite moves rows. The feed names
@@ -50,6 +53,19 @@ def build_mirror_schema(table: TableDefinition) -> TableDefinition:
         return table
     changed = apply_rewrite(table)
     return replace(changed, columns=(*changed.columns, ORIGIN_COLUMN)) if table.rewrite.moves_rows else changed
+
+
+def list_endangered_indexes(table: TableDefinition) -> list[SortedIndexDefinition]:
+    """Return the unique indexes whose keys a running rewrite may change. An UPDATE of the key may set any column."""
+    if table.rewrite is None:
+        return []
+    used = [column.name for column in table.rewrite.used_columns]
+
+    def reads_used_column(index: SortedIndexDefinition) -> bool:
+        return any(may_reference(key.sql, name) for key in (*index.keys, index.condition) if key for name in used)
+
+    indexes = (index for index in table.unique_indexes if not is_implied_by_key(table, index))
+    return [index for index in indexes if table.rewrite.moves_rows or reads_used_column(index)]
 
 
 def find_disturbed_column(table: TableDefinition) -> str | None:

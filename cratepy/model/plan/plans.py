@@ -844,6 +844,8 @@ class UniquePlan(msgspec.Struct, frozen=True, tag_field="$", tag="unique", kw_on
     command: ChangeTable
     #: True if the index is recorded as not enforced when the rows prevent it, instead of failing the statement.
     accepts_unenforced: bool
+    #: True if the definition has nothing new, because another statement is adding the index. Its end is awaited.
+    is_waiting: bool = False
 
 
 class RoutinePlan(msgspec.Struct, frozen=True, tag_field="$", tag="routine", kw_only=True):

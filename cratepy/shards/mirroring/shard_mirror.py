@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from http import HTTPStatus
 from typing import Final, Literal
 
 import msgspec
@@ -25,11 +26,11 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.errors import BadRequest, CrateError, DiskFull, ResizeFailed, StaleRouting, error_to_wire
+from cratepy.errors import BadRequest, CrateError, DiskFull, DuplicateKey, ResizeFailed, StaleRouting, error_to_wire
 from cratepy.model.catalog.expiry import Removal, TableExpiry
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, MirrorCheckpoint, MirrorSource
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.rewrites import ORIGIN
+from cratepy.model.catalog.rewrites import ORIGIN, list_endangered_indexes
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import subcolumns_of
 from cratepy.runtime.background import Pause, Task, TaskSupervisor, describe_error
@@ -237,6 +238,8 @@ class ShardMirror:
         await self._delete_stale_rows()
         step = min(step for step in steps if step is not None)
         if step > self.checkpoint.caught_up:
+            if step % 2 and len(set(steps)) == 1:
+                await self._check_unique_indexes()
             # Queries that switch to this shard must see at least what queries on the source saw.
             await run_in_thread(self.copy.refresh)
             if not await self._services.wait_visible_on_replicas(self.copy):
@@ -244,6 +247,22 @@ class ShardMirror:
             self.checkpoint = replace(self.checkpoint, caught_up=step)
             self._services.request_report()
         return False
+
+    async def _check_unique_indexes(self) -> None:
+        """Raise _RewriteFailed if a rewrite has made two keys equal, as rounding may.
+
+        The source has to be sealed. Until then, the rows of a mirror are from different moments.
+        """
+        for index in list_endangered_indexes(self.copy.definition):
+            try:
+                key = await run_in_thread(self.copy.find_duplicate, index)
+            except CrateError as error:
+                if error.http_status != HTTPStatus.BAD_REQUEST:
+                    raise
+                raise _RewriteFailed(error_to_wire(error)) from error  # An expression fails on a new value.
+            if key is not None:
+                message = f'the new values violate unique constraint "{index.name}": Key {key} is duplicated'
+                raise _RewriteFailed(error_to_wire(DuplicateKey(message)))
 
     async def _pull_page(self, shard: int) -> int | None:
         """Fetch and apply one page of a source shard. Return None if more pages follow.

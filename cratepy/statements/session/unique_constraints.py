@@ -1,9 +1,10 @@
 """Adds a unique index to a table that may have rows, while writers go on.
 
-1. A query looks for duplicates, so that the usual failure changes nothing.
+1. If the table has to shrink, a query looks for duplicates, so that the usual failure copies no rows.
 2. The index is published with a verification, and primaries refuse new duplicates. In the same change of the cluster
    state, the master begins to shrink the table if the index needs one shard.
-3. Once the resize and the earlier writes have ended, the query runs again. Only its success makes the index valid.
+3. Once the resize and the earlier writes have ended, the primaries search their rows for duplicates
+   (:mod:`cratepy.execution.commands.duplicates`). Only then does the index become valid.
 
 If the statement ends in any other way, the master removes the index and gives the table its former number of shards.
 """
@@ -18,7 +19,19 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.errors import CrateError, DuplicateKey, JobKilled, ResizeFailed, UnsupportedFeature, VersionConflict
+from cratepy.errors import (
+    CircuitBreaking,
+    CrateError,
+    DuplicateKey,
+    JobKilled,
+    RequestTimeout,
+    ResizeFailed,
+    SQLParseError,
+    TooManyRequests,
+    UnsupportedFeature,
+    VersionConflict,
+)
+from cratepy.execution.commands.duplicates import duplicate_error
 from cratepy.execution.commands.resizes import wait_for_shrinking
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
@@ -35,58 +48,79 @@ from cratepy.model.catalog.unique_placement import (
     follows_routing,
 )
 from cratepy.model.cluster.commands import ChangeTable
-from cratepy.model.cluster.partitions import check_all_blocks
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CommandPlan, CompiledStatement, UniquePlan
 from cratepy.statements.session.nested_statements import run_text
+from cratepy.storage.index.unique_keys import SHOWN_VALUE_CHARS_MAX
+from cratepy.types.time_zones import UTC
 
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
 
 #: How long a failed statement waits for its table to have the former number of shards. The master goes on without it.
 REGROW_WAIT_S: Final = 30.0
-#: The characters of each value that an error shows.
-SHOWN_VALUE_CHARS_MAX: Final = 1_000
+#: How long a statement without a timeout waits for another one that is adding the same index.
+OTHER_ADDITION_WAIT_S: Final = 600.0
+#: The errors below status 500 that say nothing about the table or its rows.
+_PASSING_ERRORS: Final = (CircuitBreaking, JobKilled, RequestTimeout, TooManyRequests, VersionConflict)
 
 
 async def add_unique(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
     """Add a unique index if no two rows have equal keys. Otherwise raise DuplicateKey, or record it as not enforced."""
     assert isinstance(compiled.plan, UniquePlan)
     try:
-        await _check_beforehand(session, compiled.plan.command.definition)
         return await _add(session, compiled.text, is_enforced=True)
     except CrateError as error:
         # After a failure of the cluster, the client has to try again rather than go on without its constraint.
         is_lasting = error.http_status < 500 or isinstance(error, ResizeFailed)
-        if not compiled.plan.accepts_unenforced or not is_lasting or isinstance(error, JobKilled | VersionConflict):
+        if not compiled.plan.accepts_unenforced or not is_lasting or isinstance(error, _PASSING_ERRORS):
             raise
         result = await _add(session, compiled.text, is_enforced=False)
-        result.notices += (WarningText(f"UNIQUE is not enforced: {error.message}"),)
+        reason = ": ".join(filter(None, (error.message, error.detail)))
+        result.notices += (WarningText(f"UNIQUE is not enforced: {reason}"),)
         return result
 
 
 async def _check_beforehand(session: Session, table: TableDefinition) -> None:
-    """Raise an error if the table is too large to shrink for its last index, or surely has a duplicate."""
+    """Raise an error if the user may not read the table, or if it should not be shrunk for its last index."""
     index = table.sorted_indexes[-1]
-    if not can_enforce(table, index):
-        await run_text(session, f"REFRESH TABLE {quoted_name(table.name.schema, table.name.name)}")
-        if await session.services.execution.count_rows(table.uuid, table.name) > SHRINK_ROWS_MAX:
-            raise UnsupportedFeature(
-                f'UNIQUE "{index.name}" needs one shard, and {table.name} is not shrunk automatically because it has '
-                f"more than {SHRINK_ROWS_MAX} rows. {describe_remedies(table, index)}"
-            )
-    # Shards are read at different moments, so one query can see a value both before and after it moved to another row.
-    duplicate = await _find_duplicate(session, table, index)
-    if duplicate is not None and duplicate == await _find_duplicate(session, table, index):
-        raise _duplicate_error(session, index, duplicate)
+    await _refresh(session, table)  # This takes DQL, and whether there are duplicates tells something about the rows.
+    if can_enforce(table, index):
+        return
+    rows = await session.services.execution.count_rows(table.uuid, table.name)
+    if rows > SHRINK_ROWS_MAX:
+        raise UnsupportedFeature(
+            f'UNIQUE "{index.name}" needs one shard, and {table.name} is not shrunk automatically because it has '
+            f"more than {SHRINK_ROWS_MAX} rows. {describe_remedies(table, index)}"
+        )
+    # An index computes its expressions in UTC.
+    has_expressions = any(key and key.expression for key in (*index.keys, index.condition))
+    if rows < 2 or (has_expressions and session.settings.zone != UTC):
+        return
+    with contextlib.suppress(CircuitBreaking, SQLParseError, UnsupportedFeature):  # The primaries will decide.
+        if (duplicate := await _query_duplicate(session, table, index)) is None:
+            return
+        # Shards are read at different moments, so one query can see a value before and after it moved to another row.
+        await _refresh(session, table)
+        if duplicate == await _query_duplicate(session, table, index):
+            raise duplicate_error(index, _describe_key(session, index, duplicate[1:]))
 
 
 async def _add(session: Session, text: str, *, is_enforced: bool) -> Result:
     """Compile the statement for the table as it is now, and add its index. Start again if the table changes."""
+    is_checked = False
     for _ in range(limits.ROUTING_RETRIES_MAX):
         compiled = await session.compile(text)
         if not isinstance(compiled.plan, UniquePlan):
             return await session.execute(compiled)
         table = compiled.plan.command.definition
+        if compiled.plan.is_waiting:
+            await _wait_for_verifications(session, table)
+            continue
+        if is_enforced and not is_checked:
+            await _check_beforehand(session, table)
+            is_checked = True
+            continue  # Writers may have added columns meanwhile.
         *others, index = table.sorted_indexes
         with contextlib.suppress(VersionConflict):
             if is_enforced:
@@ -94,6 +128,18 @@ async def _add(session: Session, text: str, *, is_enforced: bool) -> Result:
             recorded = replace(table, sorted_indexes=(*others, replace(index, is_enforced=False)))
             return await _change_table(session, compiled, recorded)
     raise VersionConflict("The table was changed by other statements again and again")
+
+
+async def _wait_for_verifications(session: Session, table: TableDefinition) -> None:
+    """Wait until the statements that are adding constraints to a table have ended. Raises RequestTimeout."""
+
+    def have_ended(state: ClusterState) -> bool:
+        current = state.current(table.uuid)
+        return current is None or set(table.unverified).isdisjoint(current.definition.unverified)
+
+    await session.services.cluster.wait_for(
+        have_ended, timeout_s=session.settings.statement_timeout_s or OTHER_ADDITION_WAIT_S
+    )
 
 
 async def _add_and_verify(
@@ -110,13 +156,6 @@ async def _add_and_verify(
             if shrinks and table.has_named_shards is None:
                 table = replace(table, has_named_shards=False)  # These resizes must not pass for those of a user.
             result = await _change_table(session, compiled, table)
-            current = _get_current(session, table)
-            if not can_enforce(current, index):
-                if current.resize is None or not current.resize.failure:
-                    raise VersionConflict(f"The new constraint of '{table.name}' was removed")
-                raise ResizeFailed(f'{table.name} could not get one shard for "{index.name}": {current.resize.failure}')
-            if (duplicate := await _find_duplicate(session, table, index)) is not None:
-                raise _duplicate_error(session, index, duplicate)
     except DuplicateKey:
         with trio.move_on_after(REGROW_WAIT_S):
             await wait_for_shrinking(session.services.cluster, table)
@@ -131,17 +170,11 @@ async def _change_table(session: Session, compiled: CompiledStatement, table: Ta
     return await session.execute(replace(compiled, plan=step, may_recompile=False))
 
 
-def _get_current(session: Session, table: TableDefinition) -> TableDefinition:
-    """Return a table's present definition. Raise an error if a query for its name would not read all its rows."""
-    state = session.services.cluster.state
-    current = state.table(table.name)
-    if current is None or current.definition.oid != table.oid:
-        raise VersionConflict(f"Relation '{table.name}' was dropped or renamed while its rows were checked")
-    check_all_blocks(state, current.definition, "READ")  # A query leaves out closed partitions.
-    return current.definition
+async def _refresh(session: Session, table: TableDefinition) -> None:
+    await run_text(session, f"REFRESH TABLE {quoted_name(table.name.schema, table.name.name)}")
 
 
-async def _find_duplicate(
+async def _query_duplicate(
     session: Session, table: TableDefinition, index: SortedIndexDefinition
 ) -> Sequence[Any] | None:
     """Return the oldest key that several rows have, or None. It is their last ``_seq_no`` and the values as texts."""
@@ -155,14 +188,10 @@ async def _find_duplicate(
         f"SELECT max(seq_no), {', '.join(f'{key}::text' for key in keys)} FROM ({rows}) AS indexed WHERE {is_compared} "
         f"GROUP BY {', '.join(f'indexed.{key}' for key in keys)} HAVING count(*) > 1 ORDER BY 1, 2 LIMIT 1"
     )
-    _get_current(session, table)
-    await run_text(session, f"REFRESH TABLE {name}")
     found = await collect_rows(await run_text(session, query))
-    _get_current(session, table)
     return found[0] if found else None
 
 
-def _duplicate_error(session: Session, index: SortedIndexDefinition, duplicate: Sequence[Any]) -> DuplicateKey:
+def _describe_key(session: Session, index: SortedIndexDefinition, values: Sequence[str | None]) -> str:
     keys = ", ".join(map(IndexPrinter(session.settings.is_postgres, is_pretty=True).format_column, index.keys))
-    values = ", ".join("null" if value is None else value[:SHOWN_VALUE_CHARS_MAX] for value in duplicate[1:])
-    return DuplicateKey(f'could not create unique index "{index.name}": Key ({keys})=({values}) is duplicated')
+    return f"({keys})=({', '.join('null' if value is None else value[:SHOWN_VALUE_CHARS_MAX] for value in values)})"

@@ -15,6 +15,7 @@ from cratepy.cluster.growth.planner import GrowthPlanner, Round
 from cratepy.cluster.metadata.commands import apply
 from cratepy.model.catalog.mirrors import ChangeCursor, LogPoint, MirrorCheckpoint
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.sorted_indexes import IndexKey, SortedIndexDefinition
 from cratepy.model.cluster import commands
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.write_delays import get_write_delay_ms
@@ -197,3 +198,13 @@ def test_busy_shards_of_different_tables_are_spread_and_then_stay(seed: int) -> 
         assert step < 10 or not moves
         master.submit(commands.MoveCopies(tuple(moves)))
     assert set(Counter(map(find_node, busy)).values()) == {1}
+
+
+def test_a_table_does_not_grow_while_a_unique_constraint_needs_one_shard() -> None:
+    master = Master(3)
+    master.state = replace(master.state, tables={})
+    index = SortedIndexDefinition(name="p_key", keys=(IndexKey(sql="abs(a)"),), is_unique=True)
+    master.create("p", sorted_indexes=(index,))
+    master.run(20, 5_000)
+    assert master["p"].resize is None
+    assert '"p_key" needs one shard' in master["p"].growth.choice.obstacle

@@ -13,6 +13,7 @@ from cratepy.errors import OperationOnInaccessibleRelation
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS
+from cratepy.model.catalog.unique_placement import can_enforce
 from cratepy.model.cluster.index_names import name_indexes
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.index_keys import analyze_indexes_again
@@ -57,6 +58,12 @@ def like_definition(
     )
     if "constraints" not in including:
         made = replace(made, primary_key=(), primary_key_name=None, checks=())
+        # A unique index that held only thanks to the primary key goes with it.
+        lost = [index for index in made.unique_indexes if not can_enforce(made, index)]
+        context.notices += (
+            ["unique constraints that rely on the primary key need INCLUDING CONSTRAINTS"] if lost else []
+        )
+        made = replace(made, sorted_indexes=tuple(index for index in made.sorted_indexes if index not in lost))
     if "storage" not in including:
         plain = TableDefinition(name=name, uuid="", oid=0, columns=())
         # The present number of shards alone would keep the copy of an agent's table at one shard for ever.

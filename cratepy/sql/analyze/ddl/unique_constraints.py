@@ -76,7 +76,7 @@ def create_unique_index(context: Context, node: CreateIndexNode) -> Plan:
             raise UnsupportedFeature("the transaction is read-only")
         table = context.catalog.table(node.table, "ALTER")
         if node.if_not_exists and node.name in list_taken_names(context.catalog.state, table.name.schema):
-            return NoOperationPlan(notice=f'relation "{node.name}" already exists, skipping')
+            return _skip_existing(context, table, node.name)
         return _plan_index(context, table, node)
     return NoOperationPlan()
 
@@ -184,7 +184,7 @@ def _plan_index(
     if context.accepts_unenforced and any(
         index.is_unique and index.name == node.name for index in table.sorted_indexes
     ):
-        return NoOperationPlan(notice=f'relation "{node.name}" already exists, skipping')
+        return _skip_existing(context, table, node.name)
     index = _define(context, table, node)
     if not _check_placement(context, table, index):
         return _plan_change(table, replace(index, is_enforced=False))
@@ -192,6 +192,15 @@ def _plan_index(
         return _plan_change(table, index)
     changed = with_index(table, replace(index, constraint_id=context.new_uuid()))
     return UniquePlan(command=ChangeTable(definition=changed), accepts_unenforced=context.accepts_unenforced)
+
+
+def _skip_existing(context: Context, table: TableDefinition, name: str) -> UniquePlan | NoOperationPlan:
+    """Return the plan for a name that is taken. An index that is still being added may yet fail, so it is awaited."""
+    if any(index.name == name and not table.is_verified(index) for index in table.unique_indexes):
+        return UniquePlan(
+            command=ChangeTable(definition=table), accepts_unenforced=context.accepts_unenforced, is_waiting=True
+        )
+    return NoOperationPlan(notice=f'relation "{name}" already exists, skipping')
 
 
 def _plan_change(table: TableDefinition, index: SortedIndexDefinition) -> CommandPlan:
