@@ -306,7 +306,7 @@ def is_added(name: str) -> bool:
 def protocol_level_of(name: str) -> int:
     """Return the first protocol level whose nodes have a built-in function that release 0.1.0 lacks."""
     plain = _strip_system_schema(name)
-    return next((level for level in (6, 7, 8, 13) if plain in _read_names(f"level_{level}.txt")), 14)
+    return next((level for level in (6, 7, 8, 13, 27) if plain in _read_names(f"level_{level}.txt")), 14)
 
 
 def hides_user_function(name: str) -> bool:

@@ -239,6 +239,12 @@ TABLE_FUNCTIONS: Final[tuple[TableFunctionDeclaration, ...]] = (
         rows=_split_options,
     ),
     TableFunctionDeclaration(
+        name="pg_partition_ancestors",
+        signatures=signatures("regclass -> regclass"),
+        columns=lambda _arguments, result: (("relid", result),),
+        rows=lambda _values, _types: iter(()),  # A partition is not a relation here.
+    ),
+    TableFunctionDeclaration(
         name="_rows",
         signatures=signatures("record[] -> record"),
         columns=lambda arguments, _result: tuple((field.name, field.type) for field in innermost(arguments[0]).fields),

@@ -20,7 +20,7 @@ ROUND_TRIPS = [("--format=plain", "--format=custom"), ("--format=custom", "--ins
 LOSSES = [
     (r"COMMENT ON SCHEMA .*", "", "COMMENT does nothing"),
     (r"\nWITH \(fillfactor='90'\)", "", "fillfactor has no effect"),
-    (r"ALTER TABLE ONLY \S+\n.* FOREIGN KEY .*", "", "REFERENCES shop.customers is not enforced"),
+    (r"( FOREIGN KEY .*);", r"\1 NOT VALID;", "REFERENCES shop.customers is not enforced"),
 ]
 
 

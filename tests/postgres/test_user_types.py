@@ -106,3 +106,11 @@ def test_a_prepared_statement_follows_datestyle_and_the_client_is_notified(conne
         for _ in range(3):
             found = session.execute("SELECT '2024-02-29'::date FROM generate_series(1, 5000)")
             assert (found.pgresult.get_value(4999, 0), found.fetchone()[0].day) == (text, 29)
+
+
+def test_a_type_that_a_check_names_is_not_renamed(connect):
+    session = connect()
+    session.execute("CREATE TYPE kept.tier AS ENUM ('a', 'b'); CREATE TABLE kept.t (n text CHECK (n::kept.tier > 'a'))")
+    with pytest.raises(errors.DependentObjectsStillExist, match="an expression of a table"):
+        session.execute("ALTER TYPE kept.tier RENAME TO other")
+    session.execute("INSERT INTO kept.t VALUES ('b'); DROP SCHEMA kept CASCADE")

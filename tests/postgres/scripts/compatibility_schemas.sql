@@ -45,3 +45,8 @@ ALTER TABLE "Notes" ALTER level TYPE level USING level::text::level, ALTER level
 DROP TYPE old_level
 SELECT level > 'middle', levels::text FROM "Notes" ORDER BY id
 --> [(True, '{high}'), (True, None)]
+-- drizzle-kit builds the default that it expects, and Sequelize finds comments by this view.
+SELECT 'of ' || relid::regclass || '.', concat(relid::regclass), format('%s', relid::regclass) FROM pg_statio_all_tables WHERE relname = 'Notes'
+--> [('of "Notes".', '"Notes"', '"Notes"')]
+SELECT count(*) FROM pg_partition_ancestors('"Notes"'::regclass)
+--> [(0,)]

@@ -146,6 +146,10 @@ class PendingApply:
     origin: int = 0
 
 
+#: The functions that write their arguments into a string.
+_JOINS_TEXTS: Final = frozenset({"op_||", "concat", "concat_ws", "format"})
+
+
 class ExpressionAnalyzer:
     """Analyzes the expressions of one clause, and collects their subqueries and set-returning calls.
 
@@ -214,8 +218,19 @@ class ExpressionAnalyzer:
     def call(self, name: str, arguments: list[Expression], node: Node) -> Expression:
         """Return the call of a scalar function or operator. ``node`` is its syntax, for error messages."""
         build = build_postgres_call if self.context.is_postgres else build_time_call
+        if self.context.is_postgres and name in _JOINS_TEXTS and all(e.type.element is None for e in arguments):
+            arguments = [self.name_relation(argument, node) for argument in arguments]
         bound = partial(build, self.context, partial(self._bind, node))
         return build_with_key_numbers(self.context, bound, name, arguments)
+
+    def name_relation(self, value: Expression, node: Node) -> Expression:
+        """Return a ``regclass`` as the name of its relation, and any other value as it is.
+
+        The expressions of a table are computed without the catalog, so they keep the oid.
+        """
+        if value.type.kind != TypeKind.REGCLASS or self.context.catalog.is_in_stored_expression:
+            return value
+        return self._bind(node, "_regclass_text", [value])
 
     def _bind(self, node: Node, name: str, arguments: list[Expression]) -> Call:
         """Resolve the overload of a scalar function, and return a call with the arguments cast to its signature."""

@@ -20,7 +20,7 @@ def name_relations(context: Context, result: QueryRelation) -> QueryRelation:
     items = []
     for column in result.columns:
         value = Column(column.id, column.name, column.type)
-        shown = analyzer.call("_regclass_text", [value], tree.Name((column.name,))) if value.type == REGCLASS else value
+        shown = analyzer.name_relation(value, tree.Name((column.name,)))
         items.append(Item(column.id if shown is value else context.next_id(), column.name, shown))
     columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
     return QueryRelation(relation=Project(result.relation, tuple(items)), columns=columns)

@@ -38,7 +38,7 @@ def built_in_views() -> dict[RelationName, ViewDefinition]:
     Users need no privilege on ``sys`` for them, because they show only rows that the user may see anyway.
     """
     views = {SIZES: ViewDefinition(SIZES, 0, _SIZES_SQL, SUPERUSER)}
-    for table in ("pg_stat_user_tables", "pg_stat_all_tables", "pg_statio_user_tables"):
+    for table in ("pg_stat_user_tables", "pg_stat_all_tables", "pg_statio_user_tables", "pg_statio_all_tables"):
         name = RelationName("pg_catalog", table)
         items = ", ".join(
             f"{_KNOWN.get(column, f'NULL::{kind.name}')} AS {column}" for column, kind in system_tables()[name]
