@@ -41,19 +41,19 @@ class _ResetTotals(msgspec.Struct, frozen=True):
 class ClusterTotals:
     """Answers other nodes' requests for this node's totals, and makes such requests."""
 
-    def __init__(self, cluster: ClusterService, own: StatementTotals) -> None:
+    def __init__(self, cluster: ClusterService, local_totals: StatementTotals) -> None:
         self._cluster = cluster
-        self._own = own
+        self._local_totals = local_totals
 
     def register(self) -> None:
-        self._cluster.transport.register(_READ, _ReadTotals, lambda _, request: self._own.copy(request.user))
+        self._cluster.transport.register(_READ, _ReadTotals, lambda _, request: self._local_totals.copy(request.user))
         self._cluster.transport.register(_RESET, _ResetTotals, lambda _, request: self._reset_own(request))
 
     async def collect(self, context: StatementContext) -> list[NodeTotals]:
         """Return each node's totals. Without the privilege AL, those are only of the statement's own user."""
         user = None if Access(self._cluster.state.roles, context.user).may("AL") else context.user
         others = await self._ask_others(_READ, _ReadTotals(user), context, "lacks the statements of")
-        return [self._own.copy(user), *others]
+        return [self._local_totals.copy(user), *others]
 
     async def reset(self, context: StatementContext, *, user_oid: int, query_id: int) -> None:
         """Make all nodes forget the totals of a user and a shape. For either, 0 stands for all."""
@@ -62,7 +62,7 @@ class ClusterTotals:
         await self._ask_others(_RESET, request, context, "was not reset on")
 
     def _reset_own(self, request: _ResetTotals) -> NodeTotals:
-        self._own.reset(user_oid=request.user_oid, query_id=request.query_id)
+        self._local_totals.reset(user_oid=request.user_oid, query_id=request.query_id)
         return NodeTotals([], 0, 0)
 
     async def _ask_others(
