@@ -11,9 +11,14 @@ from cratepy.errors import CrateError
 from cratepy.execution.engine.kernels import encode_values
 from cratepy.execution.engine.rendering.quantified import membership_kernel
 from cratepy.execution.multi_step import collect_rows
+from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.relations import Join
+from cratepy.model.plan.walk import operators
+from cratepy.sql.plan.join_keys import find_equi_join_keys
 from cratepy.sql.plan.join_rules.rewriting import JOIN_RULES
 from cratepy.statements.session.session import Session
 from cratepy.types.data_types import BIGINT, DATE, DOUBLE, INTEGER, TEXT, TIMESTAMPTZ, DataType
+from tests.costs.measuring import compile_query
 from tests.named_limits import limits
 from tests.simulation.nodes.scripts import run_script
 
@@ -35,6 +40,7 @@ _REWRITTEN: Final = (
     ("find_unmatched_rows", f"{_COUNT} LEFT JOIN t b ON b.kind = a.kind WHERE b.n IS NULL", 12_000),
     ("drop_duplicates_early", "SELECT count(DISTINCT a.n) FROM t a JOIN t b USING (kind)", 540),
     ("drop_duplicates_early", "SELECT max(a.id) + min(b.n) FROM t a JOIN t b USING (kind)", 600),
+    ("drop_duplicates_early", f"{_COUNT} WHERE id IN (SELECT b.n FROM t b JOIN t c USING (kind))", 540),
     ("join_aggregate_subquery", "SELECT sum((SELECT count(*) FROM t b WHERE b.id = ANY(a.ids))) FROM t a", 1_199),
     ("hash_null_matches", f"{_COUNT} JOIN t b ON a.n::bigint IS NOT DISTINCT FROM b.n", 540 + 60 * 60),
     ("hash_alternatives", f"{_COUNT} JOIN t b ON a.id IN (b.id, b.n)", 600),
@@ -115,6 +121,13 @@ def test_a_rewritten_join_fails_only_where_the_written_one_does() -> None:
                 await table.run(f"{_COUNT} JOIN t b ON a.id = b.n OR {_OVERFLOWING}")
 
     run_script(script, nodes=1)
+
+
+def test_the_engine_gets_plain_columns_as_keys() -> None:
+    """It would join by the branch alone, because it does not hash an expression that has a shield."""
+    (phase,) = compile_query("SELECT 1 FROM ta a JOIN ta b ON lower(trim(a.b)) = b.b OR a.g = b.a + 1").phases
+    (join,) = (step for step in operators(phase.relation) if isinstance(step, Join))
+    assert [type(key) for pair in find_equi_join_keys(join) for key in pair] == [Column] * 6
 
 
 def test_the_rewrites_of_one_query_are_bounded() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from cratepy.model.plan.expressions import TRUE, Column, Expression, Window
+from cratepy.model.plan.expressions import TRUE, Column, Expression, Window, conjuncts
 from cratepy.model.plan.relations import (
     Aggregation,
     ExternalScan,
@@ -22,7 +22,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.renumbering import renumber_columns
 from cratepy.model.plan.unique_keys import UniqueKeyProver
-from cratepy.model.plan.walk import item_reference, operators, reference, with_items
+from cratepy.model.plan.walk import conjunction, item_reference, operators, reference, with_items
 from cratepy.plan_analysis.can_raise import strip_widening
 from cratepy.plan_analysis.repeatability import depends_on_row_order, is_volatile_relation
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality, estimate_distinct
@@ -73,6 +73,19 @@ class RuleContext:
         marker = Item(self.new_id(), "matched", TRUE)
         rows = Join("left", join.left, with_items(join.right, [marker]), join.condition)
         return Marked(rows, is_true(item_reference(marker)))
+
+    def with_key_columns(self, join: Join, written: Join) -> Join:
+        """Compute the keys that a rule has added below the join. The engine does not hash deeply nested ones."""
+        sides, terms = Sides(join), conjuncts(join.condition)
+        items: tuple[list[Item], list[Item]] = [], []
+        for index, term in enumerate(terms):
+            if term not in conjuncts(written.condition) and (key := sides.find_key(term)):
+                left, right = (
+                    value if isinstance(value, Column) else self.add_item(own, "key", value)
+                    for own, value in zip(items, key[:2], strict=True)
+                )
+                terms[index] = key._replace(left=left, right=right).as_term()
+        return Join(join.kind, with_items(join.left, items[0]), with_items(join.right, items[1]), conjunction(terms))
 
     def number_rows(self, rows: Relation) -> tuple[Relation, Column]:
         """Add a column that tells the rows apart, also equal ones."""

@@ -31,13 +31,17 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.join_keys import is_partitionable
-from cratepy.sql.plan.join_rules.conditions import Sides, are_key_types
+from cratepy.sql.plan.join_rules.conditions import RIGHT, Sides, are_key_types
 from cratepy.sql.plan.join_rules.context import RuleContext
 from cratepy.sql.plan.rules.aggregates import DUPLICATE_INSENSITIVE
 
 
 def drop_duplicates_early(groups: Relation, context: RuleContext) -> Relation | None:
     """Rewrite a join below an aggregation that ignores duplicates as a semi join, or as a join of groups."""
+    if isinstance(groups, Join) and groups.kind in ("semi", "anti") and _multiplies_rows(groups.right, context):
+        # A test for existence ignores duplicates too. Its new DISTINCT is rewritten in its turn.
+        tested = _group_side(Aggregation(groups, (), ()), RIGHT, context).child
+        return None if tested is groups else tested
     if not isinstance(groups, Aggregation) or not all(
         _ignores_duplicates(item.expression) for item in groups.aggregates
     ):

@@ -36,7 +36,7 @@ def hash_null_matches(join: Relation, context: RuleContext) -> Relation | None:
             added += [part.as_term() for part in key.without_nulls()]
     if not added or not context.has_many_pairs(replace(join, condition=conjunction(kept))):
         return None
-    return replace(join, condition=conjunction([*added, *kept]))
+    return context.with_key_columns(replace(join, condition=conjunction([*added, *kept])), join)
 
 
 def hash_alternatives(join: Relation, context: RuleContext) -> Relation | None:
@@ -57,7 +57,7 @@ def hash_alternatives(join: Relation, context: RuleContext) -> Relation | None:
             rows, number = with_items(given, [marker]), item_reference(marker)
         inputs.append(expansion.repeat_rows(side, rows, keeps_all=is_kept[side]))
         numbers.append(number)
-    rows = Join(join.kind, inputs[LEFT], inputs[RIGHT], conjunction(expansion.terms))
+    rows = context.with_key_columns(Join(join.kind, inputs[LEFT], inputs[RIGHT], conjunction(expansion.terms)), join)
     for side in padded or ([LEFT] if expansion.repeats_pairs else []):
         own, other = numbers[side], numbers[1 - side]
         rows, (is_first, is_new_partner) = _compare_with_previous(rows, own, other, context)
@@ -75,6 +75,7 @@ def mark_by_expansion(join: Join, context: RuleContext) -> Marked | None:
         return context.join_with_marker(reduced)
     left, number = context.number_rows(join.left)
     repeated = Join("semi", expansion.repeat_rows(LEFT, left, keeps_all=True), right, condition)
+    repeated = context.with_key_columns(repeated, join)
     rows, is_matched = context.join_with_marker(reduce_right_side(repeated, context) or repeated)
     rows, (is_first, _) = _compare_with_previous(rows, number, negate(is_matched), context)
     return Marked(Filter(rows, is_first), is_matched)

@@ -57,7 +57,7 @@ def mark_by_null_patterns(join: Join, context: RuleContext) -> Marked | None:
         tests.append(equal(_blank_out(first, second_is_null), _blank_out(second, first_is_null)))
     asked, columns = context.copy(left)
     repeated = Join("cross", asked, right_patterns, None), Join("cross", right, left_patterns, None)
-    matched = Join("semi", *repeated, substitute(conjunction(tests), columns))
+    matched = context.with_key_columns(Join("semi", *repeated, substitute(conjunction(tests), columns)), join)
     found, keys = context.select_distinct(matched, [substitute(value, columns) for value in values])
     condition = conjunction([*map(not_distinct_from, values, keys), *terms.left])
     return context.join_with_marker(Join("semi", join.left, found, condition))

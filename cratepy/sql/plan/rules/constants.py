@@ -42,7 +42,6 @@ from cratepy.model.plan.walk import (
     map_expressions,
     map_relations,
     subexpressions,
-    transform,
 )
 from cratepy.plan_analysis.volatility import is_foldable_function, is_volatile
 from cratepy.sql.plan.predicates import merge_predicates
@@ -78,6 +77,8 @@ def fold_constants(relation: Relation, fold: Fold) -> Relation:
     def replaced(expression: Expression) -> Expression:
         if id(expression) in values:
             return values[id(expression)]
+        if _compares_column(expression):
+            return expression
         if _is_lazy(expression):
             return _fold_lazy(expression, values, fold)
         return map_child_expressions(expression, replaced)
@@ -125,6 +126,8 @@ def _map_operands(relation: Relation, change: Callable[[Expression], Expression]
 
 def _collect_foldable(expression: Expression, wanted: list[Expression]) -> Expression:
     """Append to ``wanted`` the foldable subexpressions that are certain to be evaluated, and return the expression."""
+    if _compares_column(expression):
+        return expression
     if _is_lazy(expression):
         # The part that is always evaluated may fail the statement. The other parts are tried one by one later.
         if isinstance(expression, Case):
@@ -136,6 +139,14 @@ def _collect_foldable(expression: Expression, wanted: list[Expression]) -> Expre
         wanted.append(expression)
         return expression
     return map_child_expressions(expression, lambda part: _collect_foldable(part, wanted))
+
+
+def _compares_column(expression: Expression) -> bool:
+    """Return True for a term like ``shop = 7``, which is as simple as can be. A list of rows has thousands of them."""
+    if not isinstance(expression, Call) or expression.function not in _COMPARISONS:
+        return False
+    column, value = expression.arguments
+    return isinstance(column, Column) and isinstance(value, Literal) and value.value is not None
 
 
 def _is_lazy(expression: Expression) -> bool:
@@ -194,9 +205,15 @@ def simplify_booleans(relation: Relation) -> Relation:
     def change(operator: Relation) -> Relation:
         if isinstance(operator, ProjectSet | TableFunction):
             return operator
-        return map_expressions(operator, lambda expression: transform(expression, simplify_node))
+        return map_expressions(operator, _simplify_tree)
 
     return map_relations(relation, change)
+
+
+def _simplify_tree(expression: Expression) -> Expression:
+    if _compares_column(expression):
+        return expression
+    return simplify_node(map_child_expressions(expression, _simplify_tree))
 
 
 def simplify_node(expression: Expression) -> Expression:
