@@ -27,15 +27,17 @@ class JoinRuleQueries:
         value = f"CASE {test} WHEN TRUE THEN 1 WHEN FALSE THEN 0 END"
         first, second = (f"{pick('aab')}.{pick(('id', 'num', 'alt'))}" for _ in range(2))
         third = pick(("", "", f" {pick(('INNER', 'LEFT'))} JOIN {self._input()} AS c ON {self._condition('b', 'c')}"))
-        outer = f"{rows} {pick(('LEFT', 'LEFT', 'RIGHT'))} JOIN {self._input()} AS b ON {self._condition('a', 'b')}"
+        kind, padded = pick((("LEFT", "b"), ("RIGHT", "a")))
+        either = f"{self._equality('a', 'b')} OR {self._term('a', 'b')}"
+        outer = f"{rows} {kind} JOIN {self._input()} AS b ON {self._condition('a', 'b')}"
         forms = (
             f"SELECT a.id, a.num FROM {rows} WHERE {test}",
             f"SELECT a.id, a.num FROM {rows} WHERE {test} {pick(('AND', 'AND', 'OR'))} {self._test('a')}",
             *[f"SELECT a.id, {value} FROM {rows}"] * 2,
             *[f"SELECT a.id, b.id FROM {join}{optional(third)}"] * 3,
-            f"SELECT a.id, b.id FROM {outer} WHERE {pick('abbb')}.{pick(_INTEGERS)} IS NULL",
+            *[f"SELECT a.id, b.id FROM {outer} WHERE {padded}.{pick(_INTEGERS)} IS NULL"] * 2,
             f"SELECT a.id, (SELECT {pick(('CAST(count(*) AS INTEGER)', 'max(b.alt)', 'min(b.id) + a.num'))} "
-            f"FROM {self._input()} AS b WHERE {self._condition('a', 'b')}) FROM {rows}",
+            f"FROM {self._input()} AS b WHERE {either}) FROM {rows}",
             f"SELECT DISTINCT {first}, {second} FROM {join}{optional(third)}",
             f"SELECT {first}, {pick(('min(', 'max(', 'max(DISTINCT '))}{second}) FROM {join}{third} GROUP BY 1",
             f"SELECT {first}, {second} FROM {rows}, {self._input()} AS b "
