@@ -44,7 +44,7 @@ from cratepy.resources import machine
 from cratepy.server.net.slices import rows_per_slice
 from cratepy.statements.client_memory import ClientMemory, KeptMemory
 from cratepy.statements.session.cursors import Cursor
-from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, INTERVAL, TEXT, TIMESTAMP, array_of
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, INTERVAL, TEXT, TIMESTAMP, TypeKind, array_of
 from cratepy.types.memory_checks import batch_bytes_max
 from cratepy.types.value_sizes import has_variable_size
 from tests.costs.allocations import small_node
@@ -97,6 +97,15 @@ def assert_small_batches(batches: list[pa.RecordBatch], rows: int = ROWS) -> Non
     assert max(batch.get_total_buffer_size() for batch in batches) <= 1.5 * batch_bytes_max()
 
 
+#: The arguments after the string, for the functions that do not take just any.
+VALID_ARGUMENTS = {
+    **{name: [lit("b", TEXT)] for name in ("_map", "_whole_row")},
+    **{name: [lit("hex", TEXT)] for name in ("encode", "decode")},
+    "convert_to": [lit("utf8", TEXT)],
+    "repeat": [lit(2)],
+}
+
+
 def vectorized_calls() -> Iterator[Call]:
     """Yield a call of each function with engine SQL or a kernel that turns a string into a string or an array."""
     for declaration in SCALARS:
@@ -104,9 +113,8 @@ def vectorized_calls() -> Iterator[Call]:
             if types[0] == TEXT and set(types) <= {TEXT, INTEGER} and has_variable_size(result):
                 rest = [lit("b", TEXT) if data_type == TEXT else lit(TEXT_BYTES) for data_type in types[1:3]]
                 rest[-1:] = [lit(1)] if declaration.name in ("substring", "split_part") else rest[-1:]
-                if declaration.name == "_map":  # Its arguments come in pairs.
-                    rest = rest[:1]
-                yield Call(declaration.name, (S, *rest), result)
+                if result.kind != TypeKind.NUMERIC:  # The strings spell no numbers.
+                    yield Call(declaration.name, (S, *VALID_ARGUMENTS.get(declaration.name, rest)), result)
                 break
 
 

@@ -82,7 +82,7 @@ def field_kernel(source: DataType, result: DataType) -> Callable[..., Any] | Non
         if not can_read_key(key := constant_value_of(keys)):
             return None
         if is_record:
-            members = Members(rewrite(texts, AS_OBJECT))
+            members = Members(texts)
             found = members.pick(members.find_elements(places[key]))
         else:
             found = rewrite(read_key(_keep_objects(texts), key), AS_OBJECT)

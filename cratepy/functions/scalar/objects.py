@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable
 from typing import Any, Final
 
+from cratepy.errors import BadRequest
 from cratepy.functions.kernel_utils import leave_nulls
 from cratepy.functions.scalar.array_kernels import elements_at
 from cratepy.functions.scalar.arrays.elements import element_at
@@ -43,6 +44,8 @@ def _map_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[...
 
     def build(*parts: Any) -> dict[str, Any]:
         names, values = parts[::2], parts[1::2]
+        if None in names:
+            raise BadRequest("A key of an object must not be NULL")
         return {name: to_json_value(value, kind) for name, value, kind in zip(names, values, types, strict=True)}
 
     return build

@@ -25,6 +25,7 @@ from cratepy.functions.scalar.engine_casts import native_cast
 from cratepy.functions.signatures import CONSTRUCTED, Declaration, TypeVariable, substitute
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.types.canonical_strings import json_text
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import (
     BIGINT,
@@ -62,6 +63,10 @@ def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
 def same(left: Any, right: Any, data_type: DataType) -> bool:
     if left is None or right is None:
         return left is None and right is None
+    if data_type.element is not None:
+        return len(left) == len(right) and all(same(*pair, data_type.element) for pair in zip(left, right, strict=True))
+    if data_type.kind == "object":
+        return json_text(left) == json_text(right)  # An object holds NaN as a string.
     if data_type.kind in ("real", "double precision"):
         if math.isnan(left) or math.isnan(right):
             return math.isnan(left) and math.isnan(right)

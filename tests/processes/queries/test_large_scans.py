@@ -301,7 +301,8 @@ def test_an_aggregation_cancelled_while_spilling_leaves_no_files_and_blocks_no_l
         ]
 
     session.execute("SET closed_access_paths = 'in_memory'")
-    slow = "SELECT count(*) FROM (SELECT initcap(s || id), id FROM facts GROUP BY 1, 2) g"
+    # The kernel of initcap leaves a sigma to the row function.
+    slow = "SELECT count(*) FROM (SELECT initcap(s || id || 'Σ'), id FROM facts GROUP BY 1, 2) g"
     with ThreadPoolExecutor(1) as thread:
         running = thread.submit(session.execute, slow)
         assert any(spill_files() for _ in polls(30))

@@ -192,7 +192,8 @@ def test_a_generated_runaway_stops(nodes: Nodes, seed: int) -> None:
             id="filter that no pair passes",
         ),
         pytest.param(
-            "SELECT count(*) FROM few WHERE length(initcap(initcap(initcap(repeat(t || ' ', 100000))))) > 0",
+            # The kernel of initcap leaves a sigma to the row function.
+            "SELECT count(*) FROM few WHERE length(initcap(initcap(initcap(repeat(t || ' Σ', 100000))))) > 0",
             id="few large values",
         ),
         pytest.param(

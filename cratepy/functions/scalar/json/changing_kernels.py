@@ -13,8 +13,12 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.functions.kernel_utils import PartialResult, constant_value_of, leave_nulls, to_mask, to_numbers
 from cratepy.functions.scalar.json.json_documents import parse_index
-from cratepy.functions.scalar.json.reading_kernels import find_step, keep_stable, make_regular, names_of, quote_keys
-from cratepy.functions.scalar.list_elements import is_in_same_row
+from cratepy.functions.scalar.json.reading_kernels import (
+    find_step,
+    is_named,
+    keep_stable,
+    make_regular,
+)
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import JSONB, DataType
 from cratepy.types.json_columns import ARRAY, NULL, OBJECT, kinds_of, unquote, write_values
@@ -52,7 +56,7 @@ def delete_items(texts: pa.Array, what: pa.Array) -> PartialResult:
     if pa.types.is_integer(what.type):
         rest = _without(members, members.find_elements(to_numbers(what)))
         return leave_nulls(null_rows(rest, np.flatnonzero(members.kinds != ARRAY)), texts, what)
-    is_gone = is_in_same_row(members.rows, names_of(members), *quote_keys(what))
+    is_gone = is_named(members, what)
     return leave_nulls(_without(members, np.flatnonzero(is_gone)), texts, what)
 
 

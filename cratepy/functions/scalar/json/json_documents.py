@@ -278,7 +278,9 @@ def strip_nulls(document: Any) -> Any:
 
 
 def object_of_pairs(keys: Sequence[Any], values: Sequence[Any]) -> dict[str, Any]:
-    """Build a JSON object from parallel keys and values. Raises BadRequest if a key is NULL."""
+    """Build a JSON object from parallel keys and values. Raises BadRequest if a key is NULL or has no value."""
+    if len(keys) != len(values):
+        raise BadRequest(f"json_object got {len(keys)} keys and {len(values)} values")
     if None in keys:
         raise BadRequest("A key of a JSON object must not be NULL")
     return {key if isinstance(key, str) else document_text(key): value for key, value in zip(keys, values, strict=True)}
@@ -291,6 +293,4 @@ def object_of_arrays(items: list[Any], values: list[Any] | None = None) -> dict[
             raise BadRequest("Each array in the argument of json_object must have a key and a value")
         items = [part for item in items for part in item]
     keys, values = (items[::2], items[1::2]) if values is None else (items, values)
-    if len(keys) != len(values):
-        raise BadRequest(f"json_object got {len(keys)} keys and {len(values)} values")
     return object_of_pairs(keys, values)

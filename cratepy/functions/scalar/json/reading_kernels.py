@@ -14,7 +14,14 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.kernel_utils import PartialResult, constant_value_of, leave_nulls, to_mask, to_numbers
+from cratepy.functions.kernel_utils import (
+    PartialResult,
+    constant_value_of,
+    is_repeated,
+    leave_nulls,
+    to_mask,
+    to_numbers,
+)
 from cratepy.functions.scalar.cast_kernels import find_column_cast
 from cratepy.functions.scalar.json.json_documents import parse_index
 from cratepy.functions.scalar.list_elements import Elements, build_lists, is_in_same_row
@@ -171,13 +178,23 @@ def has_keys(
     if can_read_key(key := constant_value_of(keys)) and not ((kinds == ARRAY) | (kinds == STRING)).any():
         return leave_nulls(pc.not_equal(read_path(documents, key), ""), texts)
     members = Members(change_rows(documents, np.flatnonzero(kinds == STRING), lambda bare: concatenate("[", bare, "]")))
-    rows, names = quote_keys(keys)
-    is_found = is_in_same_row(rows, names, members.rows, names_of(members))
-    is_decided = np.bincount(rows[is_found != needs_all], minlength=len(texts)) > 0
+    if needs_all:
+        rows, names = _quote_keys(keys)
+        deciding = rows[~is_in_same_row(rows, names, members.rows, _names_of(members))]
+    else:
+        deciding = members.rows[is_named(members, keys)]
+    is_decided = np.bincount(deciding, minlength=len(texts)) > 0
     return leave_nulls(pa.array(is_decided != needs_all, mask=(kinds == UNSURE) | to_mask(keys.is_null())), texts, keys)
 
 
-def quote_keys(keys: pa.Array) -> tuple[np.ndarray, pa.Array]:
+def is_named(members: Members, keys: pa.Array) -> np.ndarray:
+    """Return a mask of the members that their row's key, or one of its array of keys, names."""
+    if is_repeated(keys):
+        return to_mask(pc.is_in(_names_of(members), _quote_keys(keys[:1])[1]))
+    return is_in_same_row(members.rows, _names_of(members), *_quote_keys(keys))
+
+
+def _quote_keys(keys: pa.Array) -> tuple[np.ndarray, pa.Array]:
     """Return the row and the JSON text of each key that is not NULL, given a key or an array of keys for each row."""
     elements = Elements(keys if pa.types.is_list(keys.type) else build_lists(np.ones(len(keys), int), keys))
     distinct = elements.values.drop_null().dictionary_encode()
@@ -185,7 +202,7 @@ def quote_keys(keys: pa.Array) -> tuple[np.ndarray, pa.Array]:
     return rows, write_values(distinct.dictionary.to_pylist()).take(distinct.indices)
 
 
-def names_of(members: Members) -> pa.Array:
+def _names_of(members: Members) -> pa.Array:
     """Return what ``?`` and ``-`` compare with their keys: the key of a member, or the element of an array."""
     return members.keys if members.has_key.all() else pc.if_else(members.has_key, members.keys, members.values)
 
