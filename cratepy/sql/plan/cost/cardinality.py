@@ -90,7 +90,7 @@ def estimate_cardinality(relation: Relation, estimates: Estimates) -> float | No
             return _estimate_join(relation, estimates)
         case Aggregation(child=child, keys=keys) if keys:
             below = estimate_cardinality(child, estimates)
-            groups = math.prod(_estimate_key_values(key.expression, child, estimates) or math.inf for key in keys)
+            groups = math.prod(estimate_key_values(key.expression, child, estimates) or math.inf for key in keys)
             return None if below is None else min(below, groups)
         case _:
             rows = estimates.rows(relation)
@@ -202,14 +202,21 @@ def _selectivity(restriction: Restriction, relation: Relation, estimates: Estima
     selectivity = 1.0
     # Two bounds on one column are not independent: each removes its own end of the range.
     within: dict[frozenset[int], float] = {}
+    # In "year IN (2025, 2026) AND year = 2026", only the narrowest condition on the column counts.
+    listed: dict[frozenset[int], float] = {}
     for part in required_parts(restriction):
         if isinstance(part, AnyOf):
             selectivity *= min(1.0, sum(_selectivity(alternative, relation, estimates) for alternative in part.parts))
+        elif part.is_equality and part.column is not None:
+            column = frozenset([part.column.id])
+            listed[column] = min(listed.get(column, 1.0), _term_selectivity(part, relation, estimates))
         elif (outside := _fraction_outside_range(part, relation, estimates)) is None:
             selectivity *= _term_selectivity(part, relation, estimates)
         else:
             within[column_ids(part.operand)] = within.get(column_ids(part.operand), 1.0) - outside
-    return selectivity * math.prod(max(rest, _RANGE_SELECTIVITY_MIN) for rest in within.values())
+    for column, rest in within.items():
+        listed[column] = min(listed.get(column, 1.0), max(rest, _RANGE_SELECTIVITY_MIN))
+    return selectivity * math.prod(listed.values())
 
 
 def _fraction_outside_range(term: Term, relation: Relation, estimates: Estimates) -> float | None:
@@ -244,8 +251,20 @@ def _term_selectivity(term: Term, relation: Relation, estimates: Estimates) -> f
     return max(EQUALITY_SELECTIVITY, 1 - passing) if term.is_negated else passing
 
 
-def _estimate_key_values(key: Expression, relation: Relation, estimates: Estimates) -> float | None:
+def estimate_key_values(key: Expression, relation: Relation, estimates: Estimates) -> float | None:
     """Estimate the distinct values of a group key, which for a time bucket follow from the range of its column."""
+    if (origin := _find_source_column(key, relation)) is not None:
+        listed = (
+            len(part.values)
+            for part in required_parts(restrictions_of(origin[0]))
+            if isinstance(part, Term)
+            and part.is_equality
+            and not part.is_array
+            and part.column
+            and part.column.id == origin[1].id
+        )
+        if fewest := min(listed, default=0):  # "year IN (2025, 2026)" leaves two values.
+            return fewest
     # The groups of fewer rows are merged on one node anyway, so their buckets are not worth fetching statistics.
     if (estimates.rows(relation) or 0) <= limits.GATHERED_GROUPS_MAX or (found := find_time_bucket(key)) is None:
         return estimate_distinct(key, relation, estimates)

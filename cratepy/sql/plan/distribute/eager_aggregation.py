@@ -14,9 +14,9 @@ A partial group can represent its rows in the join: a row of the other side that
 because the columns used by the condition and the group keys are equal within the group. The rewrite recurses into joins
 on the grouped side, so in a star schema the dimensions are joined to groups of facts.
 
-It applies only if the groups are certain to be much fewer than the rows. The only known bound on a key's distinct
-values is the row count of the table that it refers to. Aggregate arguments are now evaluated before the join drops
-rows, so they must be unable to fail.
+It applies only if the groups are much fewer than the rows even if the keys are independent. A key has at most the
+values that statistics show, and at most as many as the table that it refers to has rows. Aggregate arguments are now
+evaluated before the join drops rows, so they must be unable to fail.
 
 Source: "Eager Aggregation and Lazy Aggregation", Yan and Larson, VLDB 1995 (eager count and eager group-by).
 """
@@ -29,7 +29,7 @@ from typing import Final
 
 import msgspec
 
-from cratepy.model.plan.expressions import Aggregate, Cast, Column, Expression
+from cratepy.model.plan.expressions import Aggregate, Column
 from cratepy.model.plan.relations import (
     Aggregation,
     Join,
@@ -40,13 +40,13 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import column_ids, output_ids, pass_through
+from cratepy.model.plan.walk import column_ids, output_ids, pass_through, reference
+from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.sql.plan.cost.cardinality import estimate_cardinality
+from cratepy.sql.plan.cost.cardinality import estimate_cardinality, estimate_key_values
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.aggregations import pass_through_keys, split_aggregates
 from cratepy.sql.plan.join_keys import find_equi_join_keys, is_partitionable
-from cratepy.types.data_types import TypeKind
 
 #: Eager aggregation groups the larger side of a join first only if it has at least this many rows.
 EARLY_GROUPING_ROWS_MIN: Final = 20_000
@@ -55,7 +55,6 @@ EARLY_GROUPING_FACTOR: Final = 4
 #: The join kinds whose left (right) side may be grouped first: those that keep or drop all rows of a group alike.
 _LEFT_KINDS: Final = frozenset({"inner", "left", "semi", "anti"})
 _RIGHT_KINDS: Final = frozenset({"inner", "right"})
-_NUMBERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REAL})
 
 #: An upper bound on the number of distinct values, by column id.
 Bounds = Mapping[int, float]
@@ -83,13 +82,14 @@ def _group_before_join(
     side = _choose_side(join, estimates)
     if side is None or join.condition is None or not _can_aggregate_early(aggregation, join, output_ids(side)):
         return None
-    bounds = {**known, **_bounds_of_keys(join, side, estimates)}
     named = column_ids(join.condition, *(key.expression for key in aggregation.keys))
     keys = tuple(column for column in output_columns(side) if column.id in named)
     # Rows that the join would drop would not have been grouped at all.
     rows = min(estimate_cardinality(side, estimates) or 0, estimate_cardinality(join, estimates) or 0)
-    groups = _max_groups({key.id for key in keys}, side, bounds, estimates)
-    if rows < EARLY_GROUPING_ROWS_MIN or groups * EARLY_GROUPING_FACTOR > rows:
+    if rows < EARLY_GROUPING_ROWS_MIN:
+        return None
+    bounds = {**known, **_bounds_of_keys(join, side, estimates)}
+    if _max_groups({key.id for key in keys}, side, bounds, estimates) * EARLY_GROUPING_FACTOR > rows:
         return None
     parts = split_aggregates(aggregation.aggregates, new_id) if all(_may_group(key) for key in keys) else None
     if parts is None:
@@ -127,20 +127,11 @@ def _can_aggregate_early(aggregation: Aggregation, join: Join, ids: frozenset[in
         given = [*aggregate.arguments, *([] if aggregate.filter is None else [aggregate.filter])]
         if (
             aggregate.order_by
-            or not all(_cannot_fail(expression) for expression in given)
+            or any(may_fail(expression) or is_volatile(expression) for expression in given)
             or not column_ids(*given) <= ids
         ):
             return False
     return True
-
-
-def _cannot_fail(expression: Expression) -> bool:
-    """Return True if the expression cannot fail on any row: a column, or a numeric column cast to double precision."""
-    if isinstance(expression, Cast):
-        return expression.type.kind == TypeKind.DOUBLE and (
-            isinstance(expression.argument, Column) and expression.argument.type.kind in _NUMBERS
-        )
-    return isinstance(expression, Column)
 
 
 def _may_group(column: OutputColumn) -> bool:
@@ -173,10 +164,16 @@ def _max_groups(ids: Iterable[int], relation: Relation, bounds: Bounds, estimate
     """
     wanted, groups = set(ids), 1.0
     for member in _join_inputs(relation):
-        mine = wanted & output_ids(member)
+        mine = [column for column in output_columns(member) if column.id in wanted]
         if mine:
             rows = estimates.rows(member)
-            different = math.prod(bounds.get(column, math.inf) for column in mine)
+            different = math.prod(
+                min(
+                    bounds.get(column.id, math.inf),
+                    estimate_key_values(reference(column), member, estimates) or math.inf,
+                )
+                for column in mine
+            )
             groups *= max(1.0, min(different, math.inf if rows is None else rows))
     return groups
 

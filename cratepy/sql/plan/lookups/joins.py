@@ -28,6 +28,7 @@ from cratepy.model.plan.expressions import Call, Expression, Literal, SubqueryVa
 from cratepy.model.plan.lookup_steps import KeyList, PageEnd, PageStart
 from cratepy.model.plan.relations import (
     ROW_POSITION,
+    Aggregation,
     Apply,
     Join,
     Limit,
@@ -48,7 +49,7 @@ from cratepy.plan_analysis.repeatability import is_volatile_relation
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.lookups.pages import PageInput, list_page_inputs
-from cratepy.sql.plan.lookups.parts import KeySplit
+from cratepy.sql.plan.lookups.parts import KeySplit, Part
 from cratepy.sql.plan.lookups.sizes import Size, Sizes
 from cratepy.sql.plan.lookups.tracing import (
     Link,
@@ -106,9 +107,22 @@ def split_lookups(
     planner = _Planner(split, sizes, paths, first_value_slot, is_cluster=is_cluster)
     limited = planner.limit_early(query)
     split.rest = planner.hand_over_keys(limited)
+    if not pays(paths, not _regroups_in_rounds(split, sizes)):
+        return None
     if limited is not query or (split.steps and pays(paths, sizes.spares_most_rows(split.rest))):
         return split
     return None
+
+
+def _regroups_in_rounds(split: KeySplit, sizes: Sizes) -> bool:
+    """Return True if each round of a page would aggregate a large table that no keys narrow."""
+    if not any(isinstance(step, PageEnd) for step in split.steps):
+        return False
+    steps = (step for part in split.steps if isinstance(part, Part) for step in operators(part.relation))
+    scans = (
+        scan for step in steps if isinstance(step, Aggregation) for scan in operators(step) if isinstance(scan, Scan)
+    )
+    return any(sizes.is_worth_narrowing(scan) and not sizes.estimate(scan).is_small for scan in scans)
 
 
 class _Planner:
