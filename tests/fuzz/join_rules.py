@@ -43,7 +43,22 @@ class JoinRuleQueries:
             f"SELECT {first}, {second} FROM {rows}, {self._input()} AS b "
             f"ORDER BY 1{pick(('', ' DESC'))}, 2 LIMIT {pick((1, 3, 14))} OFFSET {pick((0, 2))}",
         )
-        return pick(forms), ("integer", "integer")
+        chosen = pick(forms)
+        return self._star() if self.chance.random() < 0.15 else chosen, ("integer", "integer")
+
+    def _star(self) -> str:
+        """Return a query whose filters can move past a left join, into a union, or into a WITH query."""
+        pick, (one, other, third) = self.pick, (self.pick(NAMES) for _ in range(3))
+        few = f"JOIN {third} AS c ON {pick('aaab')}.{pick(_INTEGERS)} = c.id AND c.num = {pick('123')}"
+        union = f"(SELECT 1 AS tag, * FROM {one} UNION ALL SELECT {pick(('2', 'NULL', 'alt'))}, * FROM {other})"
+        forms = (
+            f"SELECT a.id, b.id FROM {one} AS a LEFT JOIN {other} AS b ON {self._condition('a', 'b')} {few}",
+            f"SELECT a.tag, b.id FROM {union} AS a JOIN {third} AS b ON a.num = b.id AND b.alt > 1 "
+            f"WHERE a.tag {pick(('= 1', '<> 1', 'IS NULL', 'IN (1, 2)'))}",
+            f"WITH w AS MATERIALIZED (SELECT * FROM {self._input()} AS s) SELECT a.id, b.id FROM w AS a "
+            f"{pick(('INNER', 'LEFT'))} JOIN w AS b ON a.num = b.alt AND b.yes WHERE a.id > {pick('123')}",
+        )
+        return pick(forms)
 
     def write(self, table: str) -> str:
         other = f"{self._input()} AS b WHERE {self._condition(table, 'b')}"

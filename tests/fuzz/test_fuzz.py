@@ -93,6 +93,7 @@ def test_lookup_joins_give_the_answers_of_plain_joins(fuzzer: Fuzzer) -> None:
 def test_every_join_rule_fires_and_keeps_the_answers(fuzzer: Fuzzer) -> None:
     fired = check_and_count_rules(fuzzer, "join_rules", range(effort.choose(short=60, long=400)))
     assert [rule.__name__ for rule in JOIN_RULES if not fired[rule.__name__]] == []
+    assert {"postpone_left_joins", "fold_conditions"} <= fired.keys()
 
 
 @pytest.mark.long

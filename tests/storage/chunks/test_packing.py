@@ -284,3 +284,11 @@ def test_the_numbers_of_a_tiny_block_are_compressed_as_bytes(
     assert [type(section) for section in sections] == [Pages]
     assert unpack_ranges(chunk, sections, [range(5)], storage_type=kind) is None
     assert decode(chunk, unpack_chunk(chunk, pa.py_buffer(data)), rows, kind).equals(array)
+
+
+@pytest.mark.parametrize("kind", [pa.decimal128(20, 2), pa.decimal256(50, 2)])
+def test_unpacked_decimals_are_aligned_for_the_engine(kind: pa.DataType) -> None:
+    for rows in range(1_000, 1_300, 37):
+        chunk, data = pack(pa.array([row % 7 or None for row in range(rows)], kind), None)
+        values = decode(chunk, unpack_chunk(chunk, pa.py_buffer(data)), rows, kind).buffers()[1]
+        assert values.address % 16 == 0
