@@ -54,7 +54,7 @@ TYPES = {
         "`o['a']` is read like a column.",
     ),
     "json": ("'[1]'", "A JSON value as text."),
-    "jsonb": ("'[1]'", "A JSON value in a normalized form. Unlike an object, it is parsed row by row when queried."),
+    "jsonb": ("'[1]'", "A JSON value in a normalized form. Unlike an object, it is scanned whole to read one key."),
     "integer[]": ("[1, 2]", "An array. The elements can have any type, and the first index is 1."),
     "geo_point": ("[9.7, 47.4]", "A [geographic point](../guides/geo.md), with the longitude before the latitude."),
     "geo_shape": ("'POINT (9 47)'", "A [geographic shape](../guides/geo.md), written as WKT or GeoJSON."),
