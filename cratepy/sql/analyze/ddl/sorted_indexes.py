@@ -14,6 +14,7 @@ from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.index_names import list_taken_names
 from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan
+from cratepy.model.settings.session_settings import RESTORE
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.index_definitions import check_index_size, define_index, with_index
 from cratepy.sql.analyze.ddl.index_keys import analyze_indexes_again
@@ -68,7 +69,8 @@ def _change(context: Context, node: ChangeIndexNode) -> Plan:
             return _reindex(context, table, (index,))
         case "ALTER INDEX" if node.text in list_taken_names(context.catalog.state, table.name.schema):
             return _skip_taken_name(node.text)
-        case "DROP INDEX" if index.is_constraint:
+        # A dump has some constraints as indexes.
+        case "DROP INDEX" if index.is_constraint and context.dump_mode != RESTORE:
             raise DependentObjects(
                 f"cannot drop index {index.name} because constraint {index.name} on table {table.name.name} requires "
                 "it. Use ALTER TABLE with DROP CONSTRAINT"
