@@ -118,7 +118,7 @@ def test_the_first_refusal_names_the_statement_that_prepares_the_user(session, c
 
 @pytest.mark.skipif(shutil.which("pg_dump") is None, reason="PostgreSQL is not installed")
 def test_keys_survive_a_dump_and_an_import_with_rows_that_violate_them(
-    session, cluster, postgres_database, import_postgres
+    session, cluster, shared_postgres, postgres_database, import_postgres
 ):
     session.execute("; ".join((*CHANGES[:2], "INSERT INTO b VALUES (1, 2, 3)")))
     dsn, before = cluster.nodes[0].dsn, describe(session)
@@ -128,6 +128,6 @@ def test_keys_survive_a_dump_and_an_import_with_rows_that_violate_them(
     restore(dsn, dumped)
     assert describe(session) == before
     session.execute("DROP SCHEMA linked CASCADE")
-    restore(postgres_database.info.dsn, dumped)
+    restore(f"{shared_postgres.dsn} dbname={postgres_database.info.dbname}", dumped)
     assert import_postgres() == 0
     assert describe(session) == before

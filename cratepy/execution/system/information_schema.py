@@ -267,11 +267,14 @@ def _list_system_columns(naming: _TypeNaming, name: RelationName) -> tuple[Row, 
 def _find_expressions(
     definition: TableDefinition | None, column: ColumnDefinition | None, path: str
 ) -> tuple[str | None, str | None]:
-    """Return the default and the generation expression of a column, or else of the sub-column at ``path``."""
+    """Return the default and the generation expression of a column, or else of the sub-column at ``path``.
+
+    The default of a top-level column depends on the session, and is left to the caller.
+    """
     if definition is None:
         return None, None
     if column is not None:
-        return column.default_sql, column.generated_shown or column.generated_sql
+        return None, column.generated_shown or column.generated_sql
     for part in definition.part_defaults:
         if part.path == path:
             return None if part.is_generated else part.sql, part.generated_shown

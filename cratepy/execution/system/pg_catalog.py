@@ -40,7 +40,6 @@ from cratepy.model.catalog.oids import (
     system_relation_oids,
 )
 from cratepy.model.catalog.schema import TableDefinition, primary_key_name
-from cratepy.model.catalog.sequences import shown_default
 from cratepy.model.catalog.sorted_indexes import INDEX_METHODS
 from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
@@ -191,7 +190,7 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
         required[definition.oid] = frozenset(c.name for c in columns if not c.is_nullable) | set(definition.primary_key)
         generated[definition.oid] = frozenset(c.name for c in columns if c.generated_sql is not None)
         defaulted[definition.oid] = generated[definition.oid] | {
-            c.name for c in columns if shown_default(definition, c)
+            c.name for c in columns if view.show_default(definition, c)
         }
         identities |= {(definition.oid, c.name): _IDENTITIES[c.identity.kind] for c in columns if c.identity}
         if view.has_postgres_types:

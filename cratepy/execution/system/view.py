@@ -28,6 +28,12 @@ from cratepy.types.data_types import DataType
 
 #: Matches a default that calls ``nextval``, as it is stored.
 _NEXTVAL: Final = re.compile(r"nextval\('((?:[^']|'')*)'::regclass\)")
+#: How PostgreSQL shows the common defaults, in whichever case they were written.
+_SPELLINGS: Final = {
+    "null": None,
+    **{text: text for text in ("true", "false", "now()", "gen_random_uuid()", "uuid_generate_v4()")},
+    **{text: text.upper() for text in ("current_date", "current_time", "current_timestamp", "localtimestamp")},
+}
 
 Row = Mapping[str, Any]
 #: Returns the columns of a view in a cluster state. It is injected, because compiling a view needs ``sql``, which
@@ -106,13 +112,15 @@ class SystemView:
         return without_default_marks(shown) if is_postgres and not is_dumping(self.context) else shown
 
     def show_default(self, table: TableDefinition, column: ColumnDefinition) -> str | None:
-        """Return a column's default. With PostgreSQL's types, it spells a sequence as a cast of ``regclass`` does.
+        """Return a column's default. With PostgreSQL's types, a simple one has PostgreSQL's spelling.
 
-        Tools recognize a serial column by comparing the two.
+        Tools compare that text with their model, and the name of a sequence in it with the cast of a ``regclass``.
         """
         sql = shown_default(table, column)
-        if not self.has_postgres_types or is_dumping(self.context) or not (call := _NEXTVAL.fullmatch(sql or "")):
+        if sql is None or not self.has_postgres_types or is_dumping(self.context):
             return sql
+        if (call := _NEXTVAL.fullmatch(sql)) is None:
+            return _SPELLINGS.get(sql.lower(), sql)
         parts, path = split_qualified_name(call[1].replace("''", "'")), self.context.search_path
         if len(parts) > 1 and parts[0] in path:
             earlier = (schema for schema in path[: path.index(parts[0])] if schema != "pg_catalog")

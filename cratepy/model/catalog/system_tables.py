@@ -16,6 +16,7 @@ from cratepy.types.data_types import (
     CATALOG_CHAR,
     CATALOG_NAME_TYPE,
     INT2VECTOR,
+    INTEGER,
     TEXT,
     DataType,
     Field,
@@ -92,6 +93,7 @@ def with_postgres_types(columns: SystemColumns) -> SystemColumns:
         "attname": CATALOG_NAME_TYPE,
         "enumlabel": CATALOG_NAME_TYPE,
         "typname": CATALOG_NAME_TYPE,
+        "srrelid": INTEGER,
         "is_identity": TEXT,
         "identity_cycle": TEXT,
     }

@@ -147,7 +147,7 @@ class PendingApply:
 
 
 #: The functions that write their arguments into a string.
-_JOINS_TEXTS: Final = frozenset({"op_||", "concat", "concat_ws", "format"})
+_JOINS_TEXTS: Final = frozenset({"op_||", "concat", "concat_ws", "_postgres_format"})
 
 
 class ExpressionAnalyzer:
