@@ -277,6 +277,13 @@ WORKLOADS: Final[Mapping[AccessPath, Workload]] = {
         [EVENTS, USERS],
         _prepared("SELECT sum(amount * city) FROM events JOIN users ON author = code"),
     ),
+    AccessPath.RANGE_JOINS: Workload(
+        "A join of 200,000 rows with 500 ranges",
+        [USERS],
+        _prepared(
+            "SELECT sum(city * d) FROM users JOIN generate_series(0, 199999, 400) g (d) ON id >= d AND id < d + 400"
+        ),
+    ),
     AccessPath.SHARED_GROUPS: Workload(
         "The groups of a million rows that have the largest sum of integers",
         [EVENTS],

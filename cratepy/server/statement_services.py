@@ -23,6 +23,7 @@ from cratepy.execution.engine.constants import compute_constants, fold
 from cratepy.execution.engine.engine import Engine, start_loop_thread
 from cratepy.execution.engine.stream import StreamLoop
 from cratepy.execution.multi_step import collect_rows
+from cratepy.execution.rows.batch_expressions import evaluate_on_arrays
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
 from cratepy.execution.system.tables import SystemTables
@@ -124,6 +125,7 @@ class StatementServices:
             partitions=machine.compute_threads(),
             operation_limit=lambda: int(str(cluster.state.setting("memory.operation_limit") or 0)),
             start_loop=start_engine_loop,
+            evaluate_on_arrays=evaluate_on_arrays,
             scheduler=scheduler,
         )
         self.outside = outside = outside or ExternalAccessPolicy()

@@ -21,6 +21,7 @@ from tests.fuzz.marks import plain
 from tests.fuzz.nesting import NestedQueries
 from tests.fuzz.postgres_meanings import DifferingQueries
 from tests.fuzz.queries import Queries
+from tests.fuzz.ranges import RangeQueries
 from tests.fuzz.report import COLD_STATEMENTS, STATEMENTS
 from tests.fuzz.rewriting import forms
 from tests.fuzz.servers import ORDINARY, REPOSITORY, SMALL_BATCHES, Servers
@@ -35,9 +36,9 @@ GENERATORS = {
     "analytical": AnalyticalQueries,
     "subqueries": FailingSubqueries,
 }
-LOOKUPS, JOIN_RULES = "lookups", "join_rules"
+LOOKUPS, JOIN_RULES, RANGES = "lookups", "join_rules", "ranges"
 #: These grammars have turns of their own, in which the sessions force their paths.
-_FORCED_GENERATORS = {LOOKUPS: LookupQueries, JOIN_RULES: JoinRuleQueries}
+_FORCED_GENERATORS = {LOOKUPS: LookupQueries, JOIN_RULES: JoinRuleQueries, RANGES: RangeQueries}
 #: The kind of cluster and the number of shards of each of cratepy's sessions.
 _SESSIONS = ((ORDINARY, 1), (ORDINARY, 4), (SMALL_BATCHES, 4))
 _WRITE_SHARE = 0.04

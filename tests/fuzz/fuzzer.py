@@ -8,7 +8,7 @@ from typing import Final, Protocol
 import psycopg
 
 from cratepy.model.settings.session_settings import CRATEDB
-from tests.fuzz.checking import GENERATORS, JOIN_RULES, LOOKUPS, Checker
+from tests.fuzz.checking import GENERATORS, JOIN_RULES, LOOKUPS, RANGES, Checker
 from tests.fuzz.comparing import Failure
 from tests.fuzz.dashboards.checking import DashboardChecker
 from tests.fuzz.databases import Refused
@@ -40,12 +40,13 @@ GRAMMARS: Final = (
     TYPED,
     LOOKUPS,
     JOIN_RULES,
+    RANGES,
 )
 #: The turns of the grammar "all", each for one set of tables. In its own turns, the seeds rotate through the grammars
 #: that share the three small tables.
 _TURNS: Final = (
     *("all", DASHBOARDS, OPERANDS, "all", "time", DASHBOARDS, OPERANDS, "all", DASHBOARDS, OPERANDS, "all", SAMPLES),
-    *(OPERANDS, LARGE, "all", DASHBOARDS, TYPED, LOOKUPS, JOIN_RULES),
+    *(OPERANDS, LARGE, "all", DASHBOARDS, TYPED, LOOKUPS, JOIN_RULES, RANGES),
 )
 _CHECKERS: Final = {
     DASHBOARDS: DashboardChecker,

@@ -82,6 +82,12 @@ def test_dashboards_give_the_same_answers_and_take_their_paths(fuzzer: Fuzzer) -
     assert max(taken.values()) <= 2 * count
 
 
+def test_joins_on_ranges_are_searched_and_give_the_same_answers(fuzzer: Fuzzer) -> None:
+    before, count = fuzzer.count_paths().copy(), effort.choose(short=30, long=600)
+    assert_no_failures(fuzzer, "ranges", range(count))
+    assert (fuzzer.count_paths() - before)[AccessPath.RANGE_JOINS] > count // 2
+
+
 def test_lookup_joins_give_the_answers_of_plain_joins(fuzzer: Fuzzer) -> None:
     before, count = fuzzer.count_paths().copy(), effort.choose(short=40, long=600)
     assert_no_failures(fuzzer, "lookups", range(count))

@@ -13,6 +13,7 @@ import threading
 import weakref
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -46,7 +47,9 @@ from cratepy.execution.engine.rewrite.arrival_order import rely_on_arrival_order
 from cratepy.execution.engine.rewrite.asof_joins import rewrite_asof_joins
 from cratepy.execution.engine.rewrite.counted_products import multiply_counts
 from cratepy.execution.engine.rewrite.decorrelate import decorrelate_subqueries
+from cratepy.execution.engine.rewrite.join_sizes import JoinSizes
 from cratepy.execution.engine.rewrite.keyed_operators import apply_comparison_keys
+from cratepy.execution.engine.rewrite.range_joins import rewrite_range_joins
 from cratepy.execution.engine.rewrite.volatile_conditions import pin_volatile_conditions
 from cratepy.execution.engine.running_operators import OPERATORS_START_S, RunningOperators
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool, hash_function
@@ -60,7 +63,7 @@ from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExchangeInput, Item, OutputColumn, Project, Relation, output_columns
 from cratepy.model.plan.walk import referenced_columns, substitute
-from cratepy.model.settings.access_paths import AccessPath, may_try, note_path, take_path
+from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, take_path
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
 from cratepy.resources.memory import MemoryUse, Promise
 from cratepy.resources.scheduler import Lane, Scheduler
@@ -79,6 +82,9 @@ ENGINE_CONSTANT_COPIES: Final = 9
 ENGINE_CALLS_MAX: Final = 40
 #: Up to this many rows, evaluate() computes in Python. DataFusion needs a millisecond to start.
 PYTHON_ROWS_MAX: Final = 256
+
+#: Does what :meth:`Engine.evaluate` does without DataFusion, or declines.
+EvaluateItems = Callable[[tuple[Item, ...], pa.RecordBatch, StatementContext], pa.RecordBatch | Declined]
 
 
 def start_loop_thread() -> StreamLoop:
@@ -158,12 +164,14 @@ class Engine:
         operation_limit: Callable[[], int] = lambda: 0,
         start_loop: Callable[[], StreamLoop] = start_loop_thread,
         scheduler: Scheduler | None = None,
+        evaluate_on_arrays: EvaluateItems | None = None,
     ) -> None:
         assert memory_bytes > 0
         assert partitions > 0
         spill_path.mkdir(parents=True, exist_ok=True)
         self._memory_bytes = memory_bytes
         self._partitions = partitions
+        self._evaluate_on_arrays = evaluate_on_arrays
         self._operation_limit = operation_limit
         self._sessions = SessionPool(memory_bytes=memory_bytes, spill_path=spill_path)
         add_lane, heavy_max = (scheduler or Scheduler()).add_lane, memory_bytes // limits.HEAVY_FRAGMENT_BYTES
@@ -361,6 +369,12 @@ class Engine:
         fields = [pa.field(f"c{item.id}", arrow_type(item.expression.type)) for item in items]
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))
 
+    def _evaluate_in_kernel(self, context: StatementContext, value: Expression, batch: pa.RecordBatch) -> pa.Array:
+        """Evaluate an expression on one of DataFusion's threads, which cannot run another query."""
+        items = (Item(0, "", value),)
+        found = self._evaluate_on_arrays(items, batch, context) if self._evaluate_on_arrays else None
+        return found.column(0) if isinstance(found, pa.RecordBatch) else _evaluate_in_python(items, batch, context)[0]
+
     def _evaluate_in_engine(
         self, items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext
     ) -> pa.RecordBatch:
@@ -410,19 +424,22 @@ class Engine:
         bound, inputs = bind(in_order or relation, given, context)
         may_index = mode in (ExecutionMode.PARALLEL, ExecutionMode.SPILLING)
         input_rows = [source.row_count for source in inputs]
-        flat = pin_volatile_conditions(multiply_counts(decorrelate_subqueries(bound), input_rows))
-        flat = apply_comparison_keys(rewrite_asof_joins(flat, may_index=may_index))
+        memory_bytes = self.memory_limit(context)
+        flat = rewrite_asof_joins(multiply_counts(decorrelate_subqueries(bound), input_rows), may_index=may_index)
+        if may_index and in_order is None:
+            flat = rewrite_range_joins(flat, JoinSizes(inputs, memory_bytes, status), context)
+        flat = apply_comparison_keys(pin_volatile_conditions(flat))
         row_bytes = repeated_row_bytes(flat, inputs)
         is_narrow = mode in NARROW_BATCH_ROWS
         flat = with_frame_sizes(flat, has_wide_rows=row_bytes >= limits.LARGE_VALUE_BYTES, prefers_streaming=is_narrow)
         flat = split_windows(flat, context, prefers_streaming=is_narrow)
-        memory_bytes = self.memory_limit(context)
+        evaluate = partial(self._evaluate_in_kernel, context)
         has_partitions = mode in (ExecutionMode.PARALLEL, ExecutionMode.MERGING)
         for shares_constants in (False, True):
             ctx = RenderContext(context, status, memory_bytes, shares_constants=shares_constants)
             guard = JoinGuard(input_rows, ctx)
             sql = Renderer(
-                ctx, guard, gathers_sides=mode is ExecutionMode.MERGING, has_partitions=has_partitions
+                ctx, guard, evaluate, gathers_sides=mode is ExecutionMode.MERGING, has_partitions=has_partitions
             ).render_query(flat)
             check_nesting(sql)
             try:

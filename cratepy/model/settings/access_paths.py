@@ -225,6 +225,11 @@ class AccessPath(StrEnum):
         "A join runs like one on a primary key if the values of an input prove that its key is unique",
         "The join checks for cancellation.",
     )
+    RANGE_JOINS = (
+        "range_joins", _READS, "execution.engine.rewrite.range_joins",
+        "Joins and subqueries on inequalities, ranges and overlaps, which [search a sorted side](range-joins.md)",
+        "All pairs with equal keys are tested.",
+    )
     SHARED_GROUPS = (
         "shared_groups", _READS, "sql.plan.distribute.common_subplans, execution.scan.reduction",
         "The same aggregation of the same tables twice in a statement or its subqueries",

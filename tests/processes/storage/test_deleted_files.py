@@ -34,7 +34,7 @@ _INSERT: Final = f"""INSERT INTO {_TABLE} SELECT g / 20 * 1000, 'm' || g % 2, {{
     0, md5(g::text) || ' word' || g % 9, [g, g % 7] FROM generate_series(?::int, ?::int) AS numbers (g)"""
 #: Returns far more rows than are read ahead of a client.
 _ENDLESS: Final = f"SELECT a.note, a.value, b.value FROM {_TABLE} a JOIN {_TABLE} b ON a.metric = b.metric"
-_SLOW: Final = f"SELECT count(*) FROM {_TABLE} a, {_TABLE} b, {_TABLE} c WHERE a.value + b.value < c.value"
+_SLOW: Final = f"SELECT count(*) FROM {_TABLE} a, {_TABLE} b, {_TABLE} c WHERE a.value + b.value <> c.value"
 _COUNT: Final = "SELECT sum(fs['deleted_open']['files']), sum(fs['deleted_open']['size']) FROM sys.nodes"
 
 

@@ -26,7 +26,6 @@ import msgspec
 
 from cratepy.errors import BadRequest, UnsupportedFeature
 from cratepy.execution.engine.rendering.aggregates import render_aggregate, render_window
-from cratepy.execution.engine.rendering.asof_index import render_asof_join
 from cratepy.execution.engine.rendering.cancellation import JoinGuard
 from cratepy.execution.engine.rendering.expressions import (
     RenderContext,
@@ -42,16 +41,19 @@ from cratepy.execution.engine.rendering.expressions import (
 from cratepy.execution.engine.rendering.set_pieces import render_pieces
 from cratepy.execution.engine.rendering.set_positions import render_positions
 from cratepy.execution.engine.rendering.short_circuit import guard_join_conditions
+from cratepy.execution.engine.rendering.sorted_joins import SortedJoinRenderer
 from cratepy.execution.engine.rendering.window_memory import render_window_memory_check
 from cratepy.execution.engine.rewrite.keyed_operators import split_off_nan
 from cratepy.execution.engine.rewrite.sort_keys import key_columns, with_key_columns, with_order_columns
+from cratepy.execution.engine.search.collected_rows import IndexResources
+from cratepy.execution.engine.search.join_index import Evaluate
+from cratepy.execution.engine.search.sorted_join import SortedJoin
 from cratepy.execution.engine.window.window_groups import group_by_sort, sort_expressions
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.scalar.engine_casts import arrow_cast
 from cratepy.functions.table_functions import POSITION
 from cratepy.model.plan.expressions import Aggregate, Column, Expression, SortKey, operands
 from cratepy.model.plan.relations import (
-    ASOF,
     Aggregation,
     Apply,
     ExchangeInput,
@@ -142,10 +144,12 @@ class _Select:
 class Renderer:
     """Renders one fragment as SQL. Its leaves are numbered inputs: input 3 is the table ``i3``.
 
-    ``guard`` decides where the cancellation checks of joins go.
+    ``guard`` decides where the cancellation checks of joins go. The kernels of sorted joins call ``evaluate``.
     """
 
-    def __init__(self, ctx: RenderContext, guard: JoinGuard, *, gathers_sides: bool, has_partitions: bool) -> None:
+    def __init__(
+        self, ctx: RenderContext, guard: JoinGuard, evaluate: Evaluate, *, gathers_sides: bool, has_partitions: bool
+    ) -> None:
         """Create a renderer for one fragment.
 
         ``gathers_sides`` brings each side of a join into one partition, by means of a limit. ``has_partitions`` says
@@ -155,6 +159,7 @@ class Renderer:
         self._gathers_sides = gathers_sides
         self._ctx = ctx
         self._guard = guard
+        self._index_resources = IndexResources(ctx.memory_bytes, evaluate)
         self._aliases = 0
         self._column_ids: Iterator[int] = iter(())
         #: The sort and grouping columns, for which the engine's plan depends on whether they are constant. Computed
@@ -299,8 +304,8 @@ class Renderer:
                 return self._render_arrival(relation)
             case WindowCalculation():
                 return self._render_windows(relation)
-            case Join() if relation.kind == ASOF:
-                return self._render_asof_join(relation)
+            case SortedJoin():
+                return self._render_sorted_join(relation)
             case Join():
                 return self._render_join(relation)
             case Sort():
@@ -490,10 +495,12 @@ class Renderer:
         sql = f"SELECT {', '.join(passed + sets)} FROM {source}"
         return self._table(f"({sql}) AS {self._new_alias()}", output_columns(relation))
 
-    def _render_asof_join(self, relation: Join) -> _Select:
-        left, right = self._render_side(relation.left), self._render_side(relation.right)
-        sql, columns = render_asof_join(relation, left, right, self._ctx, self._new_alias)
-        return self._table(f"({sql}) AS {self._new_alias()}", columns)
+    def _render_sorted_join(self, relation: SortedJoin) -> _Select:
+        checks = self._guard.checks(relation, self._column_ids)
+        left, right = self._render_side(relation.left, checks.left), self._render_side(relation.right, checks.right)
+        renderer = SortedJoinRenderer(relation, self._ctx, self._index_resources, self._new_alias)
+        sql = renderer.render(left, right, self._guard.rows_max(relation.right))
+        return self._table(f"({sql}) AS {self._new_alias()}", renderer.columns)
 
     def _render_join(self, relation: Join) -> _Select:
         checks = self._guard.checks(relation, self._column_ids)

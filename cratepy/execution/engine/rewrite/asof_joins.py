@@ -1,7 +1,7 @@
 """Rewrites ASOF joins, which the engine lacks, into one of two forms. Both take O(n log n) time.
 
 - A join of plain columns, which is rendered as a binary search in an index of the right side
-  (``execution.engine.rendering.asof_index``). The index has to fit in memory, and the left side streams.
+  (``execution.engine.rendering.sorted_joins``). The index has to fit in memory, and the left side streams.
 - Window functions over the rows of both sides, sorted by key and time. The sorts can spill, and any type will do. Each
   right row starts a run, and the left rows of a run take their values from its first row.
 """
@@ -12,8 +12,9 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 import msgspec
-import pyarrow as pa
 
+from cratepy.execution.engine.rewrite.searched_joins import can_collect, is_known
+from cratepy.execution.engine.search.sorted_join import Search, build_sorted_join
 from cratepy.functions.scalar.comparison_keys import comparison_key
 from cratepy.model.plan.expressions import (
     NEAREST_ROW,
@@ -54,8 +55,8 @@ from cratepy.model.plan.walk import (
     substitute,
     unused_ids,
 )
-from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import BIGINT, BOOLEAN, FLOAT_KINDS, INTEGER, TypeKind
+from cratepy.plan_analysis.join_bounds import classify_terms, is_searchable
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER
 
 _ROWS_SO_FAR: Final = WindowFrame("rows", FrameBound("unbounded_preceding"), FrameBound("current_row"))
 _EQUALITIES: Final = ("op_=", "op_is_not_distinct_from")
@@ -106,41 +107,33 @@ def _rewrite_join(join: Join, ids: Iterator[int], *, may_index: bool) -> Relatio
         for term in (*keys, ordering)
     ]
     values = {column.id: add(right_items, reference(column)) for column in output_columns(join.right)}
-    is_usable = [_is_known(term.arguments[1]) for term in comparisons if term.function != "op_is_not_distinct_from"]
+    is_usable = [is_known(term.arguments[1]) for term in comparisons if term.function != "op_is_not_distinct_from"]
     left = Project(join.left, tuple(left_items))
     right = Filter(Project(join.right, tuple(right_items)), conjunction(is_usable))
     joined: Relation
-    if may_index and _can_index(ordering, list(values.values())):
-        # The hash table has a row for each key of the right side, so it is never built from the left side.
-        joined = Join(ASOF, left, right, conjunction(comparisons), likely_rows=(2, 1), follows_key=True)
+    *equalities, nearest = comparisons
+    bounds = classify_terms(nearest, output_ids(left)).bounds
+    if (
+        may_index
+        and is_searchable(nearest.arguments[1].type)
+        and bounds
+        and all(can_collect(v.type) for v in values.values())
+    ):
+        order = (SortKey(nearest.arguments[1], is_descending=">" in nearest.function),)
+        joined = build_sorted_join(left, right, equalities, Search(bounds=tuple(bounds), order=order, limit=1))
     else:
         joined = _join_by_sorting(left, right, comparisons, ids)
     passed = identity_items(output_columns(join.left))
     results: dict[int, Expression] = dict(values)
     if tolerance:
         # The tolerance is evaluated only for pairs, and not for the NULLs of a row without a partner.
-        has_partner = _is_known(substitute(ordering.arguments[1], values))
+        has_partner = is_known(substitute(ordering.arguments[1], values))
         verdict = Case((Branch(has_partner, substitute(conjunction(tolerance), values)),), TRUE, BOOLEAN)
         items = [*passed, *(Item(column.id, "", column) for column in values.values())]
         is_near = add(items, verdict)
         joined = Project(joined, tuple(items))
         results = {old: Case((Branch(is_near, new),), Literal(None, new.type), new.type) for old, new in values.items()}
     return Project(joined, (*passed, *(Item(c.id, c.name, results[c.id]) for c in output_columns(join.right))))
-
-
-def _is_known(value: Expression) -> Expression:
-    """Return the condition ``value IS NOT NULL``."""
-    return Call("op_not", (Call("op_isnull", (value,), BOOLEAN),), BOOLEAN)
-
-
-def _can_index(ordering: Call, values: Sequence[Column]) -> bool:
-    """Return True if the times are numbers that NumPy can search, and the right side has no arrays."""
-    times = [time.type for time in ordering.arguments]
-    return all(
-        time.is_integer or time.is_timestamp or time.kind == TypeKind.DATE or time.kind in FLOAT_KINDS for time in times
-    ) and not any(
-        pa.types.is_nested(arrow_type(value.type)) or pa.types.is_null(arrow_type(value.type)) for value in values
-    )
 
 
 def _join_by_sorting(left: Relation, right: Relation, comparisons: Sequence[Call], ids: Iterator[int]) -> Relation:

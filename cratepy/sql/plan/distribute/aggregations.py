@@ -26,6 +26,7 @@ from cratepy.model.plan.expressions import Aggregate, Column, Expression
 from cratepy.model.plan.plans import TopGroups
 from cratepy.model.plan.relations import Aggregation, Item, Project
 from cratepy.model.settings.access_paths import AccessPath, is_forced, may_try, note_path
+from cratepy.plan_analysis.join_readers import reads_range_join
 from cratepy.sql.plan.cost.cardinality import SMALL_GROUP_ROWS, has_small_groups
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, add_computed_columns, extend_fragment
 from cratepy.sql.plan.distribute.locality import group_apart_from_nulls
@@ -77,7 +78,10 @@ def distribute_aggregation(
     # Only groups that differ in size have largest ones, which the nodes can find among their partial groups.
     group_rows = SMALL_GROUP_ROWS if top is None else _RAW_TOP_GROUP_ROWS_MAX
     sends_rows = not can_split or (
-        is_spread and not is_top_forced and has_small_groups(aggregation, estimates, group_rows)
+        is_spread
+        and not is_top_forced
+        and has_small_groups(aggregation, estimates, group_rows)
+        and not reads_range_join(aggregation.child)
     )
     if top is not None and sends_rows:
         note_path(AccessPath.TOP_GROUPS, paths, "the nodes exchange rows, not partial groups")

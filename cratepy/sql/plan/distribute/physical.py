@@ -89,7 +89,7 @@ from cratepy.sql.plan.distribute.locality import derive_partitioning, mark_routi
 from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
 from cratepy.sql.plan.distribute.placement import Placement, system_nodes
 from cratepy.sql.plan.distribute.series import distribute_series
-from cratepy.sql.plan.distribute.windows import distribute_window
+from cratepy.sql.plan.distribute.windows import distribute_nearest_rows, distribute_window, find_nearest_rows
 from cratepy.sql.plan.join_rules.rewriting import rewrite_joins
 from cratepy.sql.plan.lookups.joins import split_lookups
 from cratepy.sql.plan.lookups.parts import KeySplit, Part
@@ -228,6 +228,9 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
             return Fragment(relation=relation, nodes=nodes, is_row_local=True)
         case Values() | TableFunction():
             return _pin_if_volatile(Fragment(relation=relation, nodes=()), relation, builder)
+        case Filter() if (first := find_nearest_rows(relation)) is not None:
+            numbered = distribute_nearest_rows(first, distribute(first.numbered.child, builder), builder)
+            return extend_fragment(numbered, with_children(relation, [numbered.relation]))
         case Filter() | Project() | ProjectSet() | Barrier():
             child = _pin_if_volatile(distribute(relation.child, builder), relation, builder)
             return extend_fragment(child, with_children(relation, [child.relation]))

@@ -11,8 +11,9 @@ from dataclasses import replace
 from functools import partial
 
 from cratepy.model.plan.expressions import Column, Expression, Window
-from cratepy.model.plan.relations import Item, WindowCalculation, output_columns
-from cratepy.model.plan.walk import with_output
+from cratepy.model.plan.relations import Filter, Item, Sort, WindowCalculation, output_columns
+from cratepy.model.plan.walk import item_reference, substitute, with_output
+from cratepy.plan_analysis.join_readers import FirstRows, find_first_rows, reads_range_join
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, extend_fragment
 from cratepy.sql.plan.distribute.locality import group_apart_from_nulls
@@ -39,6 +40,32 @@ def distribute_window(window: WindowCalculation, fragment: Fragment, builder: Fr
             exchange = partial(_exchange_then_compute, builder=builder)
             fragment = group_apart_from_nulls(step, fragment, ids, builder, exchange) or exchange(step, fragment)
     return extend_fragment(fragment, with_output(fragment.relation, output_columns(window)))
+
+
+def find_nearest_rows(relation: Filter) -> FirstRows | None:
+    """Recognize a filter for the first pairs of a join on a range, and return it without a sort that it repeats."""
+    first = find_first_rows(relation)
+    if first is None or is_volatile(relation.predicate):
+        return None
+    pairs, order = first.numbered.child, first.window.order_by
+    if not reads_range_join(pairs, order):
+        return None
+    if isinstance(pairs, Sort) and pairs.keys == order:
+        pairs = pairs.child
+    return first._replace(numbered=WindowCalculation(pairs, first.numbered.items))
+
+
+def distribute_nearest_rows(first: FirstRows, pairs: Fragment, builder: FragmentBuilder) -> Fragment:
+    """Number the pairs of a join on a range, of which a filter keeps the first of each partition.
+
+    Each node sends only its own first pairs, which it finds without forming the others.
+    """
+    if not pairs.has_whole_groups({key.id for key in first.window.partition_by if isinstance(key, Column)}):
+        number = Item(builder.new_id(), "number", first.window)
+        is_first = substitute(first.term, {first.numbered.items[0].id: item_reference(number)})
+        kept = Filter(WindowCalculation(pairs.relation, (number,)), is_first)
+        pairs = replace(extend_fragment(pairs, with_output(kept, output_columns(pairs.relation))), is_row_local=False)
+    return distribute_window(first.numbered, pairs, builder)
 
 
 def _split_into_stages(window: WindowCalculation) -> list[_Stage]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 import pytest
@@ -45,6 +46,7 @@ from cratepy.model.plan.relations import (
     Values,
     WindowCalculation,
 )
+from cratepy.model.settings.access_paths import CLOSED_PATHS, TAKEN, AccessPath
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, TEXT
 
@@ -54,7 +56,10 @@ WATCHED_S = 0.25
 #: How many measurements to try. The fragments would run for hours, so a generous limit tolerates a busy machine.
 LOOKS_MAX = 20
 ROWS = 400_000
-CONTEXT = StatementContext(job_id="job", handler_id="node", user="crate", text="", now_ms=0)
+#: A search would finish the joins on inequalities at once.
+CONTEXT = StatementContext(
+    job_id="job", handler_id="node", user="crate", text="", now_ms=0, settings={CLOSED_PATHS: AccessPath.RANGE_JOINS}
+)
 
 
 def column(number: int) -> Column:
@@ -260,6 +265,22 @@ def test_leaving_the_scope_frees_the_cpu(name: str, rows: int, tmp_path: Path) -
         return await becomes_idle()
 
     assert trio.run(main)
+    engine.close()
+
+
+@pytest.mark.parametrize("kind", ["inner", "anti"])
+def test_leaving_the_scope_ends_a_search_among_many_candidates(kind: str, tmp_path: Path) -> None:
+    engine = Engine(memory_bytes=256 * 1024 * 1024, spill_path=tmp_path, partitions=2)
+    never = call("op_and", call("op_<", column(1), column(3)), call("op_<", SUM, Literal(0, BIGINT)))
+    relation, context = Join(kind, LEFT, RIGHT, never), msgspec.structs.replace(CONTEXT, settings={}, path_notes={})
+
+    async def main() -> bool:
+        async with engine.open(relation, inputs_of(relation), context):
+            await burn(1)
+        return await becomes_idle()
+
+    assert trio.run(main)
+    assert (AccessPath.RANGE_JOINS, TAKEN) in context.path_notes
     engine.close()
 
 

@@ -62,11 +62,11 @@ def test_each_row_gets_its_nearest_partner(
     ]
 
 
-@pytest.mark.parametrize("index_bytes_max", [limits.ASOF_INDEX_BYTES_MAX, 1_000])
+@pytest.mark.parametrize("index_bytes_max", [limits.JOIN_INDEX_BYTES_MAX, 1_000])
 def test_many_batches_are_joined_whether_or_not_the_index_fits(
     engine: Engine, index_bytes_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "ASOF_INDEX_BYTES_MAX", index_bytes_max)
+    monkeypatch.setattr(limits, "JOIN_INDEX_BYTES_MAX", index_bytes_max)
     left = [(str(number % 7), number, number) for number in range(20_000)]
     right = [(str(number % 7), number, str(number)) for number in reversed(range(0, 20_000, 2))]
     found = rows(engine, build_join(INTEGER, ">=", left, right, monkeypatch))

@@ -1,0 +1,143 @@
+"""Estimates from a fragment's inputs whether a join has enough pairs for a search, and whether its index fits."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.execution.engine.inputs import EngineInput, FragmentInput
+from cratepy.execution.engine.kernels import FragmentStatus
+from cratepy.execution.engine.partitioning import take
+from cratepy.execution.engine.search.collected_rows import VALUE_COPIES, estimate_row_bytes
+from cratepy.execution.engine.search.sorted_join import Search
+from cratepy.functions.kernel_utils import as_large_string, to_numbers
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal
+from cratepy.model.plan.relations import (
+    Aggregation,
+    ExchangeInput,
+    Filter,
+    Join,
+    Limit,
+    Project,
+    ProjectSet,
+    RecursiveQuery,
+    Relation,
+    SetOperation,
+    Sort,
+    WindowCalculation,
+    children,
+    output_columns,
+)
+from cratepy.model.plan.walk import column_ids, output_ids
+from cratepy.plan_analysis.can_raise import strip_widening
+from cratepy.plan_analysis.join_bounds import Bound, is_searchable
+from cratepy.types.value_sizes import has_variable_size
+
+#: The engine tests this many pairs in the time that it takes to plan a search.
+SEARCHED_PAIRS_MIN: Final = 1_000_000
+#: It tests this many pairs in the time that it takes to index one row or to search for one.
+_PAIRS_PER_ROW_MIN: Final = 32
+#: The rows that a set-returning call or a recursion is assumed to make of one.
+_SET_ROWS: Final = 1_000
+_NUMBER_BYTES, _STRING_BYTES = 8, 32
+#: The keys of an input are sampled from this many of its batches, and this many rows of each.
+_SAMPLE_BATCHES, _SAMPLE_ROWS = 3, 2_048
+
+
+class JoinSizes:
+    """The estimates for the joins of one fragment, whose leaves are the numbered ``inputs``."""
+
+    def __init__(self, inputs: Sequence[EngineInput], memory_bytes: int, status: FragmentStatus) -> None:
+        self._inputs, self._memory_bytes, self._status = inputs, memory_bytes, status
+
+    def has_many_pairs(self, join: Join, keys: Sequence[Call]) -> bool:
+        """Return True unless testing all pairs with equal keys is likely to be cheaper than a search.
+
+        Filters are assumed to keep all rows, because a needless search costs little and a missing one much.
+        """
+        left, right = self._count_rows(join.left), self._count_rows(join.right)
+        enough = max(SEARCHED_PAIRS_MIN, _PAIRS_PER_ROW_MIN * (left + right))
+        if left * right < enough or not keys:
+            return left * right >= enough
+        left *= self._count_peers(join.left, [key.arguments[0] for key in keys])
+        right *= self._count_peers(join.right, [key.arguments[1] for key in keys])
+        # By the inequality of Cauchy and Schwarz, the joins of each side with itself bound this one.
+        return math.sqrt(left * right) >= enough
+
+    def can_index_right(self, join: Join, bounds: Sequence[Bound]) -> bool:
+        """Return True if an index of the right side is likely to fit in memory."""
+        values = sum(_STRING_BYTES if has_variable_size(c.type) else _NUMBER_BYTES for c in output_columns(join.right))
+        row_bytes = VALUE_COPIES * values + estimate_row_bytes(Search(bounds=tuple(bounds)))
+        return self.estimate_sides(join)[1] * row_bytes <= self._memory_bytes
+
+    def estimate_sides(self, join: Join) -> tuple[float, float]:
+        """Estimate the rows of the left and the right side, after their filters."""
+        left, right = join.likely_rows or (math.inf, math.inf)
+        return min(left, self._count_rows(join.left)), min(right, self._count_rows(join.right))
+
+    def _count_rows(self, relation: Relation) -> float:
+        counts = [self._count_rows(child) for child in children(relation)]
+        match relation:
+            case ExchangeInput():
+                return self._inputs[relation.phase].row_count
+            case Aggregation(keys=()):
+                return 1
+            case Limit(count=Literal(int(count))):
+                return min(count, *counts)
+            case ProjectSet() | RecursiveQuery():
+                return _SET_ROWS * max(counts)
+            case Join(condition=None):
+                return math.prod(counts)
+            case Join(kind="semi" | "anti"):
+                return counts[0]
+            case SetOperation():
+                return sum(counts)
+        return max(counts, default=1)
+
+    def _count_peers(self, relation: Relation, keys: Sequence[Expression]) -> float:
+        """Estimate how many rows have the keys of a random row. Keys that cannot be traced to an input are ignored."""
+        columns = [column for column in map(strip_widening, keys) if isinstance(column, Column)]
+        ids = column_ids(*columns)
+        match relation:
+            case ExchangeInput() if isinstance(given := self._inputs[relation.phase], FragmentInput):
+                return self._sample_peers(given, [f"c{column.id}" for column in columns if is_searchable(column.type)])
+            case Filter() | Sort() | Limit() | WindowCalculation() if ids <= output_ids(relation.child):
+                return self._count_peers(relation.child, columns)
+            case Aggregation() if ids >= {key.id for key in relation.keys}:
+                return 1
+            case Project(child, items) | Aggregation(child, items):
+                values = {item.id: item.expression for item in items}
+                return self._count_peers(child, [values[column.id] for column in columns if column.id in values])
+            case Join():
+                # The rows of the join are assumed to be spread evenly over those of each side.
+                shares = [
+                    self._count_peers(side, known) / max(1, self._count_rows(side))
+                    for side in children(relation)
+                    if (known := [column for column in columns if column.id in output_ids(side)])
+                ]
+                return self._count_rows(relation) * min(shares, default=1)
+        return self._count_rows(relation)
+
+    def _sample_peers(self, given: FragmentInput, names: Sequence[str]) -> float:
+        """Estimate how many rows have the values of a random row, from the equal pairs in a sample."""
+        batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
+        parts = [*batches, *given.unread]
+        if not names or not parts or given.is_streamed:
+            return given.row_count
+        samples = []
+        # Rows at a fixed distance could hide keys that repeat in a cycle. The seed is fixed, so the choice is too.
+        chance = np.random.default_rng(0)
+        for part in parts[:: math.ceil(len(parts) / _SAMPLE_BATCHES)]:
+            batch = part if isinstance(part, pa.RecordBatch) else self._status.call_checked(part.read)
+            rows = chance.choice(len(batch), min(len(batch), _SAMPLE_ROWS), replace=False)
+            samples.append([as_large_string(take(batch.column(name), rows)) for name in names])
+        codes: np.ndarray = np.zeros(1, np.int64)
+        for chunks in zip(*samples, strict=True):
+            column = pa.concat_arrays(chunks)
+            codes = codes * (len(column) | 1) + to_numbers(column.dictionary_encode("encode").indices)
+        counts = np.unique(codes, return_counts=True)[1]
+        return 1 + given.row_count * int(counts @ (counts - 1)) / max(1, len(codes)) ** 2

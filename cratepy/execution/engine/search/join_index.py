@@ -1,0 +1,218 @@
+"""Answers a :class:`Search` for batches of left rows, from all right rows of a join.
+
+The engine has computed whatever cannot fail. The other expressions are evaluated here, because an error counts only if
+the condition, as it is written, reaches that expression for some pair. A bound that fails is therefore ignored, and the
+written condition decides.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import CrateError
+from cratepy.execution.engine.partitioning import take
+from cratepy.execution.engine.search.order_codes import OrderCodes
+from cratepy.execution.engine.search.run_aggregates import RunAggregate
+from cratepy.execution.engine.search.runs import TESTED_PAIRS_MAX, Runs, join_pairs
+from cratepy.execution.engine.search.sorted_join import Search
+from cratepy.execution.engine.search.sorted_rows import BoundCodes, SortedRows, limit_span
+from cratepy.execution.engine.search.unequal_rows import UnequalRows
+from cratepy.functions.kernel_utils import to_mask, to_numbers
+from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Column, Expression
+from cratepy.model.plan.walk import column_ids
+from cratepy.runtime.abandonment import end_if_abandoned
+from cratepy.support.records import dataclass
+from cratepy.types.arrow import arrow_type
+
+#: Computes an expression over a batch with columns ``c<id>``, without the engine. It raises CrateError.
+Evaluate = Callable[[Expression, pa.RecordBatch], pa.Array]
+Columns = Mapping[int, pa.Array]
+
+#: Each round of the search for the first matches tests this many times the candidates of the one before.
+_ROUND_GROWTH: Final = 2
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Probe:
+    """A batch of left rows with their candidates, which are matches if they reach the thresholds and pass the test."""
+
+    columns: Columns
+    thresholds: list[np.ndarray]
+    test: Expression
+    runs: Runs
+    is_exact: bool
+
+
+class JoinIndex:
+    """The right side of a join. Any thread may search it."""
+
+    def __init__(self, search: Search, sizes: np.ndarray, columns: Columns, evaluate: Evaluate) -> None:
+        """Index groups of rows of these sizes. Each column ends with a further NULL, for rows without a match."""
+        self._search, self._columns, self._evaluate = search, columns, evaluate
+        count, span_max = int(sizes.sum()), limit_span(len(sizes))
+        given = {number: column[:count] for number, column in columns.items()}
+        self._bounds = [
+            BoundCodes(bound, *found, span_max)
+            for bound in search.bounds
+            if (found := self._try_bound(bound.right, bound.right_open, given, count))
+        ]
+        keys = [
+            OrderCodes(self._compute(key.expression, given, count), span_max).encode_column(
+                is_descending=key.is_descending, nulls_first=key.nulls_first
+            )
+            for key in search.order
+        ]
+        self._sorted = SortedRows(sizes, self._bounds, keys)
+        self._rows: np.ndarray = np.append(self._sorted.rows, count)
+        self._null_position = len(self._sorted.rows)
+        self._unequal = None
+        if search.unequal and self._sorted.is_exact:
+            self._unequal = UnequalRows(take(self._compute(search.unequal[1], given, count), self._sorted.rows))
+        self._aggregates = [item.expression for item in search.aggregates if isinstance(item.expression, Aggregate)]
+        self._summaries: list[RunAggregate] | None
+        try:
+            self._summaries = self._summarize(np.arange(len(self._rows)))
+        except CrateError:
+            self._summaries = None  # The row that fails may be no row's match.
+
+    def fetch(self, column: int, positions: np.ndarray) -> pa.Array:
+        """Return the values of a right column at these positions."""
+        return take(self._columns[column], self._rows.take(positions))
+
+    def find_first(self, groups: pa.Array, columns: Columns) -> np.ndarray:
+        """Return the position of each left row's first match, or that of the NULLs."""
+        runs = self._cut_runs(self._probe(groups, columns), 1)
+        positions = np.full(len(groups), self._null_position)
+        positions[runs.rows] = runs.starts
+        return positions
+
+    def find_candidates(self, groups: pa.Array, columns: Columns) -> Runs:
+        """Return runs that include the wanted matches of the left rows."""
+        probe, limit = self._probe(groups, columns), self._search.limit
+        runs = probe.runs if limit is None else self._cut_runs(probe, limit)
+        if not self._search.keeps_unmatched:
+            return runs
+        is_matched: np.ndarray = np.zeros(len(groups), bool)
+        is_matched[(self._cut_runs(probe, 1) if limit is None else runs).rows] = True
+        runs = Runs(*map(np.append, runs.select(is_matched.take(runs.rows)), self._pair_with_nulls(is_matched)))
+        return runs.select(runs.rows.argsort(kind="stable"))
+
+    def aggregate(self, groups: pa.Array, columns: Columns) -> list[pa.Array]:
+        """Return each aggregate of the matches of each left row."""
+        probe, count = self._probe(groups, columns), len(groups)
+        summaries, needed = self._summaries, None
+        if summaries is None:
+            changes: np.ndarray = np.zeros(len(self._rows) + 1, np.int64)
+            for runs in self._list_matches(probe, count):
+                np.add.at(changes, runs.starts, 1)
+                np.add.at(changes, runs.ends, -1)
+            if not len(needed := changes.cumsum().nonzero()[0]):
+                needed = np.array([self._null_position])
+            summaries = self._summarize(needed)
+        states = [summary.start(count) for summary in summaries]
+        for runs in self._list_matches(probe, count):
+            moved = runs if needed is None else Runs(runs.rows, *map(needed.searchsorted, runs[1:]))
+            for summary, state in zip(summaries, states, strict=True):
+                summary.add(state, moved)
+        return [summary.finish(state) for summary, state in zip(summaries, states, strict=True)]
+
+    def _summarize(self, positions: np.ndarray) -> list[RunAggregate]:
+        """Prepare the aggregates for the rows at these ascending positions. The row of NULLs has NULL arguments."""
+        summaries, real = [], positions[positions != self._null_position]
+        for aggregate in self._aggregates:
+            values = pa.array(positions)
+            for argument in aggregate.arguments:
+                values = self._compute(argument, {n: self.fetch(n, real) for n in column_ids(argument)}, len(real))
+                values = pa.concat_arrays([values, pa.nulls(1, values.type)])
+            summaries.append(RunAggregate(aggregate.function, values, arrow_type(aggregate.type)))
+        return summaries
+
+    def _probe(self, groups: pa.Array, columns: Columns) -> _Probe:
+        search, count = self._search, len(groups)
+        thresholds, has_all_bounds = [], len(self._bounds) == len(search.bounds)
+        for codes in self._bounds:
+            found = self._try_bound(codes.bound.left, codes.bound.left_open, columns, count)
+            thresholds.append(codes.find_thresholds(*found) if found else np.zeros(count, np.int64))
+            has_all_bounds &= found is not None
+        is_asked = to_mask(groups.is_valid())
+        if search.guard != TRUE:
+            is_asked = is_asked & to_mask(self._compute(search.guard, columns, count))
+        runs = self._sorted.find_runs(is_asked.nonzero()[0], to_numbers(groups), thresholds)
+        test = search.residual if has_all_bounds else search.written
+        is_exact = self._sorted.is_exact and test == TRUE
+        return _Probe(columns=columns, thresholds=thresholds, test=test, runs=runs, is_exact=is_exact)
+
+    def _cut_runs(self, probe: _Probe, wanted: int) -> Runs:
+        """Return the runs that have a match, each from its first match to at least its ``wanted``-th."""
+        rows, starts, ends = probe.runs
+        if probe.is_exact:
+            return Runs(rows, starts, np.minimum(ends, starts + wanted))
+        firsts, tested = ends.copy(), starts.copy()
+        counts: np.ndarray = np.zeros(len(rows), np.int64)
+        active, length = np.arange(len(rows)), wanted
+        while len(active):
+            step = Runs(rows[active], tested[active], np.minimum(tested[active] + length, ends[active]))
+            for indexes, positions in self._test_pairs(probe, step):
+                np.minimum.at(firsts, active.take(indexes), positions)
+                np.add.at(counts, active.take(indexes), 1)
+            tested[active] = step.ends
+            active, length = active[(counts[active] < wanted) & (step.ends < ends[active])], length * _ROUND_GROWTH
+        return Runs(rows, firsts, tested).drop_empty()
+
+    def _list_matches(self, probe: _Probe, count: int) -> Iterator[Runs]:
+        """Yield runs that consist of exactly the pairs of the join."""
+        is_matched: np.ndarray = np.zeros(count, bool)
+        found: Iterable[Runs]
+        if probe.is_exact:
+            found = [probe.runs]
+        elif self._unequal is not None and probe.test == self._search.residual:
+            found = self._unequal.cut(probe.runs, self._compute(self._search.unequal[0], probe.columns, count))
+        else:
+            chunks = self._test_pairs(probe, probe.runs)
+            found = (join_pairs(probe.runs.rows.take(indexes), positions) for indexes, positions in chunks)
+        for runs in found:
+            is_matched[runs.rows] = True
+            yield runs
+        if self._search.keeps_unmatched:
+            yield self._pair_with_nulls(is_matched)
+
+    def _test_pairs(self, probe: _Probe, runs: Runs) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+        """Yield the index of the run and the position of each match, in chunks."""
+        ids = column_ids(probe.test)
+        for indexes, positions in runs.list_pairs():
+            rows = runs.rows.take(indexes)
+            (kept,) = self._sorted.test_bounds(rows, positions, probe.thresholds).nonzero()
+            if probe.test != TRUE:
+                left = {n: take(probe.columns[n], rows[kept]) for n in ids if n in probe.columns}
+                right = {n: self.fetch(n, positions[kept]) for n in ids if n not in probe.columns}
+                kept = kept[to_mask(self._compute(probe.test, left | right, len(kept)))]
+            yield indexes[kept], positions[kept]
+
+    def _pair_with_nulls(self, is_matched: np.ndarray) -> Runs:
+        (rows,) = (~is_matched).nonzero()
+        starts = np.full(len(rows), self._null_position)
+        return Runs(rows, starts, starts + 1)
+
+    def _try_bound(
+        self, values: Sequence[Expression], is_open: Expression, columns: Columns, count: int
+    ) -> tuple[list[pa.Array], pa.Array | None] | None:
+        """Compute one side's values of a bound and where it is open, or return None if that fails for some row."""
+        try:
+            opened = None if is_open == FALSE else self._compute(is_open, columns, count)
+            return [self._compute(value, columns, count) for value in values], opened
+        except CrateError:
+            return None
+
+    def _compute(self, expression: Expression, columns: Columns, count: int) -> pa.Array:
+        if isinstance(expression, Column):
+            return columns[expression.id]
+        batch = pa.record_batch({f"c{n}": columns[n] for n in column_ids(expression)} or {"rows": pa.nulls(count)})
+        chunks = [pa.nulls(0, arrow_type(expression.type))]
+        for start in range(0, count, TESTED_PAIRS_MAX):
+            end_if_abandoned()
+            chunks.append(self._evaluate(expression, batch.slice(start, TESTED_PAIRS_MAX)))
+        return pa.concat_arrays(chunks)

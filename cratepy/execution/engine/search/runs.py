@@ -1,0 +1,46 @@
+"""Describes the candidates of a batch of rows as runs of positions, which take no memory for each pair."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from cratepy.runtime.abandonment import end_if_abandoned
+
+#: The pairs that a kernel tests at a time.
+TESTED_PAIRS_MAX: Final = 32_768
+
+
+class Runs(NamedTuple):
+    """Each run pairs one of the ``rows``, which ascend, with the positions from its start to before its end."""
+
+    rows: np.ndarray
+    starts: np.ndarray
+    ends: np.ndarray
+
+    def select(self, chosen: np.ndarray) -> Runs:
+        """Return the runs that a mask or a list of indexes selects."""
+        return Runs(self.rows[chosen], self.starts[chosen], self.ends[chosen])
+
+    def drop_empty(self) -> Runs:
+        has_rows = self.starts < self.ends
+        return self if has_rows.all() else self.select(has_rows.nonzero()[0])
+
+    def list_pairs(self) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+        """Yield the index of the run and the position of every pair, in order and in chunks. This can be cancelled."""
+        offsets: np.ndarray = np.append(0, (self.ends - self.starts).cumsum())
+        shifts = self.starts - offsets[:-1]
+        for begin in range(0, offsets[-1], TESTED_PAIRS_MAX):
+            end_if_abandoned()
+            end = min(begin + TESTED_PAIRS_MAX, offsets[-1])
+            first, last = offsets.searchsorted(begin, side="right") - 1, offsets.searchsorted(end)
+            indexes = np.arange(first, last).repeat(np.diff(offsets[first : last + 1].clip(begin, end)))
+            yield indexes, np.arange(begin, end) + shifts.take(indexes)
+
+
+def join_pairs(rows: np.ndarray, positions: np.ndarray) -> Runs:
+    """Return the longest runs that consist of these pairs."""
+    (firsts,) = ((np.diff(rows, prepend=-1) != 0) | (np.diff(positions, prepend=0) != 1)).nonzero()
+    return Runs(rows[firsts], positions[firsts], positions[firsts] + np.diff(firsts, append=len(rows)))

@@ -1,0 +1,53 @@
+"""Defines the join that searches an index of its right side. It exists only inside the engine, and is never sent."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from cratepy.model.plan.expressions import TRUE, Expression, SortKey
+from cratepy.model.plan.relations import ASOF, Item, Join, Relation
+from cratepy.model.plan.walk import conjunction
+from cratepy.plan_analysis.join_bounds import Bound
+
+
+class Search(msgspec.Struct, frozen=True, kw_only=True):
+    """Says which of the right rows with equal keys a left row gets.
+
+    Without a limit or aggregates, it gets *candidates*, which include all its matches and have to be tested. With the
+    limit 1 it gets the first match, and with a larger one candidates that include that many first matches.
+    """
+
+    bounds: tuple[Bound, ...] = ()
+    #: The left rows for which this is not true have no match.
+    guard: Expression = TRUE
+    #: What a match has to satisfy besides the bounds.
+    residual: Expression = TRUE
+    #: The terms as they are written. They decide if a bound cannot be computed, as when ``ends + 1`` overflows.
+    written: Expression = TRUE
+    #: The left and the right value of ``residual``, if that only says that they differ, and neither is NULL.
+    unequal: tuple[Expression, ...] = ()
+    order: tuple[SortKey, ...] = ()
+    limit: int | None = None
+    #: If there are any, each left row is returned once, with these aggregates of its matches. The right side has a
+    #: placeholder column with the id of each.
+    aggregates: tuple[Item, ...] = ()
+    #: True if a left row without a match is paired with a row of NULLs. With the limit 1, it always is.
+    keeps_unmatched: bool = False
+
+
+class SortedJoin(Join, frozen=True, tag="sorted", kw_only=True):
+    """A join whose condition has only the equalities of its keys, between plain columns and with the left one first.
+
+    Its kind is ASOF if it returns each left row once. The keys of the right side cannot be read above it.
+    """
+
+    search: Search
+
+
+def build_sorted_join(left: Relation, right: Relation, keys: Sequence[Expression], search: Search) -> SortedJoin:
+    """Return the join of two sides by equalities and a search."""
+    kind = ASOF if search.limit == 1 or search.aggregates else "left"
+    # The hash table has a row for each key of the right side, so it is never built from the left side.
+    return SortedJoin(kind, left, right, conjunction(keys), likely_rows=(2, 1), follows_key=True, search=search)

@@ -1,0 +1,271 @@
+"""Restates a term of a join's condition as comparisons whose operands each belong to one side, which can be searched.
+
+``abs(a.x - b.x) < 5`` becomes ``a.x - 5 < b.x AND a.x + 5 > b.x``. Where no such form is equivalent, a weaker one is
+returned, and the pairs that pass it still have to be tested. Here, equivalent conditions are true for the same pairs;
+one may be NULL where the other is false. Start at ``restate``.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence, Set
+from typing import Final, NamedTuple
+
+from cratepy.functions.scalar.comparison_keys import SORTED_BY
+from cratepy.model.plan.expressions import (
+    BIND,
+    BOUND_OPERAND,
+    MIRRORED_COMPARISONS,
+    Call,
+    Case,
+    Cast,
+    Expression,
+    Literal,
+    disjuncts,
+)
+from cratepy.model.plan.walk import column_ids, conjunction, disjunction, replace_subexpressions
+from cratepy.types import intervals
+from cratepy.types.arrow import is_text
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, FLOAT_KINDS, INTERVAL, REAL, TypeKind
+
+#: Each inequality, and the one that is true where it is false.
+INEQUALITIES: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
+#: A band that is computed with doubles is widened by this share of its operands, which exceeds all rounding errors.
+_MARGIN, _MARGIN_OF_REALS = 1e-14, 1e-6
+
+
+class Restated(NamedTuple):
+    """A condition that is true wherever the original is. If it ``is_exact``, it is true nowhere else."""
+
+    condition: Expression
+    is_exact: bool
+
+
+def restate(term: Expression, left: Set[int]) -> Restated | None:
+    """Take one step towards plain comparisons, or return None. ``left`` has the ids of the join's left columns."""
+    match term:
+        case Call("op_not", (Call(function, arguments),)) if function in INEQUALITIES:
+            return Restated(_test(INEQUALITIES[function], *arguments), True)
+        case Call("op_not", (Call("op_or") as either,)):
+            return Restated(conjunction([_test("op_not", part) for part in disjuncts(either)]), True)
+        case Call("coalesce", (Call(function, arguments) as known, _)) if function in INEQUALITIES:
+            return Restated(disjunction([known, *map(_is_null, arguments)]), False)
+        case Call(function, (*operands, body)) if function == BIND:
+            return Restated(_inline_operands(body, operands), False)
+        case Call("_range_op_@>" | "_range_op_&&" | "_range_op_<@", (first, second)):
+            return _restate_ranges(first, second)
+        case Call(function, (first, second)) if function in INEQUALITIES:
+            mirrored = MIRRORED_COMPARISONS[function]
+            return _restate_inequality(first, function, second, left) or _restate_inequality(
+                second, mirrored, first, left
+            )
+        case Call("op_or") | Case():
+            return _enclose_alternatives(term, left)
+    return None
+
+
+def is_mixed(expression: Expression, left: Set[int]) -> bool:
+    """Return True if the expression reads columns of both sides."""
+    ids = column_ids(expression)
+    return not (ids <= left or ids.isdisjoint(left))
+
+
+def orient(term: Expression, left: Set[int]) -> Call | None:
+    """Return a comparison of the two sides with its left operand first, or None for any other term."""
+    match term:
+        case Call(function, (first, second)) if function in (*MIRRORED_COMPARISONS, "op_is_not_distinct_from"):
+            first_ids, second_ids = column_ids(first), column_ids(second)
+            if first_ids and second_ids and first_ids <= left and second_ids.isdisjoint(left):
+                return term
+            if first_ids and second_ids and second_ids <= left and first_ids.isdisjoint(left):
+                return _test(MIRRORED_COMPARISONS.get(function, function), second, first)
+    return None
+
+
+def to_sort_value(value: Expression) -> Expression:
+    """Return a number or a text that has the order of the value, if its type needs one, as an interval does."""
+    if value.type.kind not in SORTED_BY:
+        return value
+    function, result = SORTED_BY[value.type.kind]
+    return Call(function, (value,), result)
+
+
+def _inline_operands(body: Expression, operands: Sequence[Expression]) -> Expression:
+    def replace(node: Expression) -> Expression | None:
+        match node:
+            case Call(function, (Literal(int(index)),)) if function == BOUND_OPERAND:
+                return operands[index]
+            case Call(function, (*inner, inner_body)) if function == BIND:
+                return Call(BIND, (*(_inline_operands(value, operands) for value in inner), inner_body), node.type)
+        return None
+
+    return replace_subexpressions(body, replace)
+
+
+def _restate_ranges(first: Expression, second: Expression) -> Restated:
+    """Say that two ranges, or a range and a point, each begin before the other ends. An end that is NULL is open."""
+
+    def find_ends(value: Expression) -> Sequence[Expression]:
+        if value.type.kind != TypeKind.RANGE:
+            return value, value
+        return [Call(name, (value,), value.type.attributes[0].type) for name in ("_range_lower", "_range_upper")]
+
+    (start, end), (other_start, other_end) = find_ends(first), find_ends(second)
+    pairs = ((start, other_end), (other_start, end))
+    return Restated(conjunction([disjunction([_test("op_<=", *pair), *map(_is_null, pair)]) for pair in pairs]), False)
+
+
+def _restate_inequality(value: Expression, function: str, limit: Expression, left: Set[int]) -> Restated | None:
+    """Restate ``value <function> limit`` by taking ``value`` apart."""
+    if not is_mixed(value, left):
+        if value.type.kind == TypeKind.NUMERIC and is_text(value.type) and not is_mixed(limit, left):
+            # Numerics of any length are strings in Arrow. Rounding them keeps their order, but makes some equal.
+            return Restated(_test(_or_equal(function), Cast(value, DOUBLE), Cast(limit, DOUBLE)), False)
+        return None
+    match value:
+        case Call("coalesce", (first, *_)):
+            return Restated(disjunction([_test(function, first, limit), _is_null(first)]), False)
+        case Call(name, parts) if name == ("greatest" if "<" in function else "least"):
+            terms = [disjunction([_test(function, part, limit), _is_null(part)]) for part in parts]
+            return Restated(conjunction(terms), False)
+    return None if is_mixed(limit, left) else _restate_band(value, function, limit, left)
+
+
+def _restate_band(value: Expression, function: str, limit: Expression, left: Set[int]) -> Restated | None:
+    """Restate a limit on a difference or its magnitude, as in ``abs(extract(epoch FROM a.ts - b.ts)) / 60 < 5``."""
+    difference, is_absolute, scale, roundings = value, False, 1.0, 0
+    while True:
+        match difference:
+            case Call("abs", (inner,)) if "<" in function:
+                is_absolute = True
+            case Call("op_/" | "_postgres_divide", (inner, Literal(number) as divisor)) if (
+                _is_number(inner) and _is_number(divisor) and 1 <= float(number or 0) < math.inf and inner.type != REAL
+            ):
+                scale *= float(number)
+                roundings += difference.type != DOUBLE
+            case Call("extract_epoch", (inner,)) if inner.type == INTERVAL:
+                pass
+            case Cast(inner) if _is_number(inner) and _keeps_value(difference):
+                pass
+            case Call("op_-", (first, second)) if orient(_test("op_=", first, second), left):
+                break
+            case _:
+                return None
+        difference = inner
+    are_times = all(part.type.is_timestamp or part.type.kind == TypeKind.DATE for part in (first, second))
+    if not (difference.type == INTERVAL if are_times else _is_number(first) and _is_number(second)):
+        return None
+    is_exact = (value.type.is_integer and not roundings) or _is_whole_ticks(limit, first)
+    slack = Literal(float(roundings if "<" in function else -roundings), DOUBLE)
+    is_limit_left = column_ids(limit) <= left
+    terms: list[Expression] = []
+    for minuend, subtrahend in ((first, second), (second, first))[: 1 + is_absolute]:
+        # The limit moves to the operand of its own side: "a - b < c" is "a - c < b" or "b + c > a".
+        if (column_ids(minuend) <= left) == is_limit_left:
+            moved, shift, comparison, other = minuend, "op_-", function, subtrahend
+        else:
+            moved, shift, comparison, other = subtrahend, "op_+", MIRRORED_COMPARISONS[function], minuend
+        if is_exact:
+            terms.append(_test(comparison, _compute(shift, _widen(moved), _widen(limit)), _widen(other)))
+        else:
+            distance = _compute("op_*", _compute("op_+", _to_double(limit), slack), Literal(scale, DOUBLE))
+            terms.append(_compare_with_margin(moved, shift, distance, comparison, other))
+    return Restated(conjunction(terms), is_exact)
+
+
+def _compare_with_margin(
+    moved: Expression, shift: str, distance: Expression, comparison: str, other: Expression
+) -> Expression:
+    """Compare ``moved <shift> distance`` with ``other`` as doubles, so that neither rounding nor NaN loses a pair."""
+    share = Literal(_MARGIN_OF_REALS if moved.type == REAL else _MARGIN, DOUBLE)
+    moved, other = _to_double(moved), _to_double(other)
+    margin = _compute("op_*", _compute("op_+", _compute("abs", moved), _compute("abs", distance)), share)
+    end = _compute("op_-" if "<" in comparison else "op_+", _compute(shift, moved, distance), margin)
+    are_not_finite = [_test("op_>=", _compute("abs", value), Literal(math.inf, DOUBLE)) for value in (end, other)]
+    return disjunction([_test(_or_equal(comparison), end, other), *are_not_finite])
+
+
+def _is_whole_ticks(limit: Expression, time: Expression) -> bool:
+    """Return True if the limit is an interval that moves a timestamp by exactly its length."""
+    if not (isinstance(limit, Literal) and limit.type == INTERVAL and limit.value and time.type.is_timestamp):
+        return False
+    months = limit.value[0]
+    return not months and intervals.length_micros(limit.value) % time.type.unit.micros == 0
+
+
+def _is_number(value: Expression) -> bool:
+    return value.type.is_integer or value.type.kind in (*FLOAT_KINDS, TypeKind.NUMERIC)
+
+
+def _keeps_value(cast: Cast) -> bool:
+    """Return True if the cast of a number rounds no more than a double does."""
+    is_wider = cast.type.kind == TypeKind.NUMERIC and cast.type.precision is None and cast.argument.type != REAL
+    return (
+        is_wider or cast.type == DOUBLE or (cast.type.is_integer and cast.argument.type.is_integer and not cast.is_try)
+    )
+
+
+def _widen(value: Expression) -> Expression:
+    return Cast(value, BIGINT) if value.type.is_integer and value.type != BIGINT else value
+
+
+def _to_double(value: Expression) -> Expression:
+    """Return a number as a double, and a time or an interval in seconds."""
+    if value.type == INTERVAL:
+        return _compute("op_*", Cast(to_sort_value(value), DOUBLE), Literal(1e-6, DOUBLE))
+    if not _is_number(value):
+        return Call("extract_epoch", (value,), DOUBLE)
+    return value if value.type == DOUBLE else Cast(value, DOUBLE)
+
+
+def _enclose_alternatives(term: Expression, left: Set[int]) -> Restated | None:
+    """Return the bounds that all alternatives of an OR or a CASE lie within, such as those of OVERLAPS.
+
+    ``a.x < b.x OR a.y < b.y`` implies ``least(a.x, a.y) <= greatest(b.x, b.y)``.
+    """
+    terms = []
+    for sign, extremes in (("<", ("least", "greatest")), (">", ("greatest", "least"))):
+        found = _list_alternatives(term, sign, left) or []
+        types = {value.type for comparison in found for value in comparison.arguments}
+        if len(types) == 1 and any(comparison.function != "op_=" for comparison in found):
+            ends = []
+            for side, extreme in enumerate(extremes):
+                values = [comparison.arguments[side] for comparison in found]
+                values = [value for index, value in enumerate(values) if value not in values[:index]]
+                ends.append(_compute(extreme, *values) if len(values) > 1 else values[0])
+            terms.append(_test(f"op_{sign}=", *ends))
+    return Restated(conjunction(terms), False) if terms else None
+
+
+def _list_alternatives(term: Expression, sign: str, left: Set[int]) -> list[Call] | None:
+    """Return comparisons with ``sign`` or ``=``, of which one holds if the term does. Return None if none need to."""
+    match term:
+        case Literal(None | False):
+            return []
+        case Call("op_and", parts):
+            choices = [found for part in parts if (found := _list_alternatives(part, sign, left)) is not None]
+            return choices[0] if choices else None
+        case Case(branches, default):
+            alternatives = [*(_test("op_and", branch.condition, branch.value) for branch in branches), default]
+            return _list_alternatives(disjunction(alternatives), sign, left)
+        case Call("op_or"):
+            lists = [_list_alternatives(part, sign, left) for part in disjuncts(term)]
+            return None if None in lists else [comparison for some in lists for comparison in some or ()]
+    oriented = orient(term, left)
+    return [oriented] if oriented and (sign in oriented.function or oriented.function == "op_=") else None
+
+
+def _or_equal(function: str) -> str:
+    return function.removesuffix("=") + "="
+
+
+def _is_null(value: Expression) -> Call:
+    return _test("op_isnull", value)
+
+
+def _test(function: str, *arguments: Expression) -> Call:
+    return Call(function, arguments, BOOLEAN)
+
+
+def _compute(function: str, *arguments: Expression) -> Call:
+    return Call(function, arguments, arguments[0].type)
