@@ -17,6 +17,7 @@ QUERIES = [
     'SELECT "Id", "order", email, words, valid_to::text FROM rentals."Customers"',
     "SELECT obj_description('rentals.films'::regclass, 'pg_class')",
     "SELECT conname::text FROM pg_constraint WHERE contype = 'p' AND conrelid = 'rentals.films'::regclass",
+    "SELECT conname::text FROM pg_constraint WHERE contype = 'u' AND conrelid = 'rentals.films'::regclass",
     # The application goes on.
     "INSERT INTO rentals.films (title) VALUES ('New film') RETURNING id, released, rating, doubled, features",
     "SELECT nextval('rentals.films_id_seq')",
@@ -37,7 +38,6 @@ LEFT_OUT = {
     "type date of rentals.Customers.valid_to",
     "type public.citext of rentals.Customers.email",
     "type tsvector of rentals.Customers.words",
-    "unique constraint films_title_key on rentals.films",
 }
 REFUSED = {
     "check coded on rentals.films",
