@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from contextlib import suppress
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -12,11 +13,16 @@ from cratepy.cluster.metadata.table_commands import with_definitions
 from cratepy.errors import DuplicateObject, ObjectInUse, TypeUnknown
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.sorted_indexes import IndexKey
 from cratepy.model.cluster.commands import RenameType
 from cratepy.model.cluster.dependencies import list_expressions
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_changes import skip_partitions
+from cratepy.model.plan.expressions import Expression
+from cratepy.support.decoders import make_msgpack_decoder
 from cratepy.types.data_types import NamedType
+
+_decode_expression: Final = make_msgpack_decoder(Expression).decode
 
 
 def rename_type(state: ClusterState, command: RenameType) -> ClusterState:
@@ -64,10 +70,16 @@ def _rename_in_table(table: TableDefinition, command: RenameType) -> TableDefini
 def _rename_within(value: Any, command: RenameType) -> Any:
     """Return a definition, or any part of one, with the new name in each copy of the type.
 
-    The limits on the nesting of types bound the recursion.
+    The limits on the nesting of types and expressions bound the recursion.
     """
     if isinstance(value, NamedType) and value.oid == command.oid:
         return replace(value, name=command.new_name)
+    if isinstance(value, IndexKey) and value.expression:
+        # An expression with the old name would no longer fit its column, and a unique index would refuse all writes.
+        with suppress(msgspec.MsgspecError):  # One that this version cannot read waits for REINDEX anyway.
+            before = _decode_expression(value.expression)
+            if (after := _rename_within(before, command)) is not before:
+                value = replace(value, expression=msgspec.msgpack.encode(after))
     if type(value) is tuple:
         return tuple(_rename_within(item, command) for item in value)
     if not isinstance(value, msgspec.Struct):

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 import numpy as np
+from pyroaring import BitMap
 
 from cratepy.storage.buffer.id_index import ROW_BYTES, IdIndex
 
@@ -27,7 +28,7 @@ class KeyHashes:
         self._singles: dict[int, tuple[int, ...]] = {}
         self._batches = IdIndex()
 
-    def add(self, hashes: Sequence[int] | np.ndarray, dead: Container[int]) -> int:
+    def add(self, hashes: Sequence[int] | np.ndarray, dead: BitMap) -> int:
         """Add the next rows, and return the memory that they take."""
         start, singles = self.end, self._singles
         self.end += len(hashes)

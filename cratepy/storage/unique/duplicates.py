@@ -7,10 +7,11 @@ in their latest versions. Writes that the index has checked add no duplicate, so
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 import numpy as np
+from pyroaring import BitMap
 
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.storage.core.shard_core import ShardCore
@@ -21,7 +22,7 @@ from cratepy.storage.unique.stored_keys import StoredKeys, hash_buffered_rows, l
 MERGED_HASHES_MAX: Final = 262_144
 
 #: Ascending hashes, the numbers of their rows, and the rows that are dead.
-_Run = tuple[memoryview, memoryview, Container[int]]
+_Run = tuple[memoryview, memoryview, BitMap | None]
 
 
 def find_duplicate(core: ShardCore, index: SortedIndexDefinition) -> str | None:
@@ -32,7 +33,7 @@ def find_duplicate(core: ShardCore, index: SortedIndexDefinition) -> str | None:
         state = core.state
         buffered = [(buffer, rows, buffer.dead.copy()) for buffer, rows in list_buffered_rows(state) if rows]
     runs: list[_Run] = [
-        (words, positions, live.deletes or ())
+        (words, positions, live.deletes)
         for live in state.segments
         for words, positions in open_sections(key, live.segment, layout, core.cache)
     ]

@@ -20,6 +20,7 @@ from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.shard import Shard
 from cratepy.storage.unique import duplicates
 from tests.storage.index.test_files import KEYS
+from tests.storage.series import SAMPLE_COLUMNS, series_batch, stored_rows
 from tests.storage.shards import delete, insert, open_shard, scanned, table
 from tests.storage.simulated_disk import SimulatedDisk
 
@@ -101,6 +102,21 @@ def test_an_index_that_is_added_covers_the_earlier_rows_before_it_has_files() ->
     batch = insert({"a": (7, "a"), "b": (-1, "3007"), "c": (-2, "c")})
     assert shard.write_nowait(batch) is None, "the event loop does not hash them"
     assert shard.write(batch).versions == [0, 0, 1]
+
+
+def test_samples_are_checked_against_those_in_a_head() -> None:
+    definition = table(SAMPLE_COLUMNS, primary_key=("series_id", "time"))
+    shard = create(definition)
+
+    def write_samples(series: int, times: range) -> int:
+        samples = [{"time": time, "metric": "up", "series_id": series, "value": 1.0} for time in times]
+        return sum(shard.write(series_batch(definition, stored_rows(definition, samples))).versions)
+
+    assert write_samples(1, range(30)) == 30
+    assert shard._core.state.active.head_row_count == 30
+    shard.update_definition(table(SAMPLE_COLUMNS, primary_key=definition.primary_key, sorted_indexes=(NUMBER,)))
+    assert (write_samples(2, range(40)), write_samples(3, range(39, 41))) == (10, 1)
+    assert shard.find_duplicate(NUMBER) is None
 
 
 def test_a_segment_of_several_sections_has_all_its_keys(monkeypatch: pytest.MonkeyPatch) -> None:
