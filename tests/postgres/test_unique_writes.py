@@ -1,6 +1,8 @@
 """Tests what writes do in a table with unique indexes, and compares their results and errors with PostgreSQL's."""
 
 import json
+from urllib.error import HTTPError
+from urllib.request import urlopen
 
 import psycopg
 import pytest
@@ -143,6 +145,17 @@ def test_copy_reports_each_duplicate_of_an_object_key(session, tmp_path):
         assert "violates unique constraint" in str(summary[4])
 
 
+def test_an_agent_is_told_of_the_row_that_was_refused(session, cluster):
+    session.execute("CREATE TABLE m (time timestamptz PRIMARY KEY, n bigint UNIQUE)")
+    url = f"http://127.0.0.1:{cluster.node(0).http_port}/write?db=uw&precision=s"
+    with pytest.raises(HTTPError) as raised:
+        urlopen(url, b"m n=1i 1\nm n=1i 2\nm n=3i 3")
+    with raised.value as reply:
+        assert b"m_n_key" in reply.read()
+    session.execute("REFRESH TABLE m")
+    assert answer(session, "SELECT n FROM m ORDER BY n") == [(1,), (3,)]
+
+
 def test_a_batch_over_several_partitions_fails_as_a_whole(session):
     session.execute("CREATE TABLE t (p int, n int, UNIQUE (p, n)) CLUSTERED BY (n) INTO 2 SHARDS PARTITIONED BY (p)")
     with pytest.raises(UniqueViolation, match="0 of 4 rows"):
@@ -151,3 +164,17 @@ def test_a_batch_over_several_partitions_fails_as_a_whole(session):
         copy.write("1\t1\n2\t1\n2\t1\n1\t2\n")
     assert raised.value.diag.message_detail == "Key (p, n)=(2, 1) already exists."
     assert answer(session, "SELECT * FROM t ORDER BY p") == [(1, 1), (2, 1)]
+
+
+def test_a_partial_index_outlasts_changes_of_its_columns(session):
+    session.execute("CREATE TYPE mood AS ENUM ('sad', 'glad'); CREATE TABLE t (name varchar(5), m mood)")
+    session.execute("CREATE UNIQUE INDEX ON t (lower(name)) WHERE m = 'glad'; INSERT INTO t VALUES ('a', 'glad')")
+    for change in (
+        "ALTER TYPE mood ADD VALUE 'calm' BEFORE 'glad'",
+        "ALTER TYPE mood RENAME TO temper",
+        "ALTER TABLE t ALTER name TYPE varchar(9)",
+        "ALTER TABLE t RENAME name TO nick",
+    ):
+        session.execute(change)
+        rows = answer(session, "INSERT INTO t VALUES ('A', 'glad'), ('A', 'calm') ON CONFLICT DO NOTHING RETURNING m")
+        assert rows == [("calm",)], change
