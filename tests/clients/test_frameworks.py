@@ -67,7 +67,7 @@ def test_the_application_runs_on_cratepy(node, superuser, tmp_path, name):
     for statement in sql_blocks("guides/frameworks.md")[0]:
         superuser.execute(statement)
     if schemas := {"drizzle": "drizzle", "dlt": "blog, blog_staging"}.get(name):
-        superuser.execute(f"GRANT ALL ON SCHEMA {schemas} TO app")
+        superuser.execute(f"GRANT ALL ON SCHEMA {schemas} TO app; GRANT DDL TO app")
     run(COMMANDS[name], tmp_path, node.psql_port)
 
 

@@ -20,7 +20,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_changes import skip_partitions
 from cratepy.model.plan.expressions import Expression
 from cratepy.support.decoders import make_msgpack_decoder
-from cratepy.types.data_types import NamedType
+from cratepy.types.data_types import NamedType, innermost
 
 _decode_expression: Final = make_msgpack_decoder(Expression).decode
 
@@ -39,7 +39,7 @@ def rename_type(state: ClusterState, command: RenameType) -> ClusterState:
         raise TypeUnknown(f'type "{command.name}" does not exist')
     tables = (entry.definition for entry in skip_partitions(state.tables))
     changed = [new for old in tables if (new := _rename_in_table(old, command)) != old]
-    objects = (_rename_within(known, command) for known in state.objects.values())
+    objects = (_rename_within(known, command) if known.types else known for known in state.objects.values())
     old_key, name = f"type {quoted_name(schema, command.name.name)}", replace(command.name, name=command.new_name)
     renamed = (replace(known, name=name) if known.key == old_key else known for known in objects)
     return replace(with_definitions(state, changed), objects={known.key: known for known in renamed})
@@ -55,7 +55,8 @@ def _rename_in_table(table: TableDefinition, command: RenameType) -> TableDefini
         else column
         for column in table.columns
     )
-    columns, indexes = _rename_within((columns, table.sorted_indexes), command)
+    columns = tuple(_rename_within(column, command) if innermost(column.type).named else column for column in columns)
+    indexes = _rename_within(table.sorted_indexes, command)
     changed = replace(table, columns=columns, sorted_indexes=indexes)
     texts = [text for _, text in list_expressions(changed)]
     texts += [key.sql for index in table.sorted_indexes for key in (*index.keys, index.condition) if key is not None]

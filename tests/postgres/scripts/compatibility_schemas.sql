@@ -50,3 +50,14 @@ SELECT 'of ' || relid::regclass || '.', concat(relid::regclass), format('%s', re
 --> [('of "Notes".', '"Notes"', '"Notes"')]
 SELECT count(*) FROM pg_partition_ancestors('"Notes"'::regclass)
 --> [(0,)]
+-- A unique index goes on working when the enum of its condition changes.
+CREATE UNIQUE INDEX one_low ON "Notes" (n) WHERE level > 'middle'
+ALTER TYPE level ADD VALUE 'lowest'
+INSERT INTO "Notes" (n, level) VALUES (1, 'lowest'), (2, 'low'), (9, 'lowest') ON CONFLICT DO NOTHING
+--> INSERT 0 1
+ALTER TYPE level RENAME TO grade
+INSERT INTO "Notes" (n, level) VALUES (9, 'low'), (1, 'high') ON CONFLICT (n) WHERE level > 'middle' DO NOTHING
+--> INSERT 0 1
+CREATE TABLE spelled (a timestamptz DEFAULT NOW(), b timestamptz DEFAULT current_timestamp, c bool DEFAULT FALSE, d int DEFAULT NULL)
+SELECT column_default, atthasdef FROM information_schema.columns JOIN pg_attribute ON attname = column_name AND attrelid = 'spelled'::regclass WHERE table_name = 'spelled' ORDER BY attnum
+--> [('now()', True), ('CURRENT_TIMESTAMP', True), ('false', True), (None, False)]
