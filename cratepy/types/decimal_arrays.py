@@ -23,8 +23,8 @@ import numpy as np
 #: With eight digits, 900 products of two limbs can be added in 64 bits.
 LIMB_DIGITS: Final = 8
 LIMB_BASE: Final[int] = 10**LIMB_DIGITS
-_POWERS: Final = 10 ** np.arange(LIMB_DIGITS + 1)
-_INNER_POWERS: Final = _POWERS[1:-1, None].astype(np.uint32)
+_POWERS: Final[Any] = 10 ** np.arange(LIMB_DIGITS + 1)
+_INNER_POWERS: Final[Any] = _POWERS[1:-1, None].astype(np.uint32)
 #: The leading limbs of a divisor are joined up to this value, whose product with a limb fits in 64 bits.
 _LAST_LIMB_MAX: Final = 900 * LIMB_BASE
 #: This factor outweighs the rounding errors of an estimate in doubles, but changes a limb by far less than one.
@@ -152,7 +152,7 @@ def subtract(left: DecimalArray, right: DecimalArray) -> DecimalArray:
 
 
 def multiply(left: DecimalArray, right: DecimalArray) -> DecimalArray:
-    limbs = np.zeros((len(left.limbs) + len(right.limbs), len(left.is_known)), np.int64)
+    limbs: Any = np.zeros((len(left.limbs) + len(right.limbs), len(left.is_known)), np.int64)
     for index, limb in enumerate(right.limbs):
         limbs[index : index + len(left.limbs)] += left.limbs * limb
     return _multiply_signs(left, right).with_limbs(carry(limbs), left.point + right.point)

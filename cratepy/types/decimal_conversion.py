@@ -144,7 +144,7 @@ def parse_numbers(texts: pa.Array) -> DecimalArray:
     texts = pc.ascii_trim(texts.cast(pa.large_string()), " ")
     is_number = pc.match_substring_regex(texts, _NUMBER).fill_null(False)
     data, starts, ends = _split_strings(pc.if_else(is_number, texts, "0") if is_number.false_count else texts)
-    exponents = np.zeros(len(texts), np.int64)
+    exponents: Any = np.zeros(len(texts), np.int64)
     if len(marks := np.flatnonzero(data > ord("9"))):
         rows = ends.searchsorted(marks, "right")
         written = _cut_strings(data, marks + 1 + (data[marks + 1] == ord("+")), ends[rows], None)
@@ -201,9 +201,9 @@ def _read_digits(
     whole_limbs, point = count_limbs(whole_digits.max(initial=1)), count_limbs((lengths - whole_digits).max(initial=0))
     # Each number is copied with the bytes around it, so that all points line up. A mask then keeps only its digits.
     width, indents = (whole_limbs + point) * LIMB_DIGITS, whole_limbs * LIMB_DIGITS - whole_digits
-    margin = np.zeros(width, np.uint8)
+    margin: Any = np.zeros(width, np.uint8)
     words = sliding_window_view(np.concatenate([margin, data, margin]), width)[starts + width - indents].view(np.int64)
-    prefixes = (np.tri(width + 1, width, -1, np.uint8) * 15).view(np.int64)
+    prefixes: Any = (np.tri(width + 1, width, -1, np.uint8) * 15).view(np.int64)
     mask = prefixes.take(indents + lengths, axis=0) ^ prefixes.take(indents, axis=0)
     words &= mask
     if is_complement.any():

@@ -53,7 +53,8 @@ class _RunningTotals:
 
     def __init__(self, values: pa.Array, positions: Any, read: Callable[[pa.Array], DecimalArray]) -> None:
         """The positions ascend from 0."""
-        parts, is_known = [], np.ones(len(values), bool)
+        parts: list[tuple[slice, DecimalArray]] = []
+        is_known: Any = np.ones(len(values), bool)
         for start in range(0, len(values), SLICE_ROWS):
             end_if_abandoned()
             terms = read(values.slice(start, SLICE_ROWS))
@@ -63,18 +64,19 @@ class _RunningTotals:
             parts.append((rows, terms._replace(limbs=totals[:, np.append(positions[rows] - start - 1, -1)])))
         self._point = max((part.point for _, part in parts), default=0)
         whole_limbs = max((part.whole_limbs for _, part in parts), default=1)
-        self._totals, before = np.zeros((self._point + whole_limbs, len(positions)), np.int64), 0
+        self._totals: Any = np.zeros((self._point + whole_limbs, len(positions)), np.int64)
+        before = 0
         for rows, part in parts:
             totals = align(part, point=self._point, whole_limbs=whole_limbs) + before
             self._totals[:, rows], before = totals[:, :-1], totals[:, -1:]
         is_valid = to_mask(values.is_valid())
         #: The number of values before each position, and the rows of those that the totals leave out.
         self.counts = np.append(0, is_valid.cumsum())[positions]
-        self.long_rows = np.flatnonzero(is_valid & ~is_known)
+        self.long_rows: Any = np.flatnonzero(is_valid & ~is_known)
 
     def sum_between(self, starts: Any, ends: Any) -> DecimalArray:
         """Return the sums between the positions with these indexes. A sum of no values is unknown."""
-        spare = np.zeros((2, len(starts)), np.int64)
+        spare: Any = np.zeros((2, len(starts)), np.int64)
         limbs = carry(np.vstack([self._totals.take(ends, axis=1) - self._totals.take(starts, axis=1), spare]))
         sums = DecimalArray(limbs, self._point, limbs[-1] < 0, self.counts[ends] > self.counts[starts])
         return sums.with_limbs(carry(limbs * (1 - 2 * sums.is_negative)), self._point)
@@ -122,7 +124,7 @@ def find_numeric_dispersions(name: str, argument: DataType, result: DataType, li
     if not len(lists):
         return to_arrow([], result)
     values, groups = lists.flatten(), np.arange(len(lists))
-    bounds = np.append(0, to_numbers(pc.list_value_length(lists)).cumsum())
+    bounds: Any = np.append(0, to_numbers(pc.list_value_length(lists)).cumsum())
     totals, squares = (_RunningTotals(values, bounds, read) for read in (_read_short, _read_squares))
     counts, sums = np.diff(totals.counts), totals.sum_between(groups, groups + 1)
     divisors = counts * (counts - name.endswith("_samp"))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import numpy as np
@@ -47,7 +47,7 @@ def numeric_kernel(compute: Callable[..., Any], otherwise: ArrowMaker | None = N
             return None if otherwise is None else otherwise(arguments, result)
 
         def compute_slice(*arrays: pa.Array) -> pa.Array:
-            operands = (
+            operands: Iterator[Any] = (
                 read_numerics(array) if kind.kind == TypeKind.NUMERIC else to_numbers(array).astype(np.int64)
                 for array, kind in zip(arrays, arguments, strict=True)
             )

@@ -109,7 +109,8 @@ def without_extremes(kernel: Callable[..., Any], *, is_for_texts: bool = False) 
     """
 
     def guarded(*arrays: Any) -> Any:
-        is_extreme, given = np.zeros(len(arrays[0]), bool), list(arrays)
+        is_extreme: Any = np.zeros(len(arrays[0]), bool)
+        given = list(arrays)
         for index, array in enumerate(arrays):
             if pa.types.is_timestamp(array.type):
                 ticks, unit = to_numbers(array), unit_of_arrow(array.type)
@@ -160,6 +161,7 @@ def _read_micros(array: Any, kind: DataType) -> tuple[Any, Any]:
         return fields, (np.abs(months) * DAYS_PER_MONTH + np.abs(days) > _NEAR_DAYS_MAX) | (np.abs(micros) >= 2**53)
     if kind.kind == TypeKind.TIME:
         return read_clocks(array), np.zeros(len(array), bool)
+    numbers: Any
     if kind.is_integer:
         numbers, factor, limit = to_numbers(array).astype(np.int64), 1, _NEAR_DAYS_MAX
     else:

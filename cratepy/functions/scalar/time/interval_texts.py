@@ -41,7 +41,8 @@ def parse_intervals(texts: pa.Array, *, keeps_hours: bool = False) -> pa.Array:
 def format_intervals(array: pa.Array, *, is_postgres: bool = False) -> pa.Array:
     """Apply ``interval_text`` or ``postgres_interval_text`` to an array."""
     months, days, micros = interval_fields(array)
-    parts, follows_negative = [], np.zeros(len(array), bool)
+    parts: list[pa.Array] = []
+    follows_negative: Any = np.zeros(len(array), bool)
     for amounts, unit in ((divide(months, 12), "year"), (remainder(months, 12), "mon"), (days, "day")):
         if amounts.any():
             signs = _choose(["", "+"], follows_negative & (amounts > 0))
