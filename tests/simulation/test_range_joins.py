@@ -51,7 +51,7 @@ QUERIES = (
     "SELECT id, (SELECT count(DISTINCT b.v) FROM e b WHERE b.v >= a.v) FROM e a",
     "SELECT id FROM e a WHERE NOT EXISTS (SELECT 1 FROM e b WHERE b.t > a.t AND b.v > a.v)",
     "SELECT id, EXISTS (SELECT 1 FROM e b WHERE b.t > a.t AND b.v > a.v AND b.k <> a.k) FROM e a",
-    "SELECT a.id, count(*), sum(b.v) FROM e a LEFT JOIN e b ON b.t < a.t GROUP BY a.id",
+    "SELECT a.id, count(1), sum(b.v), sum(coalesce(b.t, 7)) FROM e a LEFT JOIN e b ON b.t < a.t GROUP BY a.id",
     "SELECT DISTINCT ON (a.id) a.id, b.id FROM e a JOIN e b ON b.t < a.t ORDER BY a.id, b.t DESC",
 )
 
@@ -106,6 +106,8 @@ def test_a_value_fails_only_if_a_pair_needs_it(pairs: list[int]) -> None:
             "SELECT a.id, b.id FROM e a JOIN e b ON a.v {} b.v AND a.t < 100 / b.v",
             "SELECT a.id, b.id FROM e b LEFT JOIN e a ON a.v {} b.v AND a.t < 100 / b.v",
             "SELECT id, (SELECT count(*) FROM e b WHERE a.v {} b.v AND a.t < 100 / b.v) FROM e a",
+            "SELECT a.id, b.id FROM e a, LATERAL (SELECT * FROM e b WHERE a.v {} b.v AND 100 / b.v > 9) b",
+            "SELECT id, (SELECT bit_or(b.id) FROM e b WHERE a.k = b.k AND a.v {} b.v AND 100 / b.v > 9) FROM e a",
             "SELECT id, (SELECT sum(100 / b.v) FROM e b WHERE a.v {} b.v) FROM e a",
         ):
             pairs.clear()

@@ -28,8 +28,8 @@ IDLE_LOOKS = 3
 WAIT_S = 120
 MARKER = "/* runaway */"
 FORGOTTEN_CONDITION = "SELECT p.t FROM people p, visits v ORDER BY p.t LIMIT 100"
-#: The join rules would answer some of the statements at once, and leave nothing to stop.
-WITH_ALL_PAIRS = "closed_access_paths = 'join_rules'"
+#: These paths would answer some of the statements at once, and leave nothing to stop.
+WITH_ALL_PAIRS = "closed_access_paths = 'join_rules, range_joins'"
 #: A statement may be cancelled, or be refused because of its memory or another limit.
 EXPECTED_STATES = ("57", "53", "54")
 EXPECTED_ERRORS = ("JobKilled", "CircuitBreaking")

@@ -7,7 +7,6 @@ several nodes. The search returns the sum for each row of ``a``, and the engine 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -16,22 +15,15 @@ from cratepy.execution.engine.search.run_aggregates import can_aggregate_runs
 from cratepy.functions.aggregate.partial import IGNORE_DUPLICATES, split_aggregate
 from cratepy.functions.scalar.comparison_keys import has_several_forms
 from cratepy.model.plan.expressions import (
-    MIRRORED_COMPARISONS,
     TRUE,
     Aggregate,
-    Call,
-    Case,
-    Cast,
     Column,
     Expression,
-    Literal,
     SortKey,
     case_when,
-    is_null_literal,
 )
 from cratepy.model.plan.relations import Aggregation, Filter, Item, Project, Relation, output_columns
 from cratepy.model.plan.walk import (
-    child_expressions,
     column_ids,
     conjunction,
     expressions_of,
@@ -45,9 +37,6 @@ from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.join_bounds import is_searchable
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import BIGINT
-
-#: Functions that return NULL if an argument is NULL.
-_STRICT: Final = frozenset({*MIRRORED_COMPARISONS, "op_<>", "op_+", "op_-", "op_*", "op_/", "op_negate", "abs"})
 
 
 def aggregate_by_search(aggregation: Aggregation, searched: SearchedJoin, ids: Iterator[int]) -> Relation | None:
@@ -73,7 +62,7 @@ def aggregate_by_search(aggregation: Aggregation, searched: SearchedJoin, ids: I
         if column_ids(item.expression) & left or (split := split_aggregate(item.expression, ids.__next__)) is None:
             return None
         for step in split.partial:
-            if (partial := _prepare_partial(step.expression, is_outer=searched.join.kind == "left")) is None:
+            if (partial := _prepare_partial(step.expression)) is None:
                 return None
             partials.append(replace(step, expression=partial))
         merged += split.merge
@@ -142,7 +131,7 @@ def _needs_each_row_once(aggregate: Expression, left: frozenset[int]) -> bool:
     return column_ids(aggregate) <= left and (aggregate.is_distinct or aggregate.function in IGNORE_DUPLICATES)
 
 
-def _prepare_partial(partial: Expression, *, is_outer: bool) -> Aggregate | None:
+def _prepare_partial(partial: Expression) -> Aggregate | None:
     """Return an aggregate with its FILTER in its argument, or None if the search cannot compute it."""
     assert isinstance(partial, Aggregate)
     if not can_aggregate_runs(partial):
@@ -150,17 +139,4 @@ def _prepare_partial(partial: Expression, *, is_outer: bool) -> Aggregate | None
     arguments = partial.arguments
     if partial.filter is not None:
         arguments = (case_when(partial.filter, arguments[0] if arguments else TRUE),)
-    elif partial.function == "count" and all(isinstance(a, Literal) and a.value is not None for a in arguments):
-        arguments = ()
-    if is_outer and not all(map(_is_null_without_match, arguments)):
-        return None
     return Aggregate(partial.function, arguments, partial.type)
-
-
-def _is_null_without_match(value: Expression) -> bool:
-    """Return True if the value is certainly NULL when all its columns are."""
-    if isinstance(value, Cast) or (isinstance(value, Call) and value.function in _STRICT):
-        return any(map(_is_null_without_match, child_expressions(value)))
-    if isinstance(value, Case) and is_null_literal(value.default):
-        return all(_is_null_without_match(b.condition) or _is_null_without_match(b.value) for b in value.branches)
-    return isinstance(value, Column)

@@ -35,6 +35,7 @@ from cratepy.model.plan.walk import (
     map_keys,
     output_ids,
     replace_subexpressions,
+    substitute,
     with_items,
     with_output,
 )
@@ -102,7 +103,9 @@ class SearchedJoin:
         if (kind == "left") != (limit == 1):
             is_unmatched = Call("op_isnull", (self._add_column(self._right_items, TRUE),), BOOLEAN)
         rows: Relation = self._build_search(Search(order=map_keys(order, self._precompute), limit=limit))
-        tests = _safe_first(self.terms.residual if not order and self._has_exact_runs() else self.terms.pair_tests)
+        # A test that can fail keeps the bounds as its guard, or the engine would move it below the search.
+        repeats_bounds = order or not self._has_exact_runs() or any(map(may_fail, self.terms.residual))
+        tests = _safe_first(self.terms.pair_tests if repeats_bounds else self.terms.residual)
         if limit == 1:
             if kind != "left":
                 rows = Filter(rows, is_unmatched if kind == "anti" else Call("op_not", (is_unmatched,), BOOLEAN))
@@ -118,7 +121,12 @@ class SearchedJoin:
         items = [
             replace(item, expression=map_child_expressions(item.expression, self._precompute)) for item in aggregates
         ]
-        rows = self._build_search(Search(aggregates=(*items, pairs), unequal=self._prepare_unequal()))
+        nulls = {column.id: Literal(None, column.type) for column in output_columns(self.join.right)}
+        arguments = (next(iter(child_expressions(item.expression)), TRUE) for item in (*aggregates, pairs))
+        unmatched = tuple(substitute(argument, nulls) for argument in arguments)
+        rows = self._build_search(
+            Search(aggregates=(*items, pairs), unmatched_values=unmatched, unequal=self._prepare_unequal())
+        )
         shown = (Item(item.id, item.name, item_reference(item)) for item in items)
         has_pairs = Call("op_>", (item_reference(pairs), Literal(0, BIGINT)), BOOLEAN)
         return Project(Filter(rows, has_pairs), (*identity_items(output_columns(self.join.left)), *shown))

@@ -110,8 +110,7 @@ class JoinIndex:
             for runs in self._list_matches(probe, count):
                 np.add.at(changes, runs.starts, 1)
                 np.add.at(changes, runs.ends, -1)
-            if not len(needed := changes.cumsum().nonzero()[0]):
-                needed = np.array([self._null_position])
+            needed = changes.cumsum().nonzero()[0]
             summaries = self._summarize(needed)
         states = [summary.start(count) for summary in summaries]
         for runs in self._list_matches(probe, count):
@@ -121,13 +120,15 @@ class JoinIndex:
         return [summary.finish(state) for summary, state in zip(summaries, states, strict=True)]
 
     def _summarize(self, positions: np.ndarray) -> list[RunAggregate]:
-        """Prepare the aggregates for the rows at these ascending positions. The row of NULLs has NULL arguments."""
+        """Prepare the aggregates for the rows at these ascending positions."""
         summaries, real = [], positions[positions != self._null_position]
-        for aggregate in self._aggregates:
+        has_unmatched = self._search.keeps_unmatched and len(real) < len(positions)
+        for aggregate, unmatched in zip(self._aggregates, self._search.unmatched_values, strict=True):
             values = pa.array(positions)
             for argument in aggregate.arguments:
                 values = self._compute(argument, {n: self.fetch(n, real) for n in column_ids(argument)}, len(real))
-                values = pa.concat_arrays([values, pa.nulls(1, values.type)])
+                last = self._compute(unmatched, {}, 1) if has_unmatched else pa.nulls(1, values.type)
+                values = pa.concat_arrays([values, last])
             summaries.append(RunAggregate(aggregate.function, values, arrow_type(aggregate.type)))
         return summaries
 

@@ -33,6 +33,8 @@ class Search(msgspec.Struct, frozen=True, kw_only=True):
     #: If there are any, each left row is returned once, with these aggregates of its matches. The right side has a
     #: placeholder column with the id of each.
     aggregates: tuple[Item, ...] = ()
+    #: The argument of each aggregate for the row of NULLs, such as 0 for ``coalesce(x, 0)``.
+    unmatched_values: tuple[Expression, ...] = ()
     #: True if a left row without a match is paired with a row of NULLs. With the limit 1, it always is.
     keeps_unmatched: bool = False
 
