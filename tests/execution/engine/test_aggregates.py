@@ -361,11 +361,11 @@ def test_values_that_exceed_the_memory_limit_as_python_objects_are_refused(tmp_p
     numerics = [str(number) for number in range(300_000)]
     try:
         with pytest.raises(errors.CircuitBreaking, match="needs more than the limit of 16777216 bytes"):
-            answer(made, NUMERIC, numerics, "stddev_pop", NUMERIC)
+            answer(made, NUMERIC, numerics, "median", DOUBLE)
         assert answer(made, NUMERIC, numerics[:1_000], "stddev_pop", NUMERIC) == "288.6749902572095004382667041649456"
         # Groups are processed a few at a time, so their combined size is no reason to refuse.
         table = table_of(NUMERIC, [(n % 3_000, text, True, None, n) for n, text in enumerate(numerics)])
-        items = (Item(50, "x", Aggregate("stddev_pop", (table[1],), NUMERIC)),)
+        items = (Item(50, "x", Aggregate("median", (table[1],), DOUBLE)),)
         assert len(rows(made, Aggregation(table.leaf, (Item(40, "k", table[0]),), items))) == 3_000
     finally:
         made.close()

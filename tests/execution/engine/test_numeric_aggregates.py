@@ -9,15 +9,17 @@ from typing import Any
 import pytest
 
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.rendering.decimals import rewrite_as_decimal
 from cratepy.execution.engine.window.frame_sizes import with_frame_sizes
 from cratepy.execution.engine.window.window_stages import split_windows
 from cratepy.functions.aggregate import collectors, numeric_ranges
 from cratepy.functions.aggregate.collectors import make_collector
-from cratepy.model.plan.expressions import FrameBound, SortKey, Window, WindowFrame
+from cratepy.functions.evaluate import evaluate_expression
+from cratepy.model.plan.expressions import Branch, Call, Case, Cast, FrameBound, SortKey, Window, WindowFrame
 from cratepy.model.plan.relations import Aggregation, WindowCalculation
-from cratepy.types.data_types import BOOLEAN, DOUBLE, INTEGER, NUMERIC
+from cratepy.types.data_types import BOOLEAN, DOUBLE, INTEGER, NUMERIC, numeric
 from cratepy.types.values import exact_sum, numeric_text
-from tests.execution.engine.tables import TABLES, Table, aggregate, item, lit, rows
+from tests.execution.engine.tables import CONTEXT, TABLES, Table, aggregate, item, lit, rows
 
 LONG = ["1" + "0" * 48, "-0." + "0" * 80 + "7"]
 RESULTS = {"sum": NUMERIC, "avg": NUMERIC, "stddev_samp": NUMERIC, "stddev_pop": NUMERIC, "var_samp": DOUBLE}
@@ -77,3 +79,28 @@ def test_windows(
     for number, group, _, _, *results in found:
         earlier = [row for row in table.rows[: number + 1] if row[1] == group]
         assert results == [collect(name, earlier[-preceding - 1 :] if preceding else earlier) for name in names]
+
+
+@pytest.mark.parametrize("divide", ["op_/", "_postgres_divide"])
+@pytest.mark.parametrize("count", [5, 200])
+def test_a_sum_of_decimals_equals_that_of_the_numerics(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch, divide: str, count: int
+) -> None:
+    chance = Random(1)
+    given = [("99999.99", "0.01", "9" * 38, True), ("-0.05", "2.00", "1", False), (None, "1.00", None, None)]
+    given += [(f"{chance.uniform(-999, 999):.2f}", f"{chance.uniform(1, 9):.2f}", "3", True) for _ in range(count)]
+    monkeypatch.setitem(TABLES, 99, table := Table(99, 1, (numeric(7, 2), numeric(3, 2), numeric(38), BOOLEAN), given))
+
+    def call(name: str, *arguments: Any) -> Call:
+        return Call(name, tuple(lit(one, NUMERIC) if isinstance(one, str) else one for one in arguments), NUMERIC)
+
+    half, ratio = call(divide, table[0], "2"), call(divide, Cast(table[0], NUMERIC), table[1])
+    known = [half, call(divide, table[0], "-0.016"), call("round", ratio, lit(2)), call("round", ratio, lit(30))]
+    known += [call("round", table[0], lit(1)), call("op_*", call("trunc", half, lit(1)), known[2])]
+    known.append(Case((Branch(table[3], half),), lit("1000000.5", NUMERIC), NUMERIC))
+    unknown = [ratio, call(divide, table[0], "3"), call(divide, table[2], "8"), call("trunc", ratio, lit(2))]
+    assert list(filter(rewrite_as_decimal, known + unknown)) == known
+    items = tuple(item(at, aggregate("sum", value, result=NUMERIC)) for at, value in enumerate(known + unknown, 50))
+    for value, total in zip(known + unknown, rows(engine, Aggregation(table.leaf, (), items))[0], strict=True):
+        terms = [evaluate_expression(value, dict(enumerate(row, 1)), CONTEXT) for row in given]
+        assert total == numeric_text(exact_sum(filter(None, terms)))

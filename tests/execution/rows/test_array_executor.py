@@ -251,6 +251,11 @@ def _run(sql: str, rows: list[Row], context: StatementContext = NO_STATEMENT) ->
     return None if found is None else [row for batch in found for row in rows_of_batch(batch, output_columns(relation))]
 
 
+def test_many_numerics_give_the_results_of_few_without_the_engine() -> None:
+    sql, rows = "SELECT round(m * m / 7, 3)::text FROM t", [{"m": value} for value in (*PLAIN["m"], None)]
+    assert _run(sql, rows * 500) == _run(sql, rows) * 500
+
+
 @pytest.mark.parametrize("digits", [0, 2, 7, 14])
 def test_doubles_are_rounded_as_their_decimals_are(digits: int) -> None:
     chance = random.Random(digits)

@@ -28,6 +28,7 @@ from cratepy.errors import InvalidFrameOffset, SQLParseError
 from cratepy.execution.engine.batch_sizes import check_batch
 from cratepy.execution.engine.failures import out_of_memory_error
 from cratepy.execution.engine.kernels import Stopped, encode_values
+from cratepy.execution.engine.rendering.decimals import rewrite_as_decimal
 from cratepy.execution.engine.rendering.expressions import (
     RenderContext,
     check_copy,
@@ -263,6 +264,9 @@ def _render_numeric_sum(expression: Aggregate, ctx: RenderContext, over: str) ->
     (argument,) = expression.arguments
     if not is_text(argument.type) or expression.is_distinct or is_volatile(expression) or not has_columns(argument):
         return None
+    if (decimals := rewrite_as_decimal(argument)) and (total := bounded_result("sum", [decimals.type], NUMERIC)).bounds:
+        exact = render_aggregate(Aggregate("sum", (decimals,), total, filter=expression.filter), ctx, over)
+        return render_kernel_call("trim_scale", (total,), NUMERIC, [exact], ctx)
     value, strings = render(argument, ctx), arrow_type(NUMERIC)
     split = ctx.add_kernel(split_numerics, lambda: split_numerics, [strings], PARTS)
     head, tail = (f"get_field({split}({value}), '{part.name}')" for part in PARTS)

@@ -25,7 +25,7 @@ from cratepy.types.values import EXACT_CONTEXT, decimal_of, numeric_text
 
 #: PostgreSQL stores numerics in groups of four digits, and derives the scale of a quotient from the leading groups.
 _GROUP_DIGITS: Final = 4
-_QUOTIENT_DIGITS_MIN: Final = 16
+QUOTIENT_DIGITS_MIN: Final = 16
 _QUOTIENT_SCALE_MAX: Final = 1000
 
 
@@ -55,7 +55,7 @@ def divide_numerics(left: str, right: str) -> str:
     (position, group), (other_position, other_group) = _leading_group(dividend), _leading_group(divisor)
     weight = position - other_position - (group <= other_group)
     written = (len(text.partition(".")[2]) for text in (left, right))
-    scale = min(max(_QUOTIENT_DIGITS_MIN - _GROUP_DIGITS * weight, *written), _QUOTIENT_SCALE_MAX)
+    scale = min(max(QUOTIENT_DIGITS_MIN - _GROUP_DIGITS * weight, *written), _QUOTIENT_SCALE_MAX)
     # The quotient is cut after one more digit, which decides how it is rounded.
     digits = max(dividend.adjusted() - divisor.adjusted() + scale + 2, 1)
     context = EXACT_CONTEXT.copy()
@@ -69,7 +69,7 @@ def _divide_numeric_arrays(declared_scale: int, left: DecimalArray, right: Decim
     (position, group), (other_position, other_group) = find_leading_groups(left), find_leading_groups(right)
     weight = position - other_position - (group <= other_group)
     written = np.maximum(np.maximum(count_places(left), count_places(right)), declared_scale)
-    scales = np.maximum(_QUOTIENT_DIGITS_MIN - _GROUP_DIGITS * weight, written)
+    scales = np.maximum(QUOTIENT_DIGITS_MIN - _GROUP_DIGITS * weight, written)
     return round_to(divide(left, right, scales.max() + 1), scales)
 
 

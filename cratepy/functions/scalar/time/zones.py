@@ -22,7 +22,6 @@ from cratepy.functions.kernel_utils import (
     null_mask,
     to_numbers,
 )
-from cratepy.functions.scalar.cast_kernels import find_cast_kernel
 from cratepy.functions.scalar.time.datetime_kernels import TICKS_MAX, interval_fields, time_kernel, without_extremes
 from cratepy.functions.scalar.time.fields import divide, remainder
 from cratepy.functions.scalar.time.interval_texts import parse_intervals
@@ -31,6 +30,7 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import intervals
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TEXT, DataType, TypeKind
+from cratepy.types.registry import definition_of
 from cratepy.types.temporal import TimeUnit
 from cratepy.types.time_formatting import append_offsets, iso_timestamp_texts
 from cratepy.types.time_zones import TimeZone, require_iso_zone, require_zone
@@ -133,13 +133,15 @@ def _shift_and_cast(source: DataType, target: DataType, values: Any, names: Any)
     found = map_by_zone(lambda rows, zone: shift(zone, ticks[rows], source.unit), timestamps, names)
     if found is None or (target.is_timestamp and target.precision == source.precision):
         return found
-    cast = find_cast_kernel(source, target)
-    return None if cast is None else cast(found)
+    cast = definition_of(target).find_array_cast(source, target)
+    return None if cast is None else leave_nulls(cast(found), found)
 
 
 def _parse_in_zone(target: DataType, texts: Any, names: Any) -> Any:
-    name, parse = constant_value_of(names), find_cast_kernel(TEXT, target)
-    return None if name is None or parse is None else parse(attach_offsets(as_large_string(texts), require_zone(name)))
+    name, parse = constant_value_of(names), definition_of(target).find_array_cast(TEXT, target)
+    if name is None or parse is None:
+        return None
+    return leave_nulls(parse(attach_offsets(as_large_string(texts), require_zone(name))), texts)
 
 
 def _format_in_zone(unit: TimeUnit, timestamps: Any, names: Any) -> Any:
