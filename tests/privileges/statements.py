@@ -159,7 +159,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "ALTER TABLE vault.wages ALTER wages_spare TYPE bigint [USING wages_spare + 1]",
         "ALTER TABLE vault.wages [ALTER wages_text SET NOT NULL|ADD CHECK (id < 9)|RENAME wages_spare TO other]",
         "ALTER TABLE vault.wages [ADD UNIQUE (wages_text)|ADD extra int UNIQUE|RENAME CONSTRAINT wages_check TO other]",
-        "CREATE UNIQUE INDEX ON vault.wages (wages_text)",
+        "CREATE UNIQUE INDEX [IF NOT EXISTS] made ON vault.wages (wages_text)",
         "ALTER TABLE vault.wages REROUTE CANCEL SHARD 0 ON 'n1' WITH (allow_primary = true)",
         "ALTER CLUSTER SWAP TABLE own.decoy TO vault.wages WITH (drop_source = true)",
         "ALTER SEQUENCE [IF EXISTS] vault.wages_id_seq RESTART WITH 5",
