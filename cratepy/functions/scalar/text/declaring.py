@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from cratepy.functions.signatures import Declaration, TemplateChooser, signatures
+from cratepy.model.plan.expressions import Call
 
 
 def declare_string_function(
@@ -16,7 +17,7 @@ def declare_string_function(
     sql: str | TemplateChooser | None = None,
     arrow: Callable[..., Any] | None = None,
     aliases: tuple[str, ...] = (),
-    can_raise: bool = True,
+    can_raise: bool | Callable[[Call], bool] = True,
 ) -> Declaration:
     """Build the declaration of a string function."""
     texts = (types,) if isinstance(types, str) else types
