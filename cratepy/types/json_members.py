@@ -60,7 +60,7 @@ class Members:
         self._leading_marks = edges.take(leading)
         self._starts, self._ends = self._skip_space(positions.take(leading) + 1), positions.take(leading + 1)
         #: The index of each row's first member, and then the number of all members.
-        self.offsets: np.ndarray = np.searchsorted(self._starts, self._row_offsets)
+        self.offsets: np.ndarray = np.asarray(np.searchsorted(self._starts, self._row_offsets))
         self.counts: np.ndarray = np.diff(self.offsets)
         too_deep = self._marks.take(outside[depths > JSON_KERNEL_DEPTH_MAX])
         #: The rows that are nested deeper than a kernel follows.
@@ -114,7 +114,7 @@ class Members:
         starts, ends, filled = self._value_starts[indexes], self._ends[indexes], values.fill_null("")
         kept = cut_strings(self._data.data, np.append(0, ends), np.append(starts, len(self._data)))
         data, _ = string_bytes(concatenate(kept, pa.concat_arrays([filled, pa.array([""], pa.string())])))
-        growth = np.append(0, (np.diff(string_bytes(filled)[1]) - (ends - starts)).cumsum())
+        growth: np.ndarray = np.append(0, (np.diff(string_bytes(filled)[1]) - (ends - starts)).cumsum())
         texts = view_strings(data.data, self._row_offsets + growth[np.searchsorted(indexes, self.offsets)])
         return null_rows(self._keep_unsure(texts), self.rows[indexes[find_rows(values.is_null())]])
 
@@ -141,7 +141,7 @@ class Members:
 
 def assemble(kinds: np.ndarray, rows: np.ndarray, items: pa.Array, *, is_jsonb: bool = True) -> pa.Array:
     """Return a container of each kind, with the texts of its members. ``rows`` ascends. Any other kind gives NULL."""
-    offsets = np.append(0, np.bincount(rows, minlength=len(kinds)).cumsum()).astype(np.int32)
+    offsets: np.ndarray = np.append(0, np.bincount(rows, minlength=len(kinds)).cumsum()).astype(np.int32)
     inner = pc.binary_join(pa.ListArray.from_arrays(offsets, items), ", " if is_jsonb else ",")
     brackets, is_object = pa.array(list("[{]}"), pa.string()), kinds == OBJECT
     return concatenate(take_strings(brackets, is_object, kinds >= ARRAY), inner, take_strings(brackets, is_object + 2))

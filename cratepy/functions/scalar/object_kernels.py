@@ -53,7 +53,9 @@ from cratepy.types.string_arrays import find_rows, null_matches, null_rows
 def map_kernel(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
     """Return the kernel that builds an object from alternating constant names and values."""
     types = arguments[1::2]
-    if not types or any(has_time_form(one) or innermost(one).kind in JSON_TEXT_KINDS for one in types):
+    if not types or any(
+        has_time_form(data_type) or innermost(data_type).kind in JSON_TEXT_KINDS for data_type in types
+    ):
         return None
 
     def write(array: pa.Array, source: DataType) -> pa.Array:
@@ -112,7 +114,7 @@ def concatenation_kernel(*, keeps_null: bool) -> ArrowMaker:
     """Return the kernel factory of ``||`` or ``concat`` for objects and arrays."""
     merge, for_lists = in_slices(partial(_merge_objects, keeps_null=keeps_null)), for_same_elements(join)
     return lambda arguments, result: (
-        merge if all(one.kind == TypeKind.OBJECT for one in arguments) else for_lists(arguments, result)
+        merge if all(data_type.kind == TypeKind.OBJECT for data_type in arguments) else for_lists(arguments, result)
     )
 
 

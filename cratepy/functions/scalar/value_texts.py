@@ -47,7 +47,9 @@ def find_output_writer(source: DataType, zone: TimeZone | None) -> Kernel | None
         return partial(format_intervals, is_postgres=True)
     if source.kind == TypeKind.TIMETZ or (write := find_text_writer(source)) is None:
         return None
-    return write if (scale := source.display_scale) is None else lambda array: pad_numbers(write(array), scale)
+    if (scale := source.display_scale) is None:
+        return write
+    return lambda array: pad_numbers(write(array), scale)
 
 
 def _write_timestamps(source: DataType, zone: TimeZone | None, array: pa.Array) -> pa.Array:

@@ -66,7 +66,7 @@ def find_kernel(expression: Call | Cast) -> Callable[..., Vector | None] | None:
     kinds, result = [arrow_type(data_type) for data_type in types], arrow_type(expression.type)
 
     is_costly = isinstance(expression, Call) and declaration_of(expression.function).is_costly
-    is_nested = not is_costly and any(one.kind in _NESTED_KINDS for one in (*types, expression.type))
+    is_nested = not is_costly and any(data_type.kind in _NESTED_KINDS for data_type in (*types, expression.type))
 
     def call(compute_rest: Callable[[Sequence[Vector]], Vector], *arguments: Vector) -> Vector | None:
         if not len(arguments[0].values):

@@ -52,7 +52,7 @@ def position(lists: pa.Array, values: pa.Array, starts: pa.Array | None = None) 
     """Compute ``array_position``."""
     elements = Elements(lists)
     start = 1 if starts is None else to_numbers(starts.fill_null(1))
-    matches = np.append(np.flatnonzero(_equals(elements, values)), len(elements.values))
+    matches: np.ndarray = np.append(np.flatnonzero(_equals(elements, values)), len(elements.values))
     found = matches.take(np.searchsorted(matches, elements.starts + start - 1), mode="clip")
     return pa.array(found - elements.starts + 1, mask=(found >= elements.ends) | (start < 1))
 

@@ -152,7 +152,7 @@ def object_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable
         if set(arguments[::2]) == {TEXT} and None not in (names := list(map(constant_value_of, arrays[::2]))):
             return leave_nulls(join_fields(names, values))
         keys = interleave([write(array) for write, array in zip(writers[::2], arrays[::2], strict=True)])
-        rows = np.arange(len(keys)) // len(values)
+        rows: np.ndarray = np.arange(len(keys)) // len(values)
         return leave_nulls(_build_objects(len(arrays[0]), rows, keys, interleave(values), result))
 
     return in_slices(kernel) if len(writers) == len(arguments) else None

@@ -44,7 +44,7 @@ def merge(left: pa.Array, right: pa.Array) -> PartialResult:
         return Members(change_rows(keep_stable(texts), bare, lambda some: concatenate("[", keep_nestable(some), "]")))
 
     first, second = split(left), split(right)
-    rows = np.append(first.rows, second.rows)
+    rows: np.ndarray = np.append(first.rows, second.rows)
     order = sort_members(rows, pa.concat_arrays([first.keys, second.keys]))
     items = pa.concat_arrays([first.items, second.items]).take(order)
     return leave_nulls(assemble(np.minimum(first.kinds, second.kinds), rows[order], items), left, right)
@@ -143,5 +143,5 @@ def _insert(members: Members, step: str, values: pa.Array, *, is_after: bool) ->
     in_arrays = np.clip(index + is_after + members.counts * (index < 0), 0, members.counts)
     places, count = members.offsets[:-1] + np.where(is_object, in_objects, in_arrays), len(members.rows)
     items = pa.concat_arrays([members.items, concatenate(pc.if_else(is_object, f"{key}: ", ""), values)])
-    order = np.insert(np.arange(count), places, count + np.arange(len(values)))
+    order: np.ndarray = np.insert(np.arange(count), places, count + np.arange(len(values)))
     return assemble(members.kinds, np.repeat(np.arange(len(values)), members.counts + 1), items.take(order))

@@ -109,7 +109,8 @@ def _contain_arrays(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
     is_paired = np.minimum(given.counts, wanted.counts) <= _PAIRED_ELEMENTS_MAX
     is_paired &= (sizes * is_paired).cumsum() <= _PAIRED_BYTES_MAX
     counts = (given.counts * is_paired)[wanted.rows]
-    candidates, sought = expand_ranges(given.offsets[wanted.rows], counts), np.repeat(np.arange(len(counts)), counts)
+    candidates = expand_ranges(given.offsets[wanted.rows], counts)
+    sought: np.ndarray = np.repeat(np.arange(len(counts)), counts)
     is_found, answers = np.full(len(counts), _NO), np.full(len(whole), _YES)
     np.maximum.at(is_found, sought, _contain(given.values.take(candidates), wanted.values.take(sought), depth))
     np.minimum.at(answers, wanted.rows, is_found)

@@ -73,7 +73,7 @@ def keep_stable(texts: pa.Array) -> pa.Array:
     data, offsets = string_bytes(texts)
     # NumPy finds the candidates several times faster than the regular expression would.
     is_digit = data - ord("0") < 10
-    is_followed = np.append(is_digit, False)
+    is_followed: np.ndarray = np.append(is_digit, False)
     is_followed[offsets] = False
     is_zero = (data[:-1] == ord("-")) & (data[1:] == ord("0")) & ~is_followed[2:]
     if not len(candidates := np.flatnonzero(is_zero | (is_digit[:-1] & (data[1:] | 0x20 == ord("e"))))):

@@ -94,8 +94,8 @@ def overlay_kernel(texts: pa.Array, news: pa.Array, starts: pa.Array, counts: pa
 def _cut_characters(texts: pa.Array, starts: np.ndarray | int, ends: np.ndarray | int) -> pa.Array:
     """Return the characters between two indexes of each string. An index outside the string stands for its edge."""
     data, offsets = string_bytes(texts)
-    characters = np.append(np.flatnonzero(data & 0xC0 != 0x80), len(data))
-    firsts = np.searchsorted(characters, offsets)
+    characters: np.ndarray = np.append(np.flatnonzero(data & 0xC0 != 0x80), len(data))
+    firsts = np.asarray(np.searchsorted(characters, offsets))
     edges = (characters[np.clip(firsts[:-1] + index, firsts[:-1], firsts[1:])] for index in (starts, ends))
     return null_rows(cut_strings(data.data, *edges), find_rows(texts.is_null()))
 
@@ -104,12 +104,12 @@ def initcap_kernel(texts: pa.Array) -> PartialResult:
     """Compute ``initcap`` for a slice. It converts each distinct character once, and leaves those without one form."""
     data, offsets = string_bytes(texts.fill_null(""))
     points = np.frombuffer(data.tobytes().decode().encode("utf-32-le"), np.uint32)
-    starts = np.append(0, to_numbers(pc.utf8_length(texts)).cumsum())
+    starts: np.ndarray = np.append(0, to_numbers(pc.utf8_length(texts)).cumsum())
     present = np.flatnonzero(np.bincount(points))
     table: np.ndarray = np.zeros((4, present.max(initial=0) + 1), np.uint32)
     table[:, present] = np.array([_describe_case(chr(point)) for point in present.tolist()]).reshape(-1, 4).T
     lower, upper, is_in_word, is_odd = (column.take(points) for column in table)
-    continues_word = np.append(False, is_in_word.astype(bool))
+    continues_word: np.ndarray = np.append(False, is_in_word.astype(bool))
     continues_word[starts] = False
     found = view_strings(np.where(continues_word[:-1], lower, upper).tobytes().decode("utf-32-le").encode(), offsets)
     odd = np.searchsorted(starts, np.flatnonzero(is_odd), side="right") - 1
