@@ -236,11 +236,11 @@ class _Decorrelator:
     def _rewrite_exists(self, left: Relation, right: Relation, keys: dict[int, Column]) -> tuple[Relation, Expression]:
         """Return the join and the value expression for an EXISTS subquery."""
         # Unlike a count, a maximum lets a search stop at the first match.
-        one = self._new_item("one", Aggregate("max", (Literal(1, BIGINT),), BIGINT))
+        marker = self._new_item("marker", Aggregate("max", (Literal(1, BIGINT),), BIGINT))
         if not keys:
             right = Limit(right, Literal(1, BIGINT))
-        grouped, keys = self._group_by_outer_values(right, keys, (one,))
-        found = Call("coalesce", (item_reference(one), Literal(0, BIGINT)), BIGINT)
+        grouped, keys = self._group_by_outer_values(right, keys, (marker,))
+        found = Call("coalesce", (item_reference(marker), Literal(0, BIGINT)), BIGINT)
         return self._join_back(left, grouped, keys), Call("op_>", (found, Literal(0, BIGINT)), BOOLEAN)
 
     def _rewrite_array(
