@@ -20,7 +20,7 @@ import trio
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import rows_input
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.registry import SCALARS, resolve
+from cratepy.functions.registry import SCALARS, declaration_of, resolve
 from cratepy.functions.scalar.engine_casts import native_cast
 from cratepy.functions.signatures import CONSTRUCTED, Declaration, TypeVariable, substitute
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
@@ -190,6 +190,7 @@ def test_numerics_of_known_size_are_computed_exactly(
     rows = [row for row in itertools.product(AMOUNTS[left], AMOUNTS[right]) if symbol != "%" or row[1] in ("7", "1.50")]
     arguments = (Cast(Column(c.id, c.name, c.type), t) for c, t in zip(columns, chosen.argument_types, strict=True))
     call = Call(chosen.function, tuple(arguments), chosen.result_type)
+    assert declaration_of(call.function).can_raise(call) == (symbol == "%" or call.type.bounds is None)
 
     async def main() -> None:
         found = await computed(engine, call, rows_input(columns, rows))

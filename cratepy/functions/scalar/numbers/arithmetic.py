@@ -374,6 +374,11 @@ def can_overflow(call: Call) -> bool:
     return any(argument.type.kind not in (TypeKind.REAL, TypeKind.DOUBLE) for argument in call.arguments)
 
 
+def _sum_or_product_can_raise(call: Call) -> bool:
+    """Return True unless the operands are floats, or numerics whose result has a type with enough digits for all."""
+    return call.type.bounds is None and can_overflow(call)
+
+
 def _division_can_raise(call: Call) -> bool:
     """Return True if a division or remainder can raise.
 
@@ -393,7 +398,7 @@ def _declare_operator(symbol: str, texts: tuple[str, ...], strict: tuple[Signatu
         row_of=_arithmetic_row(symbol),
         sql=_arithmetic_sql(symbol),
         arrow=_arithmetic_arrow(symbol),
-        can_raise=_division_can_raise if symbol in ("/", "%") else can_overflow,
+        can_raise=_division_can_raise if symbol in ("/", "%") else _sum_or_product_can_raise,
     )
 
 
