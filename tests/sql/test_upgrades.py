@@ -12,7 +12,11 @@ from cratepy.sql.session_view import SessionView
 from cratepy.sql.upgrades import CONSTRUCTS, make_target
 from tests.sql.analyze.helpers import analysis, error_of, with_tables
 
-STATE = with_tables("CREATE TABLE m (k INT, t TIMESTAMPTZ, i INTERVAL, s TEXT)", "CREATE VIEW w AS SELECT 1 AS a")
+STATE = with_tables(
+    "CREATE TABLE m (k INT, t TIMESTAMPTZ, i INTERVAL, s TEXT)",
+    "CREATE VIEW w AS SELECT 1 AS a",
+    "CREATE TYPE e AS ENUM ('a')",
+)
 
 
 @pytest.mark.parametrize(
