@@ -22,7 +22,7 @@ NO_ROWS_HERE = {"information_schema.applicable_roles", "pg_catalog.pg_subscripti
 #: Gives rows to the system tables that the examples leave empty.
 MORE_OBJECTS = (
     "ALTER PUBLICATION inventory ADD TABLE hosts",
-    "CREATE TABLE tickets (id serial) CLUSTERED INTO 1 SHARDS",
+    "CREATE TABLE tickets (id serial, host text REFERENCES hosts NOT ENFORCED) CLUSTERED INTO 1 SHARDS",
     "PREPARE one AS SELECT 1",
     "DECLARE held CURSOR WITH HOLD FOR SELECT 1",
 )
