@@ -81,8 +81,8 @@ class RuleContext:
         for index, term in enumerate(terms):
             if term not in conjuncts(written.condition) and (key := sides.find_key(term)):
                 left, right = (
-                    value if isinstance(value, Column) else self.add_item(own, "key", value)
-                    for own, value in zip(items, key[:2], strict=True)
+                    value if isinstance(value, Column) else self.add_item(of_side, "key", value)
+                    for of_side, value in zip(items, key[:2], strict=True)
                 )
                 terms[index] = key._replace(left=left, right=right).as_term()
         return Join(join.kind, with_items(join.left, items[0]), with_items(join.right, items[1]), conjunction(terms))

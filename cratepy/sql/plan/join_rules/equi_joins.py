@@ -59,10 +59,10 @@ def hash_alternatives(join: Relation, context: RuleContext) -> Relation | None:
         numbers.append(number)
     rows = context.with_key_columns(Join(join.kind, inputs[LEFT], inputs[RIGHT], conjunction(expansion.terms)), join)
     for side in padded or ([LEFT] if expansion.repeats_pairs else []):
-        own, other = numbers[side], numbers[1 - side]
-        rows, (is_first, is_new_partner) = _compare_with_previous(rows, own, other, context)
+        kept, other = numbers[side], numbers[1 - side]
+        rows, (is_first, is_new_partner) = _compare_with_previous(rows, kept, other, context)
         is_match = conjunction([negate(is_null(other)), *([is_new_partner] if expansion.repeats_pairs else [])])
-        rows = Filter(rows, disjunction([is_null(own), is_first, is_match]))
+        rows = Filter(rows, disjunction([is_null(kept), is_first, is_match]))
     return rows
 
 

@@ -148,10 +148,12 @@ class Expansion:
             for place, test in enumerate(tests + arrays):
                 form = place, test.function, *((self._sides.find_side(value), value.type) for value in test.arguments)
                 shared.setdefault(form, {})[number] = test
-            filters.append([[term for term in own if not may_fail(term)] for own in (terms.left, terms.right)])
+            filters.append([[term for term in of_side if not may_fail(term)] for of_side in (terms.left, terms.right)])
             needs_test |= has_rest
         numbers = [self._add_set(side, "branch", _count_up_to(len(filters))) for side in (LEFT, RIGHT)]
-        found = [equal(*(_filter_number(numbers[side], [own[side] for own in filters]) for side in (LEFT, RIGHT)))]
+        found = [
+            equal(*(_filter_number(numbers[side], [of_side[side] for of_side in filters]) for side in (LEFT, RIGHT)))
+        ]
         found += [self._share_key(tests_by_branch, numbers) for tests_by_branch in shared.values()]
         if needs_test:
             cases = tuple(Branch(branch, Literal(number, INTEGER)) for number, branch in enumerate(branches))

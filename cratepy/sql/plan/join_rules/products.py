@@ -33,8 +33,8 @@ def limit_cross_join(limit: Relation, context: RuleContext) -> Relation | None:
         return None
     sides = []
     for index, side in enumerate(children(join)):
-        own = tuple(key for key, owner in zip(keys, owners, strict=True) if owner == index)
-        sides.append(Limit(Sort(side, own) if own else side, wanted))
+        of_side = tuple(key for key, owner in zip(keys, owners, strict=True) if owner == index)
+        sides.append(Limit(Sort(side, of_side) if of_side else side, wanted))
     rows = with_children(join, sides)
     for operator in reversed(above):
         rows = with_children(operator, [rows])
