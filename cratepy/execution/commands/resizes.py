@@ -18,6 +18,7 @@ from cratepy.model.cluster.commands import AdvanceResize, BeginResize, BeginRewr
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import ResizePlan, RewritePlan, StatementContext
 from cratepy.runtime.clock import Clock
+from cratepy.shards.primary.primary_routing import StateSource
 
 
 async def run_resize(plan: ResizePlan, cluster: ClusterService, clock: Clock) -> Result:
@@ -56,7 +57,7 @@ async def run_resize(plan: ResizePlan, cluster: ClusterService, clock: Clock) ->
     return Result(rowcount=0, warnings=warnings)
 
 
-async def wait_for_shrinking(cluster: ClusterService, table: TableDefinition) -> None:
+async def wait_for_shrinking(cluster: StateSource, table: TableDefinition) -> None:
     """Wait for the end of the resize, if any, that the master has begun for a new unique index of this definition."""
 
     def has_ended(state: ClusterState) -> bool:

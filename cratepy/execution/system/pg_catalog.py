@@ -306,7 +306,8 @@ def _pg_constraint(view: SystemView) -> Iterator[Row]:
             index = listed.definition
             if index.nulls_are_equal and is_dumping(view.context):
                 continue  # pg_dump does not ask a server of version 14 about NULLS, but it copies the text of an index.
-            yield _constraint_row(definition, index.name, "u", keys=number_index_columns(listed)[: len(index.keys)]) | {
+            yield {
+                **_constraint_row(definition, index.name, "u", keys=number_index_columns(listed)[: len(index.keys)]),
                 "conindid": listed.oid,
                 "condeferrable": bool(index.deferral),
                 "condeferred": index.deferral.endswith("DEFERRED"),
