@@ -53,10 +53,10 @@ class Members:
         steps = _DEPTH_STEPS.take(characters.take(outside))
         depths = steps.cumsum(dtype=np.int32)
         # A member lies between two neighbours among a row's own brackets and commas.
-        own = np.flatnonzero(depths == (steps >= 0))
-        edges = outside.take(own)
+        outermost = np.flatnonzero(depths == (steps >= 0))
+        edges = outside.take(outermost)
         positions = self._marks.take(edges)
-        leading = np.flatnonzero((steps.take(own[:-1]) >= 0) & (np.diff(positions) > 1))
+        leading = np.flatnonzero((steps.take(outermost[:-1]) >= 0) & (np.diff(positions) > 1))
         self._leading_marks = edges.take(leading)
         self._starts, self._ends = self._skip_space(positions.take(leading) + 1), positions.take(leading + 1)
         #: The index of each row's first member, and then the number of all members.
