@@ -325,7 +325,7 @@ def _constraint_row(
     *,
     keys: list[int] | None = None,
     text: str | None = None,
-) -> Row:
+) -> dict[str, Any]:
     """Build a ``pg_constraint`` row.
 
     ``kind`` is "p" or "u" for a primary key or a unique constraint with ``keys``, or "c" for a check with ``text``.
