@@ -166,7 +166,7 @@ def _trace_to_inputs(relation: Relation, ids: set[int]) -> Iterator[tuple[int, i
             for branch in relation.children:
                 pairs = zip(relation.columns, output_columns(branch), strict=True)
                 yield from _trace_to_inputs(
-                    branch, {own.id for column, own in pairs if column.id in ids and own.type == column.type}
+                    branch, {source.id for column, source in pairs if column.id in ids and source.type == column.type}
                 )
         case Join(kind=kind, left=left, right=right) if kind in DROPS_RIGHT:
             # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.

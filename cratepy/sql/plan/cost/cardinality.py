@@ -182,11 +182,11 @@ def _count_keys_in_use(
     A calendar may have 200 years, of which the sales use five. A query that selects one year surely means one of those,
     and so finds a fifth of the sales. One that selects more days than five years have, such as all Mondays, does not.
     """
-    own, used = _find_bounds(*side, estimates), _find_bounds(*other, estimates)
+    span, used = _find_bounds(*side, estimates), _find_bounds(*other, estimates)
     origin = _find_source_column(*side)
-    if own is None or used is None or origin is None or own[0] >= own[1]:
+    if span is None or used is None or origin is None or span[0] >= span[1]:
         return distinct
-    in_use = distinct * (min(own[1], used[1]) - max(own[0], used[0])) / (own[1] - own[0])
+    in_use = distinct * (min(span[1], used[1]) - max(span[0], used[0])) / (span[1] - span[0])
     return in_use if (estimate_cardinality(origin[0], estimates) or math.inf) <= in_use else distinct
 
 
