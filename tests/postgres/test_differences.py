@@ -16,12 +16,13 @@ UNENFORCED = [
 
 
 @pytest.mark.parametrize("statement", UNENFORCED)
-def test_an_unenforced_constraint_or_lock_is_refused_or_gives_a_notice(connect, statement):
+@pytest.mark.parametrize("setting", ["except_unique", "notice"])
+def test_an_unenforced_constraint_or_lock_is_refused_or_gives_a_notice(connect, statement, setting):
     session = connect()
     session.execute("CREATE TEMP TABLE t (id INT)")
-    with pytest.raises(errors.FeatureNotSupported, match=r"is not enforced: .* SET unenforced = notice"):
+    with pytest.raises(errors.FeatureNotSupported, match=r"is not enforced: .* SET unenforced = except_unique"):
         session.execute(statement)
-    session.execute("SET unenforced = notice")
+    session.execute(f"SET unenforced = {setting}")
     session.execute(statement)
     (notice,) = session.told
     assert "is not enforced" in notice

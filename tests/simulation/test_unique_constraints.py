@@ -20,6 +20,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.commands.duplicates import DuplicateSearch
 from cratepy.model.cluster.commands import ChangeTable
+from cratepy.model.settings.session_settings import APPLICATION_SETTINGS
 from cratepy.shards.mirroring.subscriber import Subscriber
 from cratepy.statements.session import unique_constraints
 from cratepy.statements.session.session import Session
@@ -200,6 +201,26 @@ def test_a_session_that_accepts_unenforced_constraints_is_never_refused() -> Non
         assert describe(node) == (4, [False, False])
         assert "u_v_key" in await run(node, NOTICE, "CREATE TABLE u (v int CONSTRAINT t_v_key UNIQUE)")
         assert describe(node, "u") == (1, [True])
+
+    run_script(script)
+
+
+def test_the_user_of_an_application_gets_foreign_keys_but_never_an_unenforced_unique_constraint() -> None:
+    async def script(node: Process) -> None:
+        await run(node, TABLE, FILL, "INSERT INTO t VALUES (21, 7)", NOTICE, "CREATE UNIQUE INDEX recorded ON t (v)")
+        await run(node, f"CREATE USER app WITH ({APPLICATION_SETTINGS})", "GRANT ALL TO app")
+        assert "not enforced" in await run(node, "CREATE TABLE u (id int REFERENCES doc.t)", user="app")
+        for statement in (
+            "ALTER TABLE doc.t ADD UNIQUE (v)",
+            "ALTER TABLE doc.t ADD COLUMN w int DEFAULT 1 UNIQUE",
+            "ALTER TABLE doc.t ADD UNIQUE USING INDEX recorded",
+            "CREATE UNIQUE INDEX IF NOT EXISTS recorded ON doc.t (v)",
+            "CREATE UNIQUE INDEX of any form",
+            "CREATE TABLE spread (v int UNIQUE) CLUSTERED INTO 2 SHARDS",
+        ):
+            with pytest.raises((DuplicateKey, UnsupportedFeature)):
+                await run(node, statement, user="app")
+        assert describe(node) == (4, [False])
 
     run_script(script)
 

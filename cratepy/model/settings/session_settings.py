@@ -149,7 +149,7 @@ MAX_ACTIVE_SERIES: Final = "max_active_series"
 USER_CEILINGS: Final = (MAX_STATEMENT_TIME, MAX_STATEMENT_MEMORY, MAX_ROWS_PER_SECOND, MAX_ACTIVE_SERIES)
 UNENFORCED: Final = "unenforced"
 #: The settings of a user whose application was written for PostgreSQL. Some tools look for tables only in ``public``.
-APPLICATION_SETTINGS: Final = "compatibility = 'postgres', unenforced = 'notice', search_path = 'public'"
+APPLICATION_SETTINGS: Final = "compatibility = 'postgres', unenforced = 'except_unique', search_path = 'public'"
 VIEW_READS: Final = "materialized_view_reads"
 TIMESTAMP_PRECISION: Final = "default_timestamp_precision"
 CATALOG_TYPES: Final = "catalog_types"
@@ -254,8 +254,9 @@ _SILENT: Final = (
         "Whether a query of an incremental materialized view includes the changes since its last refresh.",
     ),
     _declare(
-        UNENFORCED, ("error", "notice"), "error",
-        "Whether constraints and locks that the cluster cannot enforce are refused, or accepted with a notice.",
+        UNENFORCED, ("error", "except_unique", "notice"), "error",
+        "Whether constraints and locks that the cluster cannot enforce are refused, or accepted with a notice. "
+        "The value except_unique accepts all of them but UNIQUE.",
     ),
     _declare_without_effect(
         "bytea_output", "text", "hex",

@@ -31,6 +31,7 @@ from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
 from cratepy.model.settings.session_settings import APPLICATION_SETTINGS, DUMP_MODE, RESTORE, UNENFORCED
 from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.parse.grammar.unenforced import UNSUPPORTED_UNIQUE_INDEX
 from cratepy.sql.parse.search_syntax import Term
 from cratepy.sql.parse.tree import Query, Select
 from cratepy.sql.search_words import SearchWords
@@ -332,7 +333,12 @@ class Context:
 
     @property
     def accepts_unenforced(self) -> bool:
-        """Return True if the session accepts unenforced constraints and locks with a notice instead of an error."""
+        """Return True if the session accepts foreign keys and locks with a notice instead of an error."""
+        return self.session.settings.get(UNENFORCED) in ("except_unique", "notice")
+
+    @property
+    def accepts_unenforced_unique(self) -> bool:
+        """Return True if the session also goes on, with a warning, without a unique constraint that it asks for."""
         return self.session.settings.get(UNENFORCED) == "notice"
 
     @property
@@ -345,12 +351,14 @@ class Context:
 
         Add a notice if the session accepts that, and raise UnsupportedFeature otherwise.
         """
+        if reason == UNSUPPORTED_UNIQUE_INDEX and not self.accepts_unenforced_unique:
+            raise UnsupportedFeature(reason)
         if not self.accepts_unenforced:
             # The superuser has no settings of its own.
             user = format_identifier(self.session.user)
             head = "CREATE USER app WITH" if self.session.user == SUPERUSER else f"ALTER USER {user} SET"
             raise UnsupportedFeature(
-                f"{reason}. To go on without it: SET {UNENFORCED} = notice. "
+                f"{reason}. To go on without it: SET {UNENFORCED} = except_unique. "
                 f"To prepare the user of a new application or framework: {head} ({APPLICATION_SETTINGS})"
             )
         self.notices.append(reason)

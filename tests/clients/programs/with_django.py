@@ -17,7 +17,7 @@ settings.configure(
             "USER": "crate",
             "HOST": "127.0.0.1",
             "PORT": os.environ["PGPORT"],
-            "OPTIONS": {"options": "-c unenforced=notice"},
+            "OPTIONS": {"options": "-c unenforced=except_unique"},
         }
     },
     INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth", "django.contrib.sessions"],

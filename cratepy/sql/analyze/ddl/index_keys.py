@@ -97,7 +97,7 @@ def analyze_indexes_again(
         try:
             kept.append(analyze_index(context, table, index) if index in indexes else index)
         except CrateError as error:
-            if index.refuses_duplicates and not context.accepts_unenforced:
+            if index.refuses_duplicates and not context.accepts_unenforced_unique:
                 raise error.with_message(f'The unique index "{index.name}" would be lost: {error.message}') from error
             context.notices.append(WarningText(f'The index "{index.name}" is dropped: {error.message}'))
     return replace(table, sorted_indexes=tuple(kept))

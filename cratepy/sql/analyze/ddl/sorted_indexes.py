@@ -32,7 +32,7 @@ def analyze_index_ddl(context: Context, node: CreateIndexNode | ChangeIndexNode)
             raise UnsupportedFeature("the transaction is read-only")
         return _create(context, node) if isinstance(node, CreateIndexNode) else _change(context, node), tag
     except CrateError as error:
-        if isinstance(node, ChangeIndexNode) and not context.accepts_unenforced and _drops_unique(context, node):
+        if isinstance(node, ChangeIndexNode) and not context.accepts_unenforced_unique and _drops_unique(context, node):
             raise
         return NoOperationPlan(notice=f"{tag} does nothing: {error.message}"), tag
 

@@ -72,7 +72,7 @@ def _place_new_table(context: Context, table: TableDefinition) -> TableDefinitio
 def create_unique_index(context: Context, node: CreateIndexNode) -> Plan:
     """Analyze CREATE UNIQUE INDEX."""
     with _tolerate_errors(context):
-        if context.session.is_read_only and context.accepts_unenforced:
+        if context.session.is_read_only and context.accepts_unenforced_unique:
             raise UnsupportedFeature("the transaction is read-only")
         table = context.catalog.table(node.table, "ALTER")
         if node.if_not_exists and node.name in list_taken_names(context.catalog.state, table.name.schema):
@@ -157,7 +157,7 @@ def _tolerate_errors(context: Context) -> Iterator[None]:
     try:
         yield
     except CrateError as error:
-        if not context.accepts_unenforced:
+        if not context.accepts_unenforced_unique:
             raise
         context.notices.append(WarningText(f"UNIQUE is not enforced: {error.message}"))
 
@@ -165,7 +165,7 @@ def _tolerate_errors(context: Context) -> Iterator[None]:
 def _define(context: Context, table: TableDefinition, node: CreateIndexNode) -> SortedIndexDefinition:
     """Return a new unique index. A session that tolerates a name which is taken gets a generated one."""
     context.require("A unique constraint")
-    if not context.accepts_unenforced:
+    if not context.accepts_unenforced_unique:
         check_index_name(context, table, node.name)
         if not node.table and len(set(node.keys)) < len(node.keys):
             raise SQLParseError("a column appears twice in a unique constraint")
@@ -181,7 +181,7 @@ def _plan_index(
     context: Context, table: TableDefinition, node: CreateIndexNode
 ) -> CommandPlan | UniquePlan | NoOperationPlan:
     """Return the plan that adds a unique index to a table which may have rows."""
-    if context.accepts_unenforced and any(
+    if context.accepts_unenforced_unique and any(
         index.is_unique and index.name == node.name for index in table.sorted_indexes
     ):
         return _skip_existing(context, table, node.name)
@@ -191,16 +191,25 @@ def _plan_index(
     if is_implied_by_key(table, index):
         return _plan_change(table, index)
     changed = with_index(table, replace(index, constraint_id=context.new_uuid()))
-    return UniquePlan(command=ChangeTable(definition=changed), accepts_unenforced=context.accepts_unenforced)
+    return UniquePlan(command=ChangeTable(definition=changed), accepts_unenforced=context.accepts_unenforced_unique)
 
 
 def _skip_existing(context: Context, table: TableDefinition, name: str) -> UniquePlan | NoOperationPlan:
     """Return the plan for a name that is taken. An index that is still being added may yet fail, so it is awaited."""
     if any(index.name == name and not table.is_verified(index) for index in table.unique_indexes):
         return UniquePlan(
-            command=ChangeTable(definition=table), accepts_unenforced=context.accepts_unenforced, is_waiting=True
+            command=ChangeTable(definition=table), accepts_unenforced=context.accepts_unenforced_unique, is_waiting=True
         )
+    _check_enforced(context, table, name)
     return NoOperationPlan(notice=f'relation "{name}" already exists, skipping')
+
+
+def _check_enforced(context: Context, table: TableDefinition, name: str) -> None:
+    """Raise UnsupportedFeature if a statement relies on a unique index that is only recorded."""
+    if not context.accepts_unenforced_unique and any(
+        index.name == name and not index.is_enforced for index in table.sorted_indexes
+    ):
+        raise UnsupportedFeature(f'UNIQUE "{name}" exists, but is not enforced. Drop it, and add it again')
 
 
 def _plan_change(table: TableDefinition, index: SortedIndexDefinition) -> CommandPlan:
@@ -225,6 +234,7 @@ def _adopt_index(context: Context, table: TableDefinition, name: str, node: Crea
     for obstacle, applies in obstacles.items():
         if applies:
             raise OperationOnInaccessibleRelation(f'index "{name}" {obstacle}')
+    _check_enforced(context, table, name)
     if node.name != name:
         check_index_name(context, table, node.name)
     return _plan_change(table, replace(index, name=node.name or name, is_constraint=True, deferral=node.deferral))
@@ -242,7 +252,7 @@ def _check_placement(context: Context, table: TableDefinition, index: SortedInde
         reason = (
             f"{table.name} {layout}, and equal values could be on different shards. {describe_remedies(table, index)}"
         )
-    if not context.accepts_unenforced:
+    if not context.accepts_unenforced_unique:
         raise UnsupportedFeature(f'UNIQUE "{index.name}" cannot be enforced: {reason}')
     context.notices.append(WarningText(f'UNIQUE "{index.name}" is not enforced: {reason}'))
     return False

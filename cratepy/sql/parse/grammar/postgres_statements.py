@@ -11,7 +11,7 @@ from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.expressions import parse_list
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.type_names import parse_type
-from cratepy.sql.parse.grammar.unenforced import record_unenforced_lock
+from cratepy.sql.parse.grammar.unenforced import UNSUPPORTED_UNIQUE_INDEX, record_unenforced_lock
 from cratepy.sql.parse.statement_tree import NoOperation, Statement
 from cratepy.sql.parse.tokens import STRING, Cursor
 
@@ -56,7 +56,7 @@ def parse_no_op_statement(cursor: Cursor) -> Statement | None:
             cursor.skip_rest()
             return NoOperation(f"DROP {kind.upper()}", notice=f"there is no such {kind}, skipping")
     if cursor.take_words("create", "unique", "index"):
-        cursor.unenforced.append("UNIQUE INDEX is not enforced: this form of the statement is not supported")
+        cursor.unenforced.append(UNSUPPORTED_UNIQUE_INDEX)
         cursor.skip_rest()
         return NoOperation("CREATE INDEX")
     for kind in ("schema", "function"):

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from cratepy.model.catalog.dump_hints import UNENFORCED_HINT
 from cratepy.model.catalog.foreign_keys import ACTIONS
 from cratepy.model.catalog.schema import NO_ACTION
 from cratepy.sql.parse.statement_tree import ForeignKeyNode
 from cratepy.sql.parse.tokens import Cursor
+
+UNSUPPORTED_UNIQUE_INDEX: Final = "UNIQUE INDEX is not enforced: this form of the statement is not supported"
 
 
 def record_unenforced_lock(cursor: Cursor, what: str) -> None:
