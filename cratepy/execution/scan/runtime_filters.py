@@ -47,7 +47,7 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, note_path,
 from cratepy.plan_analysis.can_raise import strip_widening
 from cratepy.storage.operations import ColumnRange
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import TEXT
+from cratepy.types.data_types import TEXT, TypeKind
 from cratepy.types.fixed_width import view_numbers
 
 #: A runtime filter is a byte table if its keys span at most this range, and a sorted list otherwise.
@@ -101,11 +101,13 @@ def _should_test_rows(join: Join, targets: Sequence[int], steps: PreExecution) -
     """Return True if testing the key of each row is likely to save more than it costs.
 
     On a single key, the engine's join finds partners as fast as the test does. The test therefore helps only where rows
-    are grouped or filtered by a text before the join, have to be decoded or are hashed by several keys, or where the
-    join checks for cancellation after every batch.
+    are grouped, or filtered by a text or a decimal, before the join; where they have to be decoded or copied, or are
+    hashed by several keys; or where the join checks for cancellation after every batch.
     """
     equalities = sum(isinstance(part, Call) and part.function == "op_=" for part in conjuncts(join.condition))
     if not join.follows_key or equalities > 1:
+        return True
+    if any(steps.blocks(number)[0].positions is not None for number in targets):
         return True
     costly = {leaf.phase for node in operators(join) if _is_costly(node) for leaf in list_inputs(node)}
     return any(number in costly or unread_bytes(steps.inputs[number]) > steps.held_bytes_max for number in targets)
@@ -113,7 +115,10 @@ def _should_test_rows(join: Join, targets: Sequence[int], steps: PreExecution) -
 
 def _is_costly(operator: Relation) -> bool:
     if isinstance(operator, Filter):
-        return any(isinstance(part, Column) and part.type == TEXT for part in subexpressions(operator.predicate))
+        return any(
+            isinstance(part, Column) and part.type.kind in (TypeKind.TEXT, TypeKind.NUMERIC)
+            for part in subexpressions(operator.predicate)
+        )
     return isinstance(operator, Aggregation)
 
 
