@@ -88,6 +88,12 @@ def test_small_side_is_broadcast(golden: Callable[[str, str], None]) -> None:
     golden("physical_broadcast_join", shown(equi_join("inner")(Builder()), state(3), rows))
 
 
+def test_a_larger_side_is_broadcast_only_if_that_saves_much() -> None:
+    for small, large, is_broadcast in ((80_000, 3_000_000, True), (80_000, 300_000, False), (300_000, 10**9, False)):
+        phases = shown(equi_join("inner")(Builder()), state(3), {"uuid-ta": small, "uuid-tb": large})
+        assert ("broadcast" in phases) == is_broadcast
+
+
 def test_small_left_side_of_left_join_is_not_broadcast() -> None:
     """Every node would return its unmatched rows."""
     rows = {"uuid-ta": 1_000, "uuid-tb": 3_000_000}

@@ -17,11 +17,14 @@ from typing import Final
 import msgspec
 
 from cratepy.model.plan.expressions import Column, Expression
-from cratepy.model.plan.relations import ASOF, Join
+from cratepy.model.plan.relations import ASOF, Join, Relation
 from cratepy.plan_analysis.restrictions import find_plain_column
+from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, Partitioning, merge_shard_sources
 from cratepy.sql.plan.join_keys import KeyPair, find_equi_join_keys
 
+#: A side may exceed the usual limit of a broadcast by this factor if that sends this many times fewer rows.
+_BROADCAST_GAIN_MIN: Final = 4
 REPLICABLE_RIGHT: Final = frozenset({"inner", "cross", "left", "semi", "anti", ASOF})
 REPLICABLE_LEFT: Final = frozenset({"inner", "cross", "right"})
 #: The join kinds whose left (right) columns are never NULL-extended.
@@ -103,15 +106,26 @@ def _choose_broadcast_side(join: Join, builder: FragmentBuilder) -> str | None:
     or None.
     """
     sides = {
-        "right": (join.kind in REPLICABLE_RIGHT, join.right),
-        "left": (join.kind in REPLICABLE_LEFT, join.left),
+        "right": (join.kind in REPLICABLE_RIGHT, join.right, join.left),
+        "left": (join.kind in REPLICABLE_LEFT, join.left, join.right),
     }
     small = [
         (builder.estimates.rows(relation) or 0, name)
-        for name, (may_be, relation) in sides.items()
-        if may_be and builder.estimates.is_small(relation)
+        for name, (may_be, relation, other) in sides.items()
+        if may_be and _is_worth_broadcasting(relation, other, builder)
     ]
     return min(small, key=lambda pair: pair[0])[1] if small else None
+
+
+def _is_worth_broadcasting(side: Relation, other: Relation, builder: FragmentBuilder) -> bool:
+    """Return True for a small side, and for a somewhat larger one whose copies are far fewer rows than the other."""
+    estimates = builder.estimates
+    if estimates.is_small(side):
+        return True
+    if (rows := estimates.rows(side)) is None or not estimates.is_small(side, factor=_BROADCAST_GAIN_MIN):
+        return False
+    copies = rows * (len(builder.state.nodes) - 1)
+    return copies * _BROADCAST_GAIN_MIN <= (estimate_cardinality(other, estimates) or 0)
 
 
 # --- equal keys ------------------------------------------------------------------------------------------------------
