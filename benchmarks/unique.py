@@ -42,9 +42,10 @@ def measure(node: Node, rows: int) -> list[Claim]:
             node.sql(
                 f"INSERT INTO {table} SELECT n, md5(n::text) || '@example.org', "
                 "n::bigint * 2654435761 % 4294967296 * 1073741824, 'some name', 1.5 "
-                f"FROM generate_series({first}, {min(first + _LOADED_ROWS, rows) - 1}) AS numbers (n)"
+                f"FROM generate_series({first}, {min(first + _LOADED_ROWS, rows) - 1}) AS numbers (n)",
+                timeout_s=900,
             )
-        node.sql(f"OPTIMIZE TABLE {table}")
+        node.sql(f"OPTIMIZE TABLE {table}", timeout_s=900)
     costs: dict[tuple[str, str], list[float]] = defaultdict(list)
     next_id = rows
     for workload, (size, count) in _WORKLOADS.items():
