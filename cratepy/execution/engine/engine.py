@@ -23,7 +23,7 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.engine import failures
-from cratepy.execution.engine.batch_sizes import BatchTooLarge, limit_batch_rows
+from cratepy.execution.engine.batch_sizes import WIDE_ROW_BYTES, BatchTooLarge, limit_batch_rows
 from cratepy.execution.engine.input_tables import register_inputs
 from cratepy.execution.engine.inputs import FragmentInput, Series, bind
 from cratepy.execution.engine.kernels import FragmentStatus, collect_within_limit, encode_values
@@ -35,6 +35,7 @@ from cratepy.execution.engine.layout import (
     choose_session_config,
     computed_row_bytes,
     has_join,
+    input_row_bytes,
     repeated_row_bytes,
 )
 from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES
@@ -47,14 +48,17 @@ from cratepy.execution.engine.rewrite.arrival_order import rely_on_arrival_order
 from cratepy.execution.engine.rewrite.asof_joins import rewrite_asof_joins
 from cratepy.execution.engine.rewrite.counted_products import multiply_counts
 from cratepy.execution.engine.rewrite.decorrelate import decorrelate_subqueries
+from cratepy.execution.engine.rewrite.held_rows import HeldRows
 from cratepy.execution.engine.rewrite.join_sizes import JoinSizes
 from cratepy.execution.engine.rewrite.keyed_operators import apply_comparison_keys
+from cratepy.execution.engine.rewrite.listed_groups import list_groups
 from cratepy.execution.engine.rewrite.range_joins import rewrite_range_joins
 from cratepy.execution.engine.rewrite.volatile_conditions import pin_volatile_conditions
 from cratepy.execution.engine.running_operators import OPERATORS_START_S, RunningOperators
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool, hash_function
 from cratepy.execution.engine.stream import FragmentStream, StreamLoop
 from cratepy.execution.engine.wide_results import choose_result_rows, limit_result_threads
+from cratepy.execution.engine.window.batched_windows import batch_windows
 from cratepy.execution.engine.window.frame_sizes import with_frame_sizes
 from cratepy.execution.engine.window.window_stages import split_windows
 from cratepy.functions.evaluate import evaluate_expression
@@ -63,7 +67,7 @@ from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExchangeInput, Item, OutputColumn, Project, Relation, output_columns
 from cratepy.model.plan.walk import referenced_columns, substitute
-from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, take_path
+from cratepy.model.settings.access_paths import AccessPath, Declined, is_forced, may_try, note_path, take_path
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
 from cratepy.resources.memory import MemoryUse, Promise
 from cratepy.resources.scheduler import Lane, Scheduler
@@ -431,6 +435,17 @@ class Engine:
         flat = apply_comparison_keys(pin_volatile_conditions(flat))
         row_bytes = repeated_row_bytes(flat, inputs)
         is_narrow = mode in NARROW_BATCH_ROWS
+        has_room = mode is ExecutionMode.PARALLEL or (
+            mode is ExecutionMode.SPILLING and (self._partitions == 1 or sum(input_rows) <= ONE_PARTITION_ROWS_MAX)
+        )
+        held = HeldRows(
+            sizes=JoinSizes(inputs, memory_bytes, status),
+            memory_bytes=memory_bytes if has_room and row_bytes < WIDE_ROW_BYTES else 0,
+            measure_row=partial(input_row_bytes, inputs),
+            is_forced=is_forced(context),
+        )
+        if not is_narrow:
+            flat = batch_windows(list_groups(flat, held), held, context)
         flat = with_frame_sizes(flat, has_wide_rows=row_bytes >= limits.LARGE_VALUE_BYTES, prefers_streaming=is_narrow)
         flat = split_windows(flat, context, prefers_streaming=is_narrow)
         evaluate = partial(self._evaluate_in_kernel, context)

@@ -118,6 +118,11 @@ def repeated_row_bytes(relation: Relation, inputs: Sequence[EngineInput]) -> int
     """
     if not any(isinstance(node, Join | ProjectSet | WindowCalculation) for node in operators(relation)):
         return 0
+    return input_row_bytes(inputs)
+
+
+def input_row_bytes(inputs: Sequence[EngineInput]) -> int:
+    """Estimate the sum of the row sizes of those inputs that have strings or lists."""
     return sum(_row_bytes(given) for given in inputs if isinstance(given, FragmentInput))
 
 

@@ -8,7 +8,7 @@ For example, the collector of ``median`` turns ``[[3, 1, NULL], NULL, [5]]`` int
 flat values ``[3, 1, 5]`` and the *bounds* of the groups, ``[0, 2, 2, 3]``. Start at ``find_array_collector``.
 
 :mod:`cratepy.functions.aggregate.collectors` has the Python reference implementations, which also handle the remaining
-cases: arguments that vary by row, intervals and arrays. Both give the same results, except for the order of 0.0 and
+cases: arguments that vary by row, and nested values. Both give the same results, except for the order of 0.0 and
 -0.0, which compare equal.
 """
 
@@ -30,6 +30,7 @@ from cratepy.functions.aggregate.collectors import (
     percentile_fractions,
     topk_limit,
 )
+from cratepy.functions.aggregate.interval_arrays import interpolate_intervals, to_interval_order
 from cratepy.functions.aggregate.moments import DISPERSIONS
 from cratepy.functions.aggregate.numeric_ranges import find_numeric_dispersions
 from cratepy.functions.kernel_utils import to_mask, to_numbers
@@ -100,7 +101,12 @@ def find_array_collector(name: str, types: Types, result: DataType, constants: C
             return _make_percentile(constants[0], result)
         case "median" if kind in _NUMBERS:
             return _median
-        case "percentile_cont" | "percentile_disc" if kind in NATIVE_ORDER:
+        case "percentile" | "median" if pa.types.is_decimal(arrow_type(types[0])):
+            of_doubles = _median if name == "median" else _make_percentile(constants[0], result)
+            return lambda lists: of_doubles(_to_doubles(lists))
+        case "min" | "max" if kind == TypeKind.INTERVAL:
+            return partial(_find_percentiles, 0.0, name == "max", result, is_continuous=False)
+        case "percentile_cont" | "percentile_disc" if kind in NATIVE_ORDER or kind == TypeKind.INTERVAL:
             return partial(
                 _find_percentiles, constants[0], constants[1], result, is_continuous=name == "percentile_cont"
             )
@@ -219,6 +225,13 @@ def _make_percentile(wanted: Any, result: DataType) -> ArrayCollector:
     return percentile
 
 
+def _to_doubles(lists: Any) -> Any:
+    """Convert lists of decimals to the nearest doubles. Arrow's cast can miss those, unlike its parser."""
+    groups = _non_null_groups(lists)
+    texts = groups.values.cast(pa.large_string())
+    return pa.ListArray.from_arrays(pa.array(groups.bounds, pa.int32()), texts.cast(pa.float64()))
+
+
 def _median(lists: Any) -> Any:
     """Return the median of each list of numbers, or NULL for a list without values."""
     groups = _non_null_groups(lists)
@@ -233,6 +246,8 @@ def _median(lists: Any) -> Any:
             middle = (ordered[low].astype(np.float64) + ordered[high].astype(np.float64)) / 2
         # Use a single middle value directly: doubling the largest float would overflow.
         found[filled] = np.where(low == high, ordered[high], middle)
+    elif not len(ordered) or max(-int(ordered.min()), int(ordered.max())) < 2**62:
+        found[filled] = (ordered[low].astype(np.int64) + ordered[high]) / 2
     else:
         pairs = zip(ordered[low].tolist(), ordered[high].tolist(), strict=True)
         found[filled] = [(left + right) / 2 for left, right in pairs]
@@ -246,8 +261,11 @@ def _sort_values(groups: _Groups) -> Any:
         return pa.array(_sort_groups(_Groups(groups.values.view(pa.int64()), groups.bounds))).view(kind)
     if pa.types.is_integer(kind) or pa.types.is_floating(kind):
         return from_numpy(_sort_groups(groups), kind)
-    rows = pa.table({"group": np.arange(groups.count).repeat(groups.sizes), "value": groups.values})
-    return groups.values.take(pc.sort_indices(rows, [("group", "ascending"), ("value", "ascending")]))
+    if not len(groups.values):
+        return groups.values
+    keys = to_interval_order(groups.values) if pa.types.is_interval(kind) else [groups.values]
+    rows = pa.table({str(n): key for n, key in enumerate((np.arange(groups.count).repeat(groups.sizes), *keys))})
+    return groups.values.take(pc.sort_indices(rows, [(name, "ascending") for name in rows.column_names]))
 
 
 def _find_percentiles(wanted: Any, is_descending: bool, result: DataType, lists: Any, *, is_continuous: bool) -> Any:
@@ -262,7 +280,11 @@ def _find_percentiles(wanted: Any, is_descending: bool, result: DataType, lists:
     def locate(ranks: Any) -> Any:
         return (starts + (sizes - 1 - ranks if is_descending else ranks).astype(np.int64)).ravel()
 
-    if is_continuous:
+    if is_continuous and pa.types.is_interval(ordered.type):
+        ranks = fractions * (sizes - 1)
+        low, high = (ordered.take(pa.array(locate(near(ranks)), mask=is_null)) for near in (np.floor, np.ceil))
+        found = interpolate_intervals(low, high, ranks.ravel() % 1)
+    elif is_continuous:
         ranks = fractions * (sizes - 1)
         numbers, shares = to_numbers(ordered), ranks.ravel() % 1
         low, high = numbers.take(locate(np.floor(ranks))), numbers.take(locate(np.ceil(ranks)))
@@ -329,6 +351,15 @@ def _count_distinct(groups: _Groups) -> _Distinct:
     if pa.types.is_floating(groups.values.type):
         values = _restore_zeros(values.view(groups.values.type), numbers, groups)
     return _Distinct(numbers, values, counts)
+
+
+def count_distinct_values(lists: Any) -> Any:
+    """Return the number of distinct values in each list of comparison keys, without NULL."""
+    groups = _non_null_groups(lists)
+    encoded = _to_hashable(groups.values).dictionary_encode()
+    numbers = np.arange(groups.count).repeat(groups.sizes)
+    pairs = np.sort(numbers * len(encoded.dictionary) + to_numbers(encoded.indices))
+    return pa.array(np.bincount(numbers[np.diff(pairs, prepend=-1) != 0], minlength=groups.count))
 
 
 def _to_hashable(values: Any) -> Any:

@@ -12,6 +12,7 @@ import decimal
 import itertools
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from cratepy.errors import NumericOverflow, SQLParseError
@@ -131,17 +132,21 @@ def _sum(_types: Types, result: DataType) -> Collector:
     if result.kind == TypeKind.NUMERIC:
         return sum_numerics
     assert result.kind == TypeKind.INTERVAL
-    return _sum_intervals(intervals.make_interval)
+    return partial(_sum_intervals, "sum")
 
 
-def _sum_intervals(build: Callable[[int, int, int], Any]) -> Collector:
-    """Return the collector that adds up the months, days and microseconds of intervals, and gives them to ``build``."""
+def _sum_intervals(function: str, values: list[Any]) -> Any:
+    present = _drop_nulls(values)
+    totals = map(sum, zip(*map(intervals.unpack, present), strict=True))
+    return finish_interval_sum(function, len(present), *totals) if present else None
 
-    def sum_intervals(values: list[Any]) -> Any:
-        present = _drop_nulls(values)
-        return build(*(sum(parts) for parts in zip(*map(intervals.unpack, present), strict=True))) if present else None
 
-    return sum_intervals
+def finish_interval_sum(function: str, count: int, months: int, days: int, micros: int) -> intervals.Interval:
+    """Return the sum or the average of ``count`` intervals, given the totals of their fields."""
+    if function == "avg":
+        length = intervals.length_micros(intervals.pack(months, days, micros))
+        return intervals.make_interval(0, 0, truncated_division(length, count))
+    return (intervals.make_interval if function == "sum" else intervals.keep_hours)(months, days, micros)
 
 
 def _average(types: Types, result: DataType) -> Collector:
@@ -149,16 +154,9 @@ def _average(types: Types, result: DataType) -> Collector:
 
     def average(values: list[Any]) -> Any:
         present = _drop_nulls(values)
-        if not present:
-            return None
-        if result.kind == TypeKind.NUMERIC:
-            return numeric_text(decimal_quotient(exact_sum(present), decimal_of(len(present))))
-        assert result.kind == TypeKind.INTERVAL
-        return intervals.make_interval(
-            0, 0, truncated_division(sum(map(intervals.length_micros, present)), len(present))
-        )
+        return numeric_text(decimal_quotient(exact_sum(present), decimal_of(len(present)))) if present else None
 
-    return average
+    return average if result.kind == TypeKind.NUMERIC else partial(_sum_intervals, "avg")
 
 
 def _dispersion(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType], Collector]:
@@ -304,7 +302,7 @@ def _pick_discrete(ordered: list[Any], fraction: float) -> Any:
     return ordered[max(math.ceil(fraction * len(ordered)) - 1, 0)]
 
 
-def _interpolate(ordered: list[Any], fraction: float) -> Any:
+def interpolate(ordered: list[Any], fraction: float) -> Any:
     """Return the float or interval at a fraction of the way from the first of the sorted values to the last."""
     position = fraction * (len(ordered) - 1)
     low, high, share = ordered[math.floor(position)], ordered[math.ceil(position)], position % 1
@@ -428,7 +426,7 @@ _COLLECTOR_FACTORIES: Final[dict[str, Callable[[Types, DataType], Collector]]] =
     "min_by": _min_max_by(min),
     "max_by": _min_max_by(max),
     "sum": _sum,
-    "_postgres_sum": lambda _types, _result: _sum_intervals(intervals.keep_hours),
+    "_postgres_sum": lambda _types, _result: partial(_sum_intervals, "_postgres_sum"),
     "avg": _average,
     "variance": _dispersion(is_sample=False, is_root=False),
     "var_samp": _dispersion(is_sample=True, is_root=False),
@@ -437,7 +435,7 @@ _COLLECTOR_FACTORIES: Final[dict[str, Callable[[Types, DataType], Collector]]] =
     "geometric_mean": _geometric_mean,
     "percentile": _percentile,
     "median": _median,
-    "percentile_cont": _ordered_percentile(_interpolate),
+    "percentile_cont": _ordered_percentile(interpolate),
     "percentile_disc": _ordered_percentile(_pick_discrete),
     "mode": _mode,
     "hyperloglog_distinct": _distinct_count,

@@ -143,6 +143,21 @@ def _sum(terms: np.ndarray, starts: np.ndarray, ends: np.ndarray, check: Callabl
     return sums
 
 
+def sum_growing_frames(terms: np.ndarray, starts: np.ndarray, ends: np.ndarray) -> np.ndarray:
+    """Return the sums of frames that begin with their partition, added from left to right as in PostgreSQL."""
+    firsts = starts[np.diff(starts, prepend=-1) != 0]
+    sizes, totals = np.diff(firsts, append=len(terms)), np.append(terms, 0.0)
+    # Long partitions are summed one by one, and short ones side by side, so neither loop exceeds √rows steps.
+    is_long = sizes * sizes > len(terms)
+    for first, end in zip(firsts[is_long].tolist(), (firsts + sizes)[is_long].tolist(), strict=True):
+        totals[first:end].cumsum(out=totals[first:end])
+    firsts, sizes = firsts[~is_long], sizes[~is_long]
+    for step in range(1, int(sizes.max(initial=0))):
+        firsts, sizes = firsts[sizes > step], sizes[sizes > step]
+        totals[firsts + step] += totals[firsts + step - 1]
+    return totals.take(ends - 1)
+
+
 def _initial_moments(arguments: Sequence[pa.Array], is_present: np.ndarray) -> States:
     """Return each row's count, origins, offsets of means and products of deviations, for one or two variables."""
     parts = [split_numbers(np.where(is_present, to_numbers(argument), 0)) for argument in arguments]

@@ -35,7 +35,6 @@ from cratepy.types.decimal_arrays import (
 from cratepy.types.decimal_conversion import SLICE_ROWS, format_numbers, from_integers, read_numerics, write_numerics
 from cratepy.types.memory_checks import reserve
 from cratepy.types.sortable_numbers import decode_sortable
-from cratepy.types.string_arrays import take_string_views
 from cratepy.types.values import EXACT_CONTEXT, numeric_text
 
 #: A variance is computed on arrays from numbers with at most so many digits before and after the point. The row
@@ -83,11 +82,11 @@ class _RunningTotals:
 
 
 def sum_numeric_ranges(values: pa.Array, starts: Any, ends: Any, *, is_average: bool) -> pa.Array:
-    """Return the sum or the average of the numerics of unknown size from each start up to its exclusive end."""
+    """Return the sum or the average of the numerics from each start up to its exclusive end."""
     if not len(values):
         return pa.nulls(len(starts), pa.string_view())
     totals = _RunningTotals(values, np.arange(len(values) + 1), read_numerics)
-    long_before = _accumulate_long_numbers(take_string_views(values, totals.long_rows), len(starts))
+    long_before = _accumulate_long_numbers(values, totals.long_rows, len(starts))
     found = [pa.nulls(0, pa.string_view())]
     for first in range(0, len(starts), SLICE_ROWS):
         end_if_abandoned()
@@ -107,12 +106,13 @@ def sum_numeric_ranges(values: pa.Array, starts: Any, ends: Any, *, is_average: 
     return pa.concat_arrays(found)
 
 
-def _accumulate_long_numbers(numerics: pa.Array, result_count: int) -> list[Decimal]:
-    """Return running totals from 0 on. Raise CircuitBreaking if so many results of that length would be too large."""
+def _accumulate_long_numbers(numerics: pa.Array, rows: Any, result_count: int) -> list[Decimal]:
+    """Return running totals of these rows from 0 on. Raise CircuitBreaking if the results would be too large."""
     totals, longest = [Decimal(0)], 0
-    for numeric in numerics:
+    for row in rows:
         end_if_abandoned()
-        if len(text := decode_sortable(numeric.as_py())) > longest:
+        value = numerics[row].as_py()
+        if len(text := decode_sortable(value) if isinstance(value, str) else str(value)) > longest:
             longest = len(text)
             reserve("sum", longest * result_count)
         totals.append(EXACT_CONTEXT.add(totals[-1], Decimal(text)))
@@ -121,23 +121,38 @@ def _accumulate_long_numbers(numerics: pa.Array, result_count: int) -> list[Deci
 
 def find_numeric_dispersions(name: str, argument: DataType, result: DataType, lists: pa.Array) -> pa.Array:
     """Return the variance or the standard deviation of each list of numerics, from their sum and sum of squares."""
-    if not len(lists):
-        return to_arrow([], result)
-    values, groups = lists.flatten(), np.arange(len(lists))
-    bounds: Any = np.append(0, to_numbers(pc.list_value_length(lists)).cumsum())
+    bounds = np.append(0, to_numbers(pc.list_value_length(lists)).cumsum())
+    return find_range_dispersions(name, argument, result, lists.flatten(), bounds[:-1], bounds[1:])
+
+
+def find_range_dispersions(
+    name: str, argument: DataType, result: DataType, values: pa.Array, starts: Any, ends: Any
+) -> pa.Array:
+    """Return the variance or the standard deviation of the numerics from each start up to its exclusive end."""
+    is_bound = np.zeros(len(values) + 1, bool)
+    is_bound[0] = is_bound[starts] = is_bound[ends] = True
+    bounds = np.flatnonzero(is_bound)
     totals, squares = (_RunningTotals(values, bounds, read) for read in (_read_short, _read_squares))
-    counts, sums = np.diff(totals.counts), totals.sum_between(groups, groups + 1)
-    divisors = counts * (counts - name.endswith("_samp"))
-    is_short = np.diff(totals.long_rows.searchsorted(bounds)) == 0
-    scaled = multiply(squares.sum_between(groups, groups + 1), from_integers(counts, is_short))
-    deviations = subtract(scaled, multiply(sums, sums))
-    variances = divide_to_digits(deviations, from_integers(divisors, is_short), _VARIANCE_DIGITS)
-    numbers = find_square_roots(variances, RESULT_DIGITS) if name.startswith("stddev") else variances
-    found = format_numbers(numbers).cast(pa.float64()) if result == DOUBLE else write_numerics(numbers, result)
-    is_left, collect = (divisors > 0) & ~numbers.is_known, make_collector(name, (argument,), result)
-    reserve(name, 0, work_bytes=_OBJECT_BYTES * int(counts[is_left].max(initial=0)))
-    rest = [collect(from_arrow(group.values, argument)) for group in lists.filter(is_left)]
-    return pc.replace_with_mask(found, is_left, to_arrow(rest, result, for_storage=True))
+    pieces, collect = [], make_collector(name, (argument,), result)
+    for first in range(0, len(starts), SLICE_ROWS):
+        end_if_abandoned()
+        rows = np.stack([starts[first : first + SLICE_ROWS], ends[first : first + SLICE_ROWS]])
+        low, high = bounds.searchsorted(rows)
+        counts, sums = totals.counts[high] - totals.counts[low], totals.sum_between(low, high)
+        divisors = counts * (counts - name.endswith("_samp"))
+        is_short = np.equal(*totals.long_rows.searchsorted(rows))
+        scaled = multiply(squares.sum_between(low, high), from_integers(counts, is_short))
+        deviations = subtract(scaled, multiply(sums, sums))
+        variances = divide_to_digits(deviations, from_integers(divisors, is_short), _VARIANCE_DIGITS)
+        numbers = find_square_roots(variances, RESULT_DIGITS) if name.startswith("stddev") else variances
+        found = format_numbers(numbers).cast(pa.float64()) if result == DOUBLE else write_numerics(numbers, result)
+        is_left, rest = (divisors > 0) & ~numbers.is_known, []
+        reserve(name, 0, work_bytes=_OBJECT_BYTES * int(counts[is_left].max(initial=0)))
+        for start, end in rows.T[is_left].tolist():
+            end_if_abandoned()
+            rest.append(collect(from_arrow(values[start:end], argument)))
+        pieces.append(pc.replace_with_mask(found, is_left, to_arrow(rest, result, for_storage=True)))
+    return pa.concat_arrays(pieces) if pieces else to_arrow([], result)
 
 
 def _read_short(values: pa.Array) -> DecimalArray:

@@ -39,22 +39,43 @@ from cratepy.execution.engine.rendering.expressions import (
 )
 from cratepy.execution.engine.rendering.origins import GroupKeys, render_from_origins
 from cratepy.execution.engine.rendering.short_circuit import guard_arguments
-from cratepy.execution.engine.rendering.sorted_lists import can_sort_lists, render_sorted
+from cratepy.execution.engine.rendering.sorted_lists import (
+    can_sort_lists,
+    render_accounted,
+    render_sorted,
+    sort_distinct,
+    to_list_type,
+)
 from cratepy.execution.engine.rendering.string_copies import TextCopy
 from cratepy.execution.engine.rewrite.keyed_operators import key_order
-from cratepy.execution.engine.window.window_evaluators import make_window_udf
+from cratepy.execution.engine.rewrite.listed_groups import LISTED_PREFIX
+from cratepy.execution.engine.window.batched_windows import find_distances
+from cratepy.execution.engine.window.frame_functions import FrameFunction
+from cratepy.execution.engine.window.window_evaluators import (
+    count_measures,
+    evaluate_batched,
+    evaluate_measured,
+    make_window_udf,
+)
 from cratepy.execution.engine.window.window_groups import ends_before_current_value
-from cratepy.execution.engine.window.window_stages import EVALUATOR_PREFIX, GATHERING_PREFIX
+from cratepy.execution.engine.window.window_stages import BATCHED_PREFIX, EVALUATOR_PREFIX, GATHERING_PREFIX
 from cratepy.functions.aggregate.aggregates import NATIVE_EQUALITY, NATIVE_ORDER, SUM_AS_DECIMAL, SUM_OF_HALVES
 from cratepy.functions.aggregate.array_collectors import (
     COLLECTORS_OF_ALL_ARGUMENTS,
     ArrayCollector,
+    count_distinct_values,
     drop_repeated_zeros,
     find_array_collector,
 )
 from cratepy.functions.aggregate.collectors import Collector, make_collector
 from cratepy.functions.aggregate.distinct_count import rewrite_as_count_distinct
 from cratepy.functions.aggregate.frame_aggregates import aggregate_frames
+from cratepy.functions.aggregate.interval_arrays import (
+    INTERVAL_PARTS,
+    INTERVAL_SUMS,
+    join_interval_sums,
+    split_intervals,
+)
 from cratepy.functions.aggregate.moments import MOMENT_MERGERS, SHIFT_INVARIANT, keep_bigint
 from cratepy.functions.aggregate.numeric_sums import PARTS, join_sums, split_numerics
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
@@ -63,7 +84,16 @@ from cratepy.functions.registry import aggregate_of, window_of
 from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan, comparison_key, has_several_forms
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name
 from cratepy.functions.size_prediction import aggregate_growth_bytes
-from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, Literal, SortKey, Window, WindowFrame
+from cratepy.model.plan.expressions import (
+    TRUE,
+    Aggregate,
+    Expression,
+    FrameBound,
+    Literal,
+    SortKey,
+    Window,
+    WindowFrame,
+)
 from cratepy.model.plan.walk import has_columns
 from cratepy.plan_analysis.volatility import is_constant, is_volatile
 from cratepy.types import intervals
@@ -101,6 +131,11 @@ def render_aggregate(expression: Aggregate, ctx: RenderContext, over: str = "", 
     if needs_origins := _needs_origins(expression):
         expression = msgspec.structs.replace(expression, arguments=tuple(map(keep_bigint, expression.arguments)))
     expression = guard_arguments(_rewrite_hyperloglog(expression, ctx), ctx.may_fail)
+    if expression.function.startswith(LISTED_PREFIX):
+        function = expression.function.removeprefix(LISTED_PREFIX)
+        return _render_listed(msgspec.structs.replace(expression, function=function), ctx)
+    if not over and (sql := _render_interval_sum(expression, ctx)):
+        return sql
     if keys and not over and expression.function in _FLOAT_EXTREMES and expression.type.kind in FLOAT_KINDS:
         return arrow_cast(_FLOAT_EXTREMES[expression.function](expression, ctx), expression.type)
     renderer = _CUSTOM_RENDERERS.get(expression.function)
@@ -282,6 +317,24 @@ def _render_numeric_sum(expression: Aggregate, ctx: RenderContext, over: str) ->
     return f"{ctx.add_kernel(join_sums, make, inputs, strings)}({sums}, array_agg({copied}){if_long}{over})"
 
 
+def _render_interval_sum(expression: Aggregate, ctx: RenderContext) -> str | None:
+    """Render a sum or an average of intervals by sums of integers (:mod:`cratepy.functions.aggregate.interval_arrays`).
+
+    Return None for other aggregates, with DISTINCT, and if the argument must not be repeated.
+    """
+    if expression.type.kind != TypeKind.INTERVAL or expression.function not in INTERVAL_SUMS:
+        return None
+    if expression.is_distinct or is_volatile(expression) or not has_columns(expression.arguments[0]):
+        return None
+    kind, value = arrow_type(INTERVAL), render(expression.arguments[0], ctx)
+    split = ctx.add_kernel(split_intervals, lambda: split_intervals, [kind], INTERVAL_PARTS)
+    condition = _render_filter(expression, ctx)
+    sums = [f"sum(get_field({split}({value}), '{part.name}')){condition}" for part in INTERVAL_PARTS]
+    join = partial(join_interval_sums, expression.function)
+    name = ctx.add_kernel((INTERVAL, expression.function), lambda: join, [pa.int64()] * len(sums), kind)
+    return f"{name}({', '.join(sums)})"
+
+
 def _render_numeric_average(expression: Aggregate, ctx: RenderContext, over: str) -> str | None:
     """Render ``avg`` of a numeric as its exact sum divided by the count.
 
@@ -318,15 +371,12 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
     """Render an aggregate by collecting each group's values into arrays and passing those to a kernel or a Python
     function.
     """
-    first, *rest = expression.arguments
-    constants: tuple[Any, ...] | None = None
+    first = expression.arguments[0]
     engine_deduplicates = not expression.is_distinct or _is_distinct_in_engine(expression)
-    of_all_arguments = COLLECTORS_OF_ALL_ARGUMENTS.get(expression.function)
-    if engine_deduplicates and of_all_arguments is None and all(map(is_constant, rest)):
-        constants = tuple(evaluate_expression(argument, NO_COLUMNS, ctx.context) for argument in rest)
+    constants = _find_constants(expression, ctx) if engine_deduplicates else None
     collected = expression.arguments if constants is None else (first,)
     values = [
-        _render_accounted(canonicalize_nan(argument) if expression.is_distinct else argument, ctx)
+        render_accounted(canonicalize_nan(argument) if expression.is_distinct else argument, ctx)
         for argument in collected
     ]
     is_sorted_later = not over and can_sort_lists(expression)
@@ -337,42 +387,76 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
         distinct, inside = "DISTINCT ", "".join(f" ORDER BY {values[0]}{render_direction(k)}" for k in [*keys][:1])
     tail = f"{_render_filter(expression, ctx)}{over}"
     arrays = [f"array_agg({distinct}{value}{inside}){tail}" for value in values]
-    lists = [DataType(TypeKind.ARRAY, element=argument.type) for argument in collected]
-    inputs = [pa.list_(pa.large_string()) if is_text(a.type) else arrow_type(array_of(a.type)) for a in collected]
+    inputs = [to_list_type(argument.type) for argument in collected]
     if is_sorted_later:
         arrays = [render_sorted(*pair, expression.order_by, tail, ctx) for pair in zip(arrays, inputs, strict=True)]
     if distinct and first.type.kind in FLOAT_KINDS:
-        kind = arrow_type(lists[0])
+        kind = inputs[0]
         arrays[0] = f"{ctx.add_kernel(('zeros', kind), lambda: drop_repeated_zeros, [kind], kind)}({arrays[0]})"
 
-    def make() -> Callable[..., Any]:
-        if expression.function in MOMENT_MERGERS:
-            return MOMENT_MERGERS[expression.function]
-        if of_all_arguments is not None:
-            return _with_memory_check(of_all_arguments, arrow_type(expression.type), ctx)
-        fast = (
-            None if constants is None else find_array_collector(expression.function, types, expression.type, constants)
-        )
-        if fast is not None:
-            return _with_growth_check(
-                _with_memory_check(fast, arrow_type(expression.type), ctx), expression.function, constants
-            )
-        compute = make_collector(expression.function, types, expression.type)
-        if not engine_deduplicates:
-            compute = _with_distinct_rows(compute, types)
-        if constants is None:
-            return _python_kernel(compute, lists, expression.type, ctx)
-
-        def with_constants(values: list[Any]) -> Any:
-            # A group without rows gets the constants too, so that they are checked.
-            return compute(values, *([constant] * max(len(values), 1) for constant in constants))
-
-        kernel = _python_kernel(with_constants, lists, expression.type, ctx)
-        return _with_growth_check(kernel, expression.function, constants)
-
+    make = partial(_make_list_kernel, expression, constants, ctx, drops_duplicates=not engine_deduplicates)
     key = ("aggregate", expression.function, types, expression.type, repr(constants), engine_deduplicates)
     name = ctx.add_kernel(key, make, inputs, arrow_type(expression.type))
     return f"{name}({', '.join(arrays)})"
+
+
+def _render_listed(expression: Aggregate, ctx: RenderContext) -> str:
+    """Render an aggregate that :mod:`cratepy.execution.engine.rewrite.listed_groups` has chosen."""
+    value = expression.arguments[0]
+    value = comparison_key(value) if expression.function == "count" else value
+    constants = _find_constants(expression, ctx)
+    order = (*expression.order_by, SortKey(value))[0]
+    direction = order.is_descending, order.nulls_first
+
+    def make() -> Callable[..., Any]:
+        if expression.function == "count":
+            return count_distinct_values
+        collect = _make_list_kernel(expression, constants, ctx, drops_duplicates=False)
+        return (
+            collect if expression.function in ("min", "max") else lambda lists: collect(sort_distinct(direction, lists))
+        )
+
+    kind = to_list_type(value.type)
+    key = (LISTED_PREFIX, expression.function, value.type, repr(constants), direction)
+    name = ctx.add_kernel(key, make, [kind], arrow_type(expression.type))
+    return f"{name}(array_agg({render_accounted(value, ctx)}){_render_filter(expression, ctx)})"
+
+
+def _find_constants(call: Aggregate | Window, ctx: RenderContext) -> tuple[Any, ...] | None:
+    """Return the values of the arguments after the first, or None if they have to be collected too."""
+    if call.function in COLLECTORS_OF_ALL_ARGUMENTS or not all(map(is_constant, call.arguments[1:])):
+        return None
+    return tuple(evaluate_expression(argument, NO_COLUMNS, ctx.context) for argument in call.arguments[1:])
+
+
+def _make_list_kernel(
+    expression: Aggregate | Window, constants: tuple[Any, ...] | None, ctx: RenderContext, *, drops_duplicates: bool
+) -> Callable[..., Any]:
+    """Return the kernel that computes an aggregate from a list array for each argument that is not in ``constants``."""
+    types = tuple(argument.type for argument in expression.arguments)
+    lists = [DataType(TypeKind.ARRAY, element=kind) for kind in (types if constants is None else types[:1])]
+    of_all_arguments = COLLECTORS_OF_ALL_ARGUMENTS.get(expression.function)
+    if expression.function in MOMENT_MERGERS:
+        return MOMENT_MERGERS[expression.function]
+    if of_all_arguments is not None:
+        return _with_memory_check(of_all_arguments, arrow_type(expression.type), ctx)
+    fast = None if constants is None else find_array_collector(expression.function, types, expression.type, constants)
+    if fast is not None:
+        return _with_growth_check(
+            _with_memory_check(fast, arrow_type(expression.type), ctx), expression.function, constants
+        )
+    compute = make_collector(expression.function, types, expression.type)
+    if drops_duplicates:
+        compute = _with_distinct_rows(compute, types)
+    if constants is None:
+        return _python_kernel(compute, lists, expression.type, ctx)
+
+    def with_constants(values: list[Any]) -> Any:
+        # A group without rows gets the constants too, so that they are checked.
+        return compute(values, *([constant] * max(len(values), 1) for constant in constants))
+
+    kernel = _python_kernel(with_constants, lists, expression.type, ctx)
+    return _with_growth_check(kernel, expression.function, constants)
 
 
 def _is_distinct_in_engine(expression: Aggregate) -> bool:
@@ -399,19 +483,6 @@ def _with_distinct_rows(compute: Collector, types: Sequence[DataType]) -> Collec
         return compute(*([row[place] for row in found.values()] for place in range(len(types))))
 
     return once
-
-
-def _render_accounted(argument: Expression, ctx: RenderContext) -> str:
-    """Render an argument of ``array_agg``, copying string views so that the engine's memory pool accounts for them.
-
-    The pool does not see the bytes that collected views refer to: one query used 17 GB with a pool of 5 GB.
-    """
-    value = render(argument, ctx)
-    return (
-        f"arrow_cast({check_copy(value, 'array_agg', TextCopy(1, 0), ctx)}, 'LargeUtf8')"
-        if is_text(argument.type)
-        else value
-    )
 
 
 def _with_growth_check(kernel: ArrayCollector, name: str, constants: tuple[Any, ...] | None) -> ArrayCollector:
@@ -497,6 +568,8 @@ def render_window(expression: Window, ctx: RenderContext) -> str:
     """Render a window function, or an aggregate with OVER, as SQL."""
     if expression.function.startswith(EVALUATOR_PREFIX):
         return _render_evaluator_call(expression, ctx)
+    if expression.function.startswith(BATCHED_PREFIX):
+        return _render_batched(expression, ctx)
     if not ends_before_current_value(expression):
         return _render_over_frame(expression, ctx)
     # The frame of a NULL, NaN or infinite key includes its peers, but the engine does not wait for peers in later
@@ -547,25 +620,49 @@ def _render_evaluator_call(expression: Window, ctx: RenderContext) -> str:
 
     The evaluator gets the frame, so the OVER clause has only the order.
     """
-    name, frame = f"w{len(ctx.window_functions) + 1}", expression.frame
+    frame = expression.frame
     assert frame is not None
     for bound in (frame.start, frame.end):
         if frame.zone and bound.offset is not None:
             _frame_distance(bound.offset, ctx)  # This refuses an invalid offset, which the first stage has not seen.
-    ctx.window_functions.append(
-        make_window_udf(
-            name,
-            expression.function.removeprefix(EVALUATOR_PREFIX),
-            [arrow_type(argument.type) for argument in expression.arguments],
-            arrow_type(expression.type),
-            ctx.status,
-            offsets=(_row_offset(frame.start, ctx), _row_offset(frame.end, ctx)) if frame.unit == "rows" else None,
-            ignores_nulls=expression.ignores_nulls,
-            irregular=expression if expression.has_irregular_frame else None,
-        )
+    function, own = (
+        expression.function.removeprefix(EVALUATOR_PREFIX),
+        expression.arguments[: -count_measures(expression)],
     )
-    arguments = ", ".join(render(argument, ctx) for argument in expression.arguments)
-    return f"{name}({arguments}) OVER (ORDER BY {render_sort_keys(expression.order_by, ctx)})"
+    call = msgspec.structs.replace(expression, function=function, arguments=own)
+    offsets = (_row_offset(frame.start, ctx), _row_offset(frame.end, ctx)) if frame.unit == "rows" else None
+    evaluate = partial(evaluate_measured, _make_frame_function(call, ctx), offsets)
+    return _render_window_udf(call, evaluate, expression.arguments, ctx)
+
+
+def _render_batched(expression: Window, ctx: RenderContext) -> str:
+    """Render a window function whose evaluator finds the partitions and frames itself."""
+    call = msgspec.structs.replace(expression, function=expression.function.removeprefix(BATCHED_PREFIX))
+    evaluate = partial(evaluate_batched, _make_frame_function(call, ctx), find_distances(call, ctx.context))
+    keys = (*call.partition_by, *(key.expression for key in call.order_by))
+    return _render_window_udf(call, evaluate, (*call.arguments, call.filter or TRUE, *keys), ctx)
+
+
+def _make_frame_function(call: Window, ctx: RenderContext) -> FrameFunction:
+    # The evaluator is kept by the context, and a reference back to it would delay the release of both.
+    limited = RenderContext(ctx.context, ctx.status, ctx.memory_bytes)
+
+    def collect(*lists: Any) -> Any:
+        constants = _find_constants(call, limited)
+        kernel = _make_list_kernel(call, constants, limited, drops_duplicates=False)
+        return kernel(*lists) if constants is None else kernel(lists[0])
+
+    return FrameFunction(call, collect, partial(ctx.status.wait, 0), ctx.memory_bytes)
+
+
+def _render_window_udf(
+    call: Window, evaluate: Callable[[list[Any]], Any], arguments: Sequence[Expression], ctx: RenderContext
+) -> str:
+    """Register an evaluator, and render its call over the sorted rows of all partitions."""
+    name, types = f"w{len(ctx.window_functions) + 1}", [arrow_type(argument.type) for argument in arguments]
+    ctx.window_functions.append(make_window_udf(name, evaluate, types, arrow_type(call.type), ctx.status))
+    order = render_sort_keys((*map(SortKey, call.partition_by), *call.order_by), ctx)
+    return f"{name}({', '.join(render(argument, ctx) for argument in arguments)}) OVER ({order and 'ORDER BY '}{order})"
 
 
 def _row_offset(bound: FrameBound, ctx: RenderContext) -> int:

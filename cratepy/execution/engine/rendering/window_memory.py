@@ -15,7 +15,7 @@ from cratepy.execution.engine.batch_sizes import BatchTooLarge, check_batch
 from cratepy.execution.engine.failures import out_of_memory_error
 from cratepy.execution.engine.rendering.expressions import RenderContext, render
 from cratepy.execution.engine.window.frame_sizes import HELD_BYTES, STREAMED_BYTES, needs_whole_partition
-from cratepy.execution.engine.window.window_stages import EVALUATOR_PREFIX, GATHERING_PREFIX, can_stream
+from cratepy.execution.engine.window.window_stages import BATCHED_PREFIX, EVALUATOR_PREFIX, GATHERING_PREFIX, can_stream
 from cratepy.functions.kernel_utils import to_numbers
 from cratepy.functions.registry import window_of
 from cratepy.model.plan.expressions import Window
@@ -105,12 +105,14 @@ def _row_count_check(row_limit: int, ctx: RenderContext, *, may_restart: bool) -
 
 def _has_streaming_form(window: Window) -> bool:
     """Return True if the window function uses one of our own evaluators and can be streamed."""
+    if window.function.startswith(BATCHED_PREFIX):
+        return True
     return window.function.startswith(EVALUATOR_PREFIX) and can_stream(window)
 
 
 def _buffers_all_rows(window: Window) -> bool:
     """Return True if the engine keeps all rows of a partition in memory to compute this window."""
-    if window.function.startswith(EVALUATOR_PREFIX):
+    if window.function.startswith((EVALUATOR_PREFIX, BATCHED_PREFIX)):
         return True
     if window_of(window.function) is not None:
         return window.function in _NEED_PARTITION_SIZE

@@ -59,7 +59,7 @@ class JoinSizes:
 
         Filters are assumed to keep all rows, because a needless search costs little and a missing one much.
         """
-        left, right = self._count_rows(join.left), self._count_rows(join.right)
+        left, right = self.count_rows(join.left), self.count_rows(join.right)
         enough = max(SEARCHED_PAIRS_MIN, _PAIRS_PER_ROW_MIN * (left + right))
         if left * right < enough or not keys:
             return left * right >= enough
@@ -77,10 +77,11 @@ class JoinSizes:
     def estimate_sides(self, join: Join) -> tuple[float, float]:
         """Estimate the rows of the left and the right side, after their filters."""
         left, right = join.likely_rows or (math.inf, math.inf)
-        return min(left, self._count_rows(join.left)), min(right, self._count_rows(join.right))
+        return min(left, self.count_rows(join.left)), min(right, self.count_rows(join.right))
 
-    def _count_rows(self, relation: Relation) -> float:
-        counts = [self._count_rows(child) for child in children(relation)]
+    def count_rows(self, relation: Relation) -> float:
+        """Estimate the rows of a relation, as if its filters kept them all."""
+        counts = [self.count_rows(child) for child in children(relation)]
         match relation:
             case ExchangeInput():
                 return self._inputs[relation.phase].row_count
@@ -115,12 +116,12 @@ class JoinSizes:
             case Join():
                 # The rows of the join are assumed to be spread evenly over those of each side.
                 shares = [
-                    self._count_peers(side, known) / max(1, self._count_rows(side))
+                    self._count_peers(side, known) / max(1, self.count_rows(side))
                     for side in children(relation)
                     if (known := [column for column in columns if column.id in output_ids(side)])
                 ]
-                return self._count_rows(relation) * min(shares, default=1)
-        return self._count_rows(relation)
+                return self.count_rows(relation) * min(shares, default=1)
+        return self.count_rows(relation)
 
     def _sample_peers(self, given: FragmentInput, names: Sequence[str]) -> float:
         """Estimate how many rows have the values of a random row, from the equal pairs in a sample."""

@@ -99,7 +99,7 @@ def _size_window(window: Window, *, has_wide_rows: bool) -> Window | None:
     Aggregates that collect their frame's values are always measured. Functions that pick one value are measured only
     with ``has_wide_rows``, and only if the value's size varies.
     """
-    gathers = _collects_values(window)
+    gathers = collects_values(window)
     if not gathers and not (has_wide_rows and window.function in _PICKING):
         return None
     size = _value_bytes(window.arguments[0])
@@ -115,7 +115,7 @@ def _size_window(window: Window, *, has_wide_rows: bool) -> Window | None:
     return Window(function, (argument,), BIGINT, window.partition_by, window.order_by, frame, window.filter)
 
 
-def _collects_values(window: Window) -> bool:
+def collects_values(window: Window) -> bool:
     """Return True if the window is an aggregate that the engine lacks, so that each frame's values are collected into a
     list.
     """

@@ -1,8 +1,8 @@
-"""Computes the window functions of the second stage of :mod:`cratepy.execution.engine.window.window_stages` with NumPy.
+"""Computes batched windows (:mod:`.batched_windows`) and second stages (:mod:`.window_stages`) with NumPy.
 
 An evaluator is a user-defined window function of the engine. It is called once, with the rows of all partitions in
-order. After the function's own arguments it gets each row's number in its partition. For RANGE and GROUPS frames it
-also gets the number of rows of the partition up to the end of the frame, and the number of rows in the frame.
+order. After the function's own arguments, a batched window gets its keys. A second stage gets each row's number in its
+partition instead, and for RANGE and GROUPS frames the numbers of rows up to the end of the frame and in the frame.
 
 The arguments mean what they mean in PostgreSQL: a NULL offset gives NULL, a negative one looks the other way, and ntile
 takes its number from the first row of the partition. As in CrateDB, nth_value is NULL for a number below 1.
@@ -13,71 +13,114 @@ All functions work on the arrays ``starts`` and ``ends``, which bound each row's
 
 from __future__ import annotations
 
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy.errors import SQLParseError
+from cratepy.errors import CircuitBreaking, SQLParseError
+from cratepy.execution.batches import copied_bytes
+from cratepy.execution.engine.batch_sizes import BatchTooLarge
 from cratepy.execution.engine.kernels import FragmentStatus
+from cratepy.execution.engine.rewrite.held_rows import WORK_ROW_BYTES
 from cratepy.execution.engine.window.calendar_frames import CALENDAR_MEASURES, find_calendar_frames
-from cratepy.execution.engine.window.frame_exclusion import evaluate_excluding
+from cratepy.execution.engine.window.frame_functions import (
+    VALUE_FUNCTIONS,
+    FrameFunction,
+    evaluate_frames,
+    split_frames,
+)
+from cratepy.execution.engine.window.sorted_layout import Distances, Layout, find_frames, number_runs, rank_rows
 from cratepy.functions.aggregate.frame_aggregates import aggregate_frames
 from cratepy.functions.kernel_utils import to_mask, to_numbers
+from cratepy.functions.registry import window_of
 from cratepy.model.plan.expressions import Window
+from cratepy.types.arrow import arrow_type
+from cratepy.types.memory_checks import reserve
 
 if TYPE_CHECKING:
     from datafusion import WindowUDF
 
 #: The offsets from a row to the first and last row of its ROWS frame, or None for other kinds of frame.
 RowOffsets = tuple[int, int] | None
+_SHIFTS: Final = {"lag": -1, "lead": 1}
 
 
 def make_window_udf(
-    name: str,
-    function: str,
-    arguments: list[Any],
-    result: Any,
-    status: FragmentStatus,
-    *,
-    offsets: RowOffsets,
-    ignores_nulls: bool,
-    irregular: Window | None,
+    name: str, evaluate: Callable[[list[Any]], Any], arguments: list[Any], result: Any, status: FragmentStatus
 ) -> WindowUDF:
-    """Return a DataFusion user-defined window function called ``name`` that computes ``function`` with NumPy.
-
-    ``irregular`` is the call if its frame has an EXCLUDE clause or a time zone.
-    """
+    """Return a DataFusion user-defined window function that calls ``evaluate`` with an array for each argument."""
     # The package comes first: a thread that begins with the submodule can deadlock with one that loads the engine.
     from datafusion import udwf
     from datafusion.user_defined import WindowEvaluator
-
-    def evaluate(columns: list[Any]) -> Any:
-        if irregular is not None and irregular.frame is not None and irregular.zone:
-            *given, row_numbers = columns[:-CALENDAR_MEASURES]
-            partitions = _frame_bounds([to_numbers(row_numbers)], (-len(row_numbers), len(row_numbers)))
-            starts, ends = find_calendar_frames(irregular.frame, partitions, columns[-CALENDAR_MEASURES:])
-        else:
-            given = columns[: -3 if offsets is None else -1]
-            starts, ends = _frame_bounds([to_numbers(column) for column in columns[len(given) :]], offsets)
-        if irregular is not None:
-            numbers = to_numbers(columns[len(given)])
-            return evaluate_excluding(function, irregular, given, numbers, (starts, ends), partial(status.wait, 0))
-        match function:
-            case "lag" | "lead":
-                return _shift(given, starts, ends, 1 if function == "lead" else -1, ignores_nulls=ignores_nulls)
-            case "first_value" | "last_value" | "nth_value":
-                return _pick(given, starts, ends, is_last=function == "last_value", ignores_nulls=ignores_nulls)
-            case "ntile":
-                return find_ntiles(given[0], starts, ends)
-        return aggregate_frames(function, given, starts, ends, partial(status.wait, 0)).cast(result, safe=False)
 
     class Evaluator(WindowEvaluator):
         def evaluate_all(self, values: list[Any], num_rows: int) -> Any:
             return status.call_checked(evaluate, values)
 
     return udwf(Evaluator, arguments, result, "immutable", name)
+
+
+def evaluate_batched(function: FrameFunction, distances: Distances, columns: list[Any]) -> Any:
+    """Compute a batched window from its arguments, its FILTER, and the keys of its PARTITION BY and ORDER BY."""
+    call, result = function.call, arrow_type(function.call.type)
+    given, (condition, *keys) = columns[: len(call.arguments)], columns[len(call.arguments) :]
+    try:
+        reserve(call.function, 0, work_bytes=WORK_ROW_BYTES * len(condition) + 2 * sum(map(copied_bytes, columns)))
+    except CircuitBreaking as error:
+        raise BatchTooLarge(error.message) from error
+    partition, order = keys[: len(call.partition_by)], keys[len(call.partition_by) :]
+    layout = Layout([*map(number_runs, partition)], [*map(number_runs, order)], len(condition))
+    if call.function in _SHIFTS or call.function == "ntile":
+        return _evaluate_in_partitions(call, given, layout.partitions.starts, layout.partitions.ends)
+    if window_of(call.function) is not None and not given:
+        return pa.array(rank_rows(call.function, layout)).cast(result)
+    frames = find_frames(layout, call, distances, order)
+    ranges = (
+        split_frames(frames, (layout.peers.starts, layout.peers.ends), call.exclusion) if call.exclusion else [frames]
+    )
+    return evaluate_frames(function, given, condition, ranges).cast(result)
+
+
+def count_measures(call: Window) -> int:
+    """Return how many of the arguments of a second-stage call follow the function's own."""
+    assert call.frame is not None
+    of_frame = CALENDAR_MEASURES if call.zone else 0 if call.frame.unit == "rows" else 2
+    return 3 * call.has_irregular_frame + 1 + of_frame
+
+
+def evaluate_measured(function: FrameFunction, offsets: RowOffsets, columns: list[Any]) -> Any:
+    """Compute a second-stage function from its arguments and the measures of the first stage.
+
+    The measures of an irregular frame start with the FILTER, the row's rank, and the rows up to its last peer.
+    """
+    call = function.call
+    assert call.frame is not None
+    given, measures = columns[: len(call.arguments)], columns[len(call.arguments) :]
+    numbers, *of_frame = measures[3 * call.has_irregular_frame :]
+    if call.zone:
+        partitions = _frame_bounds([to_numbers(numbers)], (-len(numbers), len(numbers)))
+        starts, ends = find_calendar_frames(call.frame, partitions, of_frame)
+    else:
+        starts, ends = _frame_bounds([*map(to_numbers, (numbers, *of_frame))], offsets)
+    if call.has_irregular_frame:
+        condition, ranks, through_peers = measures[:3]
+        before_partition = np.arange(len(numbers)) - to_numbers(numbers)
+        peers = before_partition + to_numbers(ranks), before_partition + to_numbers(through_peers) + 1
+        return evaluate_frames(function, given, condition, split_frames((starts, ends), peers, call.exclusion))
+    if call.function in VALUE_FUNCTIONS:
+        return evaluate_frames(function, given, pa.repeat(True, len(numbers)), [(starts, ends)])
+    if window_of(call.function) is not None:
+        return _evaluate_in_partitions(call, given, starts, ends)
+    return aggregate_frames(call.function, given, starts, ends, function.check).cast(arrow_type(call.type), safe=False)
+
+
+def _evaluate_in_partitions(call: Window, arguments: list[Any], starts: np.ndarray, ends: np.ndarray) -> Any:
+    """Compute lag, lead or ntile, which have no frame."""
+    if call.function == "ntile":
+        return find_ntiles(arguments[0], starts, ends).cast(arrow_type(call.type))
+    return _shift(arguments, starts, ends, _SHIFTS[call.function], ignores_nulls=call.ignores_nulls)
 
 
 def _frame_bounds(measures: list[np.ndarray], offsets: RowOffsets) -> tuple[np.ndarray, np.ndarray]:
@@ -132,14 +175,6 @@ def shift_positions(
     return positions, (positions >= starts) & (positions < ends)
 
 
-def _pick(arguments: list[Any], starts: np.ndarray, ends: np.ndarray, *, is_last: bool, ignores_nulls: bool) -> Any:
-    """Compute first_value, last_value or nth_value."""
-    values, *number = arguments
-    numbers = None if is_last else to_numbers(number[0]) if number else 1
-    positions, is_found = pick_positions(numbers, starts, ends, to_mask(values.is_valid()) if ignores_nulls else None)
-    return _take([values], positions, ~is_found)
-
-
 def pick_positions(
     numbers: np.ndarray | int | None, starts: np.ndarray, ends: np.ndarray, counted: np.ndarray | None
 ) -> tuple[np.ndarray, np.ndarray]:
@@ -174,7 +209,7 @@ def _without_string_views(kind: Any) -> Any:
     """Return the Arrow type with string views replaced by strings. Arrow's take does not support views."""
     if pa.types.is_list(kind):
         return pa.list_(_without_string_views(kind.value_type))
-    return pa.string() if kind == pa.string_view() else kind
+    return pa.large_string() if kind == pa.string_view() else kind
 
 
 def find_ntiles(counts: Any, starts: np.ndarray, ends: np.ndarray) -> Any:

@@ -26,6 +26,7 @@ import msgspec
 from cratepy.errors import CrateError
 from cratepy.execution.engine.rewrite.sort_keys import with_key_columns
 from cratepy.execution.engine.window.calendar_frames import list_calendar_measures, without_calendar
+from cratepy.execution.engine.window.frame_functions import VALUE_FUNCTIONS
 from cratepy.functions.aggregate.frame_aggregates import BITWISE_AGGREGATES, FLOAT_AGGREGATES, is_numpy_aggregate
 from cratepy.functions.aggregate.moments import DISPERSIONS, SHIFT_INVARIANT, keep_bigint
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
@@ -63,9 +64,10 @@ EVALUATOR_PREFIX: Final = "_evaluate_"
 #: The prefix of the name of a moving aggregate that collects its frames as lists. Its last argument is the frame's
 #: size.
 GATHERING_PREFIX: Final = "_gather_"
+#: The prefix of the name of a function that needs no first stage (:mod:`.batched_windows`).
+BATCHED_PREFIX: Final = "_batched_"
 #: For each function, the index of the argument that is a number of rows.
 _COUNT_ARGUMENTS: Final = {"lag": 1, "lead": 1, "nth_value": 1, "ntile": 0}
-_VALUE_FUNCTIONS: Final = frozenset({"first_value", "last_value", "nth_value"})
 #: The engine searches the whole frame again for each row when these ignore NULLs.
 _FRAME_END_FUNCTIONS: Final = frozenset({"first_value", "last_value"})
 _PARTITION_START: Final = FrameBound("unbounded_preceding")
@@ -84,6 +86,8 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
     def is_split(item: Item) -> bool:
         window = item.expression
         assert isinstance(window, Window)
+        if window.function.startswith(BATCHED_PREFIX):
+            return False
         if (_is_running_statistic(window) or is_numeric_sum(window)) and not window.has_irregular_frame:
             return not prefers_streaming
         if window.has_irregular_frame or _is_moving_aggregate(window) or not _engine_takes_arguments(window, context):
@@ -149,7 +153,7 @@ def is_numeric_sum(window: Window) -> bool:
     return window.function in ("sum", "avg") and is_text(window.arguments[0].type)
 
 
-def _moving_arguments(window: Window) -> list[Expression]:
+def to_frame_arguments(window: Window) -> list[Expression]:
     """Return a moving aggregate's arguments in the form that ``aggregate_frames`` takes: NULL where the FILTER is not
     true.
     """
@@ -215,11 +219,11 @@ def _split_into_stages(
             is_aggregate = is_numpy_aggregate(window.function, window.type)
         if is_aggregate and gathers_frames and can_stream(window):
             keys = window.partition_by, window.order_by, window.frame
-            arguments = (*_moving_arguments(window), measure(Window("count", (), BIGINT, *keys)))
+            arguments = (*to_frame_arguments(window), measure(Window("count", (), BIGINT, *keys)))
             second.append(Item(item.id, "", Window(GATHERING_PREFIX + window.function, arguments, window.type, *keys)))
             continue
-        partition = tuple(map(_to_sort_key, window.partition_by))
-        has_frame = is_aggregate or window.has_irregular_frame or window.function in _VALUE_FUNCTIONS
+        partition = tuple(map(to_sort_key, window.partition_by))
+        has_frame = is_aggregate or window.has_irregular_frame or window.function in VALUE_FUNCTIONS
         frame = (window.frame or _DEFAULT_FRAME) if has_frame else _WHOLE_PARTITION
         positions: list[Expression] = [measure(Window("row_number", (), BIGINT, partition, window.order_by))]
         if frame.zone:
@@ -231,7 +235,7 @@ def _split_into_stages(
             ):
                 written = None if window.frame is None else counted
                 positions.append(measure(Window("count", (), BIGINT, partition, window.order_by, written)))
-        given = _moving_arguments(window) if is_aggregate else list(window.arguments)
+        given = to_frame_arguments(window) if is_aggregate else list(window.arguments)
         if window.has_irregular_frame:
             # The rank and the count up to the last peer delimit the row's group.
             given.append(window.filter or Literal(True, BOOLEAN))
@@ -248,7 +252,7 @@ def _split_into_stages(
     return WindowCalculation(WindowCalculation(relation.child, tuple(first)), tuple(second))
 
 
-def _to_sort_key(key: Expression) -> Expression:
+def to_sort_key(key: Expression) -> Expression:
     """Return the sort key for a partition key, so that both stages distinguish the same partitions."""
     if key.type.kind not in SORTED_BY:
         return key

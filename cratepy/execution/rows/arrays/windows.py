@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Sequence
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy.execution.engine.window.sorted_layout import Layout, rank_rows, spans_partition
 from cratepy.execution.engine.window.window_evaluators import find_ntiles, pick_positions, shift_positions
 from cratepy.execution.rows.arrays.aggregates import EXACT_SUM_MAX, bound_sum, compile_aggregate
 from cratepy.execution.rows.arrays.expressions import (
@@ -29,9 +30,7 @@ from cratepy.execution.rows.arrays.expressions import (
 )
 from cratepy.execution.rows.arrays.groups import Groups, encode_key
 from cratepy.execution.rows.arrays.ordering import (
-    find_run_starts,
     has_negative_zero,
-    measure_runs,
     require_order,
     sort_rows,
     to_sort_columns,
@@ -54,41 +53,9 @@ _DEFAULT_FRAME: Final = WindowFrame("range", FrameBound("unbounded_preceding"), 
 _DISTANCE_MAX: Final = 2**60
 
 
-class _Runs:
-    """The runs of sorted rows that are equal in some columns: the partitions, or the peers."""
-
-    def __init__(self, columns: Sequence[np.ndarray], count: int) -> None:
-        changes: np.ndarray = np.zeros(count - 1, bool)
-        for column in columns:
-            changes |= column[1:] != column[:-1]
-        #: The first row of each run, and its number of rows.
-        self.firsts = find_run_starts(changes)
-        self.sizes = measure_runs(self.firsts, count)
-        #: For each row, the first row of its run and the row after its last.
-        self.starts, self.ends = self.firsts.repeat(self.sizes), (self.firsts + self.sizes).repeat(self.sizes)
-
-    @cached_property
-    def numbers(self) -> np.ndarray:
-        """Return the number of each row's run."""
-        return np.arange(len(self.firsts)).repeat(self.sizes)
-
-
-class _Layout:
-    """The partitions and peers of at least one sorted row."""
-
-    def __init__(self, partition: Sequence[np.ndarray], order: Sequence[np.ndarray], count: int) -> None:
-        self._partition, self.order = partition, order
-        self.positions = np.arange(count)
-        self.partitions = _Runs(partition, count)
-
-    @cached_property
-    def peers(self) -> _Runs:
-        return _Runs([*self._partition, *self.order], len(self.positions))
-
-
-_Function = Callable[[VectorBatch, _Layout], Vector]
+_Function = Callable[[VectorBatch, Layout], Vector]
 #: Returns the first row of each row's frame, and the row after its last.
-_FindFrames = Callable[[_Layout, StatementContext], tuple[np.ndarray, np.ndarray]]
+_FindFrames = Callable[[Layout, StatementContext], tuple[np.ndarray, np.ndarray]]
 
 
 def compile_windows(items: Sequence[Item]) -> list[Callable[[VectorBatch], VectorBatch]]:
@@ -119,14 +86,14 @@ def _compile_step(windows: dict[int, Window]) -> Callable[[VectorBatch], VectorB
     def step(batch: VectorBatch) -> VectorBatch:
         if not batch.count:
             for find_frames in frames:  # An invalid offset is an error even without rows.
-                find_frames(_Layout([], [np.zeros(1, np.int64)], 1), batch.execution.context)
+                find_frames(Layout([], [np.zeros(1, np.int64)], 1), batch.execution.context)
             return VectorBatch(batch.columns | empty, 0, batch.execution)
         by_key = [to_sort_columns(compute(batch), key) for compute, key in computes]
         partition, order = [*itertools.chain(*by_key[:split])], [*itertools.chain(*by_key[split:])]
         if (rows := sort_rows(partition + order)) is not None:
             batch = batch.take(rows)
             partition, order = [vector.take(rows) for vector in partition], [vector.take(rows) for vector in order]
-        layout = _Layout(partition, order, batch.count)
+        layout = Layout(partition, order, batch.count)
         added = {column_id: function(batch, layout) for column_id, function in functions}
         return VectorBatch(batch.columns | added, batch.count, batch.execution)
 
@@ -146,43 +113,16 @@ def _compile_function(window: Window) -> _Function:
             )
         case name if window_of(name) is not None:
             dtype = DTYPES[window.type.kind]
-            return lambda _, layout: Vector(_rank_rows(name, layout).astype(dtype))
-    if _spans_partition(window):
+            return lambda _, layout: Vector(rank_rows(name, layout).astype(dtype))
+    if spans_partition(window):
         reduce = compile_aggregate(Aggregate(window.function, window.arguments, window.type, filter=window.filter))
 
-        def aggregate_partitions(batch: VectorBatch, layout: _Layout) -> Vector:
+        def aggregate_partitions(batch: VectorBatch, layout: Layout) -> Vector:
             runs = layout.partitions
             return reduce(batch, Groups(runs.numbers, runs.sizes)).repeat(runs.sizes)
 
         return aggregate_partitions
     return _compile_frame_aggregate(window)
-
-
-def _spans_partition(window: Window) -> bool:
-    """Return True if the frame of every row is its whole partition."""
-    if window.frame is None:
-        return not window.order_by
-    return window.frame.start.kind == "unbounded_preceding" and window.frame.end.kind == "unbounded_following"
-
-
-def _rank_rows(name: str, layout: _Layout) -> np.ndarray:
-    """Compute one of the functions that depend only on a row's position in its partition."""
-    starts, ends = layout.partitions.starts, layout.partitions.ends
-    ranks: np.ndarray
-    match name:
-        case "row_number":
-            ranks = layout.positions - starts + 1
-        case "rank":
-            ranks = layout.peers.starts - starts + 1
-        case "dense_rank":
-            ranks = layout.peers.numbers - layout.peers.numbers.take(starts) + 1
-        case "percent_rank":
-            ranks = (layout.peers.starts - starts) / np.maximum(ends - starts - 1, 1)
-        case "cume_dist":
-            ranks = (layout.peers.ends - starts) / (ends - starts)
-        case _:
-            raise NeedsEngine
-    return ranks
 
 
 def _compile_shift(window: Window) -> _Function:
@@ -193,7 +133,7 @@ def _compile_shift(window: Window) -> _Function:
     compute_defaults = compile_expression(rest[1]) if len(rest) > 1 else None
     direction = np.int64(1 if window.function == "lead" else -1)
 
-    def shift(batch: VectorBatch, layout: _Layout) -> Vector:
+    def shift(batch: VectorBatch, layout: Layout) -> Vector:
         values, offsets, runs = compute_values(batch), compute_offsets(batch), layout.partitions
         counted = values.valid_mask() if window.ignores_nulls else None
         rows, is_found = shift_positions(offsets.values * direction, runs.starts, runs.ends, counted)
@@ -209,7 +149,7 @@ def _compile_pick(window: Window) -> _Function:
     require_same_type([window, window.arguments[0]])
     (compute_values, *compute_numbers), find_frames = map(compile_expression, window.arguments), _compile_frames(window)
 
-    def pick(batch: VectorBatch, layout: _Layout) -> Vector:
+    def pick(batch: VectorBatch, layout: Layout) -> Vector:
         values, (starts, ends) = compute_values(batch), find_frames(layout, batch.execution.context)
         counted = values.valid_mask() if window.ignores_nulls else None
         numbers: np.ndarray | int | None = None if window.function == "last_value" else 1
@@ -228,7 +168,7 @@ def _compile_frames(window: Window) -> _FindFrames:
     frame = window.frame or _DEFAULT_FRAME
     first, last = _compile_offset(frame.start, window), _compile_offset(frame.end, window)
 
-    def find_frames(layout: _Layout, context: StatementContext) -> tuple[np.ndarray, np.ndarray]:
+    def find_frames(layout: Layout, context: StatementContext) -> tuple[np.ndarray, np.ndarray]:
         before, after, runs = first(context), last(context), layout.partitions
         if before is not None and after is not None and before > after:
             raise NeedsEngine
@@ -265,7 +205,7 @@ def _compile_offset(bound: FrameBound, window: Window) -> Callable[[StatementCon
     return compute
 
 
-def _find_bounds(layout: _Layout, unit: str, offset: int, *, is_end: bool) -> np.ndarray:
+def _find_bounds(layout: Layout, unit: str, offset: int, *, is_end: bool) -> np.ndarray:
     """Return the first row at this distance from each row, or the row after the last, in any partition."""
     if unit == "rows":
         return layout.positions + (offset + is_end)
@@ -311,7 +251,7 @@ def _compile_frame_aggregate(window: Window) -> _Function:
     compute, find_frames = compile_for_some_rows(arguments[0]), _compile_frames(window)
     test = compile_condition(window.filter or Literal(True, BOOLEAN))
 
-    def aggregate(batch: VectorBatch, layout: _Layout) -> Vector:
+    def aggregate(batch: VectorBatch, layout: Layout) -> Vector:
         mask = test(batch)
         return reduce(
             compute(batch, mask).only_where(mask), *find_frames(layout, batch.execution.context), layout, batch
@@ -350,7 +290,7 @@ def _sum_running_floats(
     vector: Vector,
     starts: np.ndarray,
     ends: np.ndarray,
-    layout: _Layout,
+    layout: Layout,
     batch: VectorBatch,
     *,
     is_average: bool,

@@ -1,0 +1,38 @@
+"""Estimates whether an operator has enough rows to be computed on whole arrays, and whether those fit in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from cratepy.execution.engine.rewrite.join_sizes import JoinSizes
+from cratepy.model.plan.relations import Aggregation, WindowCalculation, output_columns
+from cratepy.support.records import dataclass
+
+#: With fewer rows, planning a kernel costs as much as it saves.
+HELD_ROWS_MIN: Final = 2_000
+#: The memory of the positions, codes and totals that a kernel makes for one row.
+WORK_ROW_BYTES: Final = 160
+_VALUE_BYTES: Final = 16
+#: The engine holds the rows twice, and a kernel may copy them twice more.
+_ROW_COPIES: Final = 4
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HeldRows:
+    """The estimates for one attempt to run a fragment."""
+
+    sizes: JoinSizes
+    #: This is 0 once an attempt has run out of memory.
+    memory_bytes: int
+    #: Estimates the size of a row of the inputs.
+    measure_row: Callable[[], int]
+    is_forced: bool
+
+    def are_many_and_fit(self, operator: Aggregation | WindowCalculation) -> bool:
+        """Return True if it pays to hold all input rows of the operator, and they are likely to fit."""
+        rows = self.sizes.count_rows(operator.child)
+        if rows < HELD_ROWS_MIN and not self.is_forced:
+            return False
+        row_bytes = self.measure_row() + _VALUE_BYTES * len(output_columns(operator))
+        return rows * (_ROW_COPIES * row_bytes + WORK_ROW_BYTES) < self.memory_bytes

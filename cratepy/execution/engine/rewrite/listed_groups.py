@@ -1,0 +1,68 @@
+"""Chooses the aggregates of many groups that a kernel computes from lists of their values.
+
+The engine keeps a hash table for each group of a DISTINCT aggregate, which takes kilobytes and tens of microseconds.
+It also keeps an object for each group of an aggregate that picks an interval. It collects lists for all groups at once,
+but they hold every row, so they are used only if the groups may be many and their rows fit in memory.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from cratepy.execution.engine.rewrite.held_rows import HeldRows
+from cratepy.functions.aggregate.aggregates import NATIVE_EQUALITY, NATIVE_ORDER
+from cratepy.model.plan.expressions import Aggregate, Expression
+from cratepy.model.plan.relations import Aggregation, Relation
+from cratepy.model.plan.walk import has_columns, map_expressions, map_relations, operators
+from cratepy.plan_analysis.volatility import is_constant
+from cratepy.types.arrow import is_text
+from cratepy.types.data_types import FLOAT_KINDS, TypeKind
+
+#: The prefix of the name of such an aggregate.
+LISTED_PREFIX: Final = "_listed_"
+#: The engine's cost for a group equals that of listing about this many rows.
+_GROUP_ROWS_MAX: Final = 200
+
+
+def list_groups(relation: Relation, held: HeldRows) -> Relation:
+    """Mark the aggregates that are faster on lists."""
+
+    def change(node: Relation) -> Relation:
+        if not isinstance(node, Aggregation) or not _has_slow_aggregate(node):
+            return node
+        are_few = 0 < node.likely_rows * _GROUP_ROWS_MAX < held.sizes.count_rows(node.child)
+        return node if are_few or not held.are_many_and_fit(node) else map_expressions(node, _mark)
+
+    return map_relations(relation, change) if any(map(_has_slow_aggregate, operators(relation))) else relation
+
+
+def _has_slow_aggregate(node: Relation) -> bool:
+    return isinstance(node, Aggregation) and bool(node.keys) and any(_is_slow(i.expression) for i in node.aggregates)
+
+
+def _mark(call: Expression) -> Expression:
+    return (
+        replace(call, function=LISTED_PREFIX + call.function)
+        if isinstance(call, Aggregate) and _is_slow(call)
+        else call
+    )
+
+
+def _is_slow(call: Expression) -> bool:
+    if not isinstance(call, Aggregate) or not call.arguments or not has_columns(value := call.arguments[0]):
+        return False
+    kind = value.type.kind
+    match call.function:
+        case "min" | "max":
+            return kind == TypeKind.INTERVAL and not call.order_by
+        case "count" if call.is_distinct:
+            # The engine counts distinct integers for all groups at once.
+            return (kind in NATIVE_EQUALITY or is_text(value.type)) and not value.type.is_integer
+        case "array_agg" | "string_agg" if call.is_distinct:
+            is_sorted_by_value = all(key.expression == value for key in call.order_by)
+            return (
+                kind in NATIVE_ORDER - FLOAT_KINDS and is_sorted_by_value and all(map(is_constant, call.arguments[1:]))
+            )
+    return False

@@ -1,0 +1,63 @@
+"""Finds the least or the n-th least value of each of many overlapping ranges of rows, without reading every range."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.execution.engine.search.order_codes import invert_order
+from cratepy.functions.aggregate.aggregates import NATIVE_ORDER
+from cratepy.functions.aggregate.frame_aggregates import Ranges, fold_frames
+from cratepy.functions.aggregate.interval_arrays import to_interval_order
+from cratepy.functions.kernel_utils import as_large_string
+from cratepy.functions.scalar.comparison_keys import comparison_keys_of_array
+from cratepy.storage.segment.row_order import find_order
+from cratepy.types.arrow import from_arrow
+from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
+from cratepy.types.ordering import order_key
+
+
+def sort_values(values: pa.Array, kind: DataType, *, is_descending: bool) -> np.ndarray:
+    """Return the positions of values without NULLs in SQL's order. Equal values keep theirs."""
+    rows = np.arange(len(values))
+    if len(values) < 2:
+        return rows
+    if kind.kind == TypeKind.INTERVAL:
+        columns = to_interval_order(values)
+    elif kind.kind in NATIVE_ORDER:
+        columns = [comparison_keys_of_array(values, kind) if kind.kind in FLOAT_KINDS else as_large_string(values)]
+    else:
+        keys = [order_key(value, kind) for value in from_arrow(values, kind)]
+        return np.array(sorted(range(len(keys)), key=keys.__getitem__, reverse=is_descending))
+    step = -1 if is_descending else 1
+    order = find_order([column.take(rows[::step]) for column in columns])
+    return rows if order is None else rows[::step].take(order)[::step]
+
+
+def find_extremes(order: np.ndarray, ranges: list[Ranges], check: Callable[[], None]) -> np.ndarray:
+    """Return the position in each frame that comes first in ``order``, or -1 for an empty frame."""
+    ranks = invert_order(order)[None]
+    best = np.min([fold_frames(ranks, np.minimum, len(order), *bounds, check)[0] for bounds in ranges], axis=0)
+    return np.asarray(np.append(order, -1).take(best))
+
+
+def select_ranks(ranks: np.ndarray, frames: Ranges, wanted: np.ndarray, check: Callable[[], None]) -> np.ndarray:
+    """Return the n-th least of each frame's ``ranks``. ``wanted`` has a column for each frame, and counts from 0.
+
+    Each step settles one bit of all results. It moves the rows without that bit in front of the others, and follows
+    each frame into the half that has its result (Claude and Navarro, "The Wavelet Matrix").
+    """
+    (starts, ends), found = frames, np.zeros_like(wanted)
+    for bit in reversed(range(len(ranks).bit_length())):
+        check()
+        is_low = ranks & (1 << bit) == 0
+        low_before: np.ndarray = np.append(0, is_low.cumsum())
+        first, last = low_before.take(starts), low_before.take(ends)
+        is_high = wanted >= last - first
+        found, wanted = 2 * found + is_high, wanted - is_high * (last - first)
+        starts = np.where(is_high, low_before[-1] + starts - first, first)
+        ends = np.where(is_high, low_before[-1] + ends - last, last)
+        ranks = np.concatenate([ranks.compress(is_low), ranks.compress(~is_low)])
+    return found

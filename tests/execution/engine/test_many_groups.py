@@ -1,0 +1,79 @@
+"""Compares the aggregates that kernels compute for all groups at once with the Python collectors."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.rendering import aggregates
+from cratepy.execution.engine.rewrite import held_rows
+from cratepy.functions.aggregate.collectors import make_collector
+from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Literal, SortKey
+from cratepy.model.plan.relations import Aggregation
+from cratepy.types.data_types import BIGINT, DOUBLE, INTERVAL, TEXT, array_of
+from cratepy.types.ordering import order_key
+from tests.execution.engine.mixed_rows import DAYS, FLAG, FLOAT, GROUP, HUGE, ID, MIXED, NUMBER, PRICE, SPAN, TIME, WORD
+from tests.execution.engine.tables import CONTEXT, TABLES, item, lit, rows
+
+ORDERED = (WORD, PRICE, NUMBER, TIME, DAYS, FLAG, HUGE)
+DIRECTIONS = ((False, False), (True, True))
+CALLS = [
+    *(Aggregate("count", (value,), BIGINT, True) for value in (*ORDERED, FLOAT)),
+    *(Aggregate(name, (SPAN,), INTERVAL) for name in ("sum", "_postgres_sum", "avg", "min", "max")),
+    *(Aggregate("median", (value,), DOUBLE) for value in (PRICE, HUGE, ID)),
+    *(
+        Aggregate(name, (SPAN, lit([0.3, None, 1.0], array_of(DOUBLE)), is_descending), array_of(INTERVAL))
+        for name in ("percentile_cont", "percentile_disc")
+        for is_descending in (FALSE, TRUE)
+    ),
+    *(
+        Aggregate("array_agg", (value,), array_of(value.type), True, order_by=(SortKey(value, *direction),))
+        for value in ORDERED
+        for direction in DIRECTIONS
+    ),
+    *(
+        Aggregate("array_agg", (ID,), array_of(ID.type), order_by=(SortKey(key, *direction), SortKey(ID)))
+        for key in (*ORDERED, FLOAT)
+        for direction in DIRECTIONS
+    ),
+    Aggregate("string_agg", (WORD, lit(",", TEXT)), TEXT, True, order_by=(SortKey(WORD),)),
+]
+
+
+@pytest.fixture(autouse=True)
+def _as_if_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(TABLES, MIXED.leaf.phase, MIXED)
+    monkeypatch.setattr(held_rows, "HELD_ROWS_MIN", 0)
+    monkeypatch.delattr(aggregates, "_python_kernel")
+
+
+def collect(call: Aggregate, group: list[Any]) -> Any:
+    def rank(row: Any, column: Any) -> Any:
+        return (True,) if (value := row[column.id - 1]) is None else (False, order_key(value, column.type))
+
+    if call.is_distinct:
+        group = [*{rank(row, call.arguments[0]): row for row in group}.values()]
+    for key in reversed(call.order_by):
+        group = sorted(group, key=lambda row: rank(row, key.expression), reverse=key.is_descending)
+    columns = ([a.value if isinstance(a, Literal) else row[a.id - 1] for row in group] for a in call.arguments)
+    return make_collector(call.function, tuple(argument.type for argument in call.arguments), call.type)(*columns)
+
+
+@pytest.mark.parametrize("condition", [None, FLAG, FALSE])
+def test_results(engine: Engine, condition: Any) -> None:
+    items = tuple(item(number, replace(call, filter=condition)) for number, call in enumerate(CALLS, 50))
+    found = rows(engine, Aggregation(MIXED.leaf, (item(40, GROUP),), items))
+    kept = [row for row in MIXED.rows if condition is None or (condition == FLAG and row[FLAG.id - 1])]
+    assert len(found) == len({row[1] for row in MIXED.rows})
+    for group, *results in found:
+        for call, result in zip(CALLS, results, strict=True):
+            assert result == collect(call, [row for row in kept if row[1] == group]), call
+
+
+@pytest.mark.parametrize(("groups", "is_listed"), [(0, True), (50, True), (0.5, False)])
+def test_only_many_groups_are_listed(engine: Engine, groups: float, is_listed: bool) -> None:
+    relation = Aggregation(MIXED.leaf, (item(40, GROUP),), (item(50, CALLS[0]),), likely_rows=groups)
+    assert ("DISTINCT" not in engine.explain(relation, [MIXED.given], CONTEXT)) == is_listed
