@@ -163,7 +163,7 @@ def test_the_separators_of_string_agg_are_counted(engine: Engine, expression: Ex
         run(engine, Aggregation(LEAF, (), (item(3, expression),)), numbers(ROWS))
 
 
-@pytest.mark.parametrize(("function", "result"), [("array_agg", array_of(INTEGER)), ("median", DOUBLE)])
+@pytest.mark.parametrize(("function", "result"), [("array_agg", array_of(INTEGER)), ("collect_set", array_of(INTEGER))])
 def test_a_window_function_may_not_collect_all_rows_for_each_row(engine: Engine, function: str, result: Any) -> None:
     relation = WindowCalculation(LEAF, (item(3, Window(function, (N,), result)),))
     assert len(rows_of(engine, relation, numbers(100))) == 100

@@ -21,8 +21,9 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import BIGINT, DOUBLE
 
 DISPERSIONS: Final = frozenset({"variance", "var_samp", "stddev_pop", "stddev_samp"})
+COVARIANCES: Final = frozenset({"covar_pop", "covar_samp", "_covariance"})
 #: The aggregates whose result stays the same if a constant is added to an argument.
-SHIFT_INVARIANT: Final = DISPERSIONS | {"corr", "covar_pop", "covar_samp", "_covariance", "_mean_offset"}
+SHIFT_INVARIANT: Final = DISPERSIONS | COVARIANCES | {"corr", "_mean_offset"}
 #: The partial aggregates that add digits to a mean. A merge can do without them.
 MEAN_REFINEMENTS: Final = ("_origin", "_mean_offset")
 #: A double holds any bigint without these bits exactly.
@@ -47,6 +48,23 @@ def split_numbers(numbers: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         return numbers.astype(np.float64), np.zeros(len(numbers))
     high: np.ndarray = numbers.astype(np.float64)
     return high, ((numbers & ~LOW_BITS).astype(np.float64) - high) + (numbers & LOW_BITS)
+
+
+def find_covariances(first: Any, second: Any, *, is_sample: bool) -> Any:
+    """Return the covariance of the two lists of numbers of each group. Pairs with a NULL do not count."""
+    is_paired = to_mask(first.flatten().is_valid()) & to_mask(second.flatten().is_valid())
+    groups = np.arange(len(first)).repeat(to_numbers(first.value_lengths()))[is_paired]
+    counts = np.bincount(groups, minlength=len(first))
+    origins = (counts.cumsum() - counts).repeat(counts)
+
+    def find_deviations(lists: Any) -> Any:
+        high, low = split_numbers(to_numbers(lists.flatten())[is_paired])
+        offsets = (high - high[origins]) + (low - low[origins])
+        return offsets - (np.bincount(groups, offsets, len(counts)) / counts).repeat(counts)
+
+    with np.errstate(all="ignore"):
+        products = np.bincount(groups, find_deviations(first) * find_deviations(second), len(counts))
+        return pa.array(products / (counts - is_sample), mask=counts <= is_sample)
 
 
 class _Parts:

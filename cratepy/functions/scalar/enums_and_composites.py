@@ -10,11 +10,17 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import FunctionUnknown
+from cratepy.functions.kernel_utils import PartialResult, leave_nulls
+from cratepy.functions.scalar.value_texts import find_text_writer
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.functions.sliced_kernels import in_slices
+from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import IDENTICAL_KINDS, DataType, TypeKind
 from cratepy.types.ordering import order_key
+from cratepy.types.string_arrays import concatenate, null_matches
 from cratepy.types.user_type_values import format_composite, parse_composite
 
+_PLAIN_FIELDS: Final = IDENTICAL_KINDS | {TypeKind.UUID}
 _COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
 #: Added to exponents, so that they are positive and have seven digits.
 _EXPONENT_BIAS: Final = 5_000_000
@@ -76,6 +82,29 @@ def _enum_range(labels: list[str], *ends: str | None) -> list[str]:
     return labels[labels.index(first) if first in labels else None : labels.index(last) + 1 if last in labels else None]
 
 
+def _row_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    """Return the kernel that builds rows of plain values, as ``count(DISTINCT (a, b))`` needs them."""
+    fields = [field.type for field in result.attributes]
+    if [kind.kind for kind in arguments] != [kind.kind for kind in fields]:
+        return None
+    writers = [write for kind in arguments if kind.kind in _PLAIN_FIELDS and (write := find_text_writer(kind))]
+
+    def format_field(write: Callable[..., Any], kind: DataType, values: pa.Array) -> pa.Array:
+        texts = concatenate(write(values), "+00") if kind.kind == TypeKind.TIMESTAMPTZ else write(values)
+        if not kind.is_integer:
+            # Escapes and unusual white space are left to the row function.
+            texts = null_matches(texts, r'["\\\pC]|[^ \PZ]')
+            texts = pc.if_else(pc.match_substring_regex(texts, "^$|[ (),]"), concatenate('"', texts, '"'), texts)
+        return pc.if_else(values.is_null(), "", texts)
+
+    def kernel(*arrays: pa.Array) -> PartialResult:
+        return leave_nulls(
+            concatenate("(", concatenate(*map(format_field, writers, fields, arrays), separator=","), ")")
+        )
+
+    return in_slices(kernel) if len(writers) == len(arguments) > 0 else None
+
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_sort_text",
@@ -87,6 +116,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="_row",
         signatures=signatures("V... -> C"),
         row_of=lambda _arguments, result: lambda *parts: format_composite(parts, result),
+        arrow=_row_kernel,
         takes_null=True,
     ),
     Declaration(

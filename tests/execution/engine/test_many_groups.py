@@ -11,12 +11,27 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.rendering import aggregates
 from cratepy.execution.engine.rewrite import held_rows
 from cratepy.functions.aggregate.collectors import make_collector
-from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Literal, SortKey
+from cratepy.functions.scalar.enums_and_composites import DECLARATIONS
+from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Cast, Literal, SortKey
 from cratepy.model.plan.relations import Aggregation
-from cratepy.types.data_types import BIGINT, DOUBLE, INTERVAL, TEXT, array_of
+from cratepy.types.arrow import to_arrow
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    DATE,
+    DOUBLE,
+    INTERVAL,
+    TEXT,
+    TIMESTAMP,
+    TIMESTAMPTZ,
+    array_of,
+    row_of,
+)
 from cratepy.types.ordering import order_key
+from cratepy.types.user_type_values import format_composite
 from tests.execution.engine.mixed_rows import DAYS, FLAG, FLOAT, GROUP, HUGE, ID, MIXED, NUMBER, PRICE, SPAN, TIME, WORD
-from tests.execution.engine.tables import CONTEXT, TABLES, item, lit, rows
+from tests.execution.engine.tables import CONTEXT, TABLES, item, lit, ordered, rows
+from tests.execution.engine.window.test_batched_windows import nearly
 
 ORDERED = (WORD, PRICE, NUMBER, TIME, DAYS, FLAG, HUGE)
 DIRECTIONS = ((False, False), (True, True))
@@ -77,3 +92,23 @@ def test_results(engine: Engine, condition: Any) -> None:
 def test_only_many_groups_are_listed(engine: Engine, groups: float, is_listed: bool) -> None:
     relation = Aggregation(MIXED.leaf, (item(40, GROUP),), (item(50, CALLS[0]),), likely_rows=groups)
     assert ("DISTINCT" not in engine.explain(relation, [MIXED.given], CONTEXT)) == is_listed
+
+
+def test_covariances_agree_with_those_of_the_engine(engine: Engine) -> None:
+    ids, huge = (Cast(value, DOUBLE, is_implicit=True) for value in (ID, HUGE))
+    calls = Aggregate("covar_samp", (ids, FLOAT), DOUBLE, filter=FLAG), Aggregate("covar_pop", (huge, ids), DOUBLE)
+    relation = Aggregation(MIXED.leaf, (item(40, GROUP),), tuple(map(item, (50, 51), calls)))
+    assert "covar" not in engine.explain(relation, [MIXED.given], CONTEXT)
+    expected = ordered(rows(engine, replace(relation, likely_rows=0.5)))
+    assert [*map(list, ordered(rows(engine, relation)))] == [*map(nearly, expected)]
+
+
+def test_the_kernel_for_distinct_rows_writes_them_as_the_row_function_does() -> None:
+    kinds = (TEXT, BIGINT, TIMESTAMP, TIMESTAMPTZ, DATE, BOOLEAN)
+    texts = ["", "NULL", "a b", *map(chr, (*range(1, 256), 0x2003, 0x2028, 0x3000))]
+    given = [(None,) * 6, *((text, -n, n * 500, -n * 10**9, n * 86_400_000, n > 9) for n, text in enumerate(texts))]
+    (declaration,) = (found for found in DECLARATIONS if found.name == "_row")
+    found = declaration.arrow(kinds, row_of(kinds))(*map(to_arrow, map(list, zip(*given, strict=True)), kinds))
+    assert not found.needs_fallback[:4].any()
+    for row, text, is_left in zip(given, found.values.to_pylist(), found.needs_fallback, strict=True):
+        assert is_left or text == format_composite(row, row_of(kinds))

@@ -76,7 +76,13 @@ from cratepy.functions.aggregate.interval_arrays import (
     join_interval_sums,
     split_intervals,
 )
-from cratepy.functions.aggregate.moments import MOMENT_MERGERS, SHIFT_INVARIANT, keep_bigint
+from cratepy.functions.aggregate.moments import (
+    COVARIANCES,
+    MOMENT_MERGERS,
+    SHIFT_INVARIANT,
+    find_covariances,
+    keep_bigint,
+)
 from cratepy.functions.aggregate.numeric_sums import PARTS, join_sums, split_numerics
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.kernel_utils import to_numbers
@@ -402,24 +408,29 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
 
 def _render_listed(expression: Aggregate, ctx: RenderContext) -> str:
     """Render an aggregate that :mod:`cratepy.execution.engine.rewrite.listed_groups` has chosen."""
+
+    def call_with_lists(key: Any, make: Callable[[], Callable[..., Any]], *values: Expression) -> str:
+        kinds, condition = [to_list_type(value.type) for value in values], _render_filter(expression, ctx)
+        name = ctx.add_kernel(
+            (expression.function, expression.type, key, *kinds), make, kinds, arrow_type(expression.type)
+        )
+        return f"{name}({', '.join(f'array_agg({render_accounted(value, ctx)}){condition}' for value in values)})"
+
+    if expression.function in COVARIANCES:
+        kernel = partial(find_covariances, is_sample=expression.function == "covar_samp")
+        return call_with_lists(None, lambda: kernel, *map(keep_bigint, expression.arguments))
     value = expression.arguments[0]
-    value = comparison_key(value) if expression.function == "count" else value
+    if expression.function == "count":
+        return call_with_lists(None, lambda: count_distinct_values, comparison_key(value))
     constants = _find_constants(expression, ctx)
+    collect = _make_list_kernel(expression, constants, ctx, drops_duplicates=False)
+    if expression.function in ("min", "max"):
+        return call_with_lists(None, lambda: collect, value)
     order = (*expression.order_by, SortKey(value))[0]
     direction = order.is_descending, order.nulls_first
-
-    def make() -> Callable[..., Any]:
-        if expression.function == "count":
-            return count_distinct_values
-        collect = _make_list_kernel(expression, constants, ctx, drops_duplicates=False)
-        return (
-            collect if expression.function in ("min", "max") else lambda lists: collect(sort_distinct(direction, lists))
-        )
-
-    kind = to_list_type(value.type)
-    key = (LISTED_PREFIX, expression.function, value.type, repr(constants), direction)
-    name = ctx.add_kernel(key, make, [kind], arrow_type(expression.type))
-    return f"{name}(array_agg({render_accounted(value, ctx)}){_render_filter(expression, ctx)})"
+    return call_with_lists(
+        (constants, direction), lambda: lambda lists: collect(sort_distinct(direction, lists)), value
+    )
 
 
 def _find_constants(call: Aggregate | Window, ctx: RenderContext) -> tuple[Any, ...] | None:

@@ -1,8 +1,8 @@
 """Chooses the aggregates of many groups that a kernel computes from lists of their values.
 
 The engine keeps a hash table for each group of a DISTINCT aggregate, which takes kilobytes and tens of microseconds.
-It also keeps an object for each group of an aggregate that picks an interval. It collects lists for all groups at once,
-but they hold every row, so they are used only if the groups may be many and their rows fit in memory.
+It also keeps an object for each group of a covariance or of the extreme of intervals. It collects lists for all groups
+at once, but they hold every row, so they are used only if the groups may be many and their rows fit in memory.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from cratepy.execution.engine.rewrite.held_rows import HeldRows
 from cratepy.functions.aggregate.aggregates import NATIVE_EQUALITY, NATIVE_ORDER
+from cratepy.functions.aggregate.moments import COVARIANCES
 from cratepy.model.plan.expressions import Aggregate, Expression
 from cratepy.model.plan.relations import Aggregation, Relation
 from cratepy.model.plan.walk import has_columns, map_expressions, map_relations, operators
@@ -57,6 +58,8 @@ def _is_slow(call: Expression) -> bool:
     match call.function:
         case "min" | "max":
             return kind == TypeKind.INTERVAL and not call.order_by
+        case name if name in COVARIANCES:
+            return has_columns(call.arguments[1]) and not call.order_by
         case "count" if call.is_distinct:
             # The engine counts distinct integers for all groups at once.
             return (kind in NATIVE_EQUALITY or is_text(value.type)) and not value.type.is_integer
