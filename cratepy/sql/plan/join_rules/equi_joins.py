@@ -9,10 +9,22 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cratepy.model.plan.expressions import TRUE, Call, Column, Expression, SortKey, Window, conjuncts, disjuncts
-from cratepy.model.plan.relations import Filter, Item, Join, Relation, WindowCalculation
-from cratepy.model.plan.walk import conjunction, disjunction, item_reference, with_items
+from cratepy.model.plan.expressions import (
+    TRUE,
+    Call,
+    Column,
+    Expression,
+    OuterColumn,
+    SortKey,
+    Window,
+    conjuncts,
+    disjuncts,
+)
+from cratepy.model.plan.relations import Apply, Filter, Item, Join, Relation, WindowCalculation, output_columns
+from cratepy.model.plan.walk import conjunction, disjunction, item_reference, map_relations, substitute, with_items
 from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.volatility import is_volatile
+from cratepy.sql.plan.decorrelation import localize_outer_columns
 from cratepy.sql.plan.join_rules.conditions import LEFT, RIGHT, Sides, is_null, negate
 from cratepy.sql.plan.join_rules.context import Marked, RuleContext
 from cratepy.sql.plan.join_rules.expansion import find_expansion
@@ -22,6 +34,8 @@ from cratepy.types.data_types import BOOLEAN
 
 def hash_null_matches(join: Relation, context: RuleContext) -> Relation | None:
     """Rewrite equalities that match NULLs as ordinary ones. The engine does that only for two plain columns."""
+    if isinstance(join, Apply):
+        return _hash_correlated_null_matches(join, context)
     if not isinstance(join, Join):
         return None
     kept: list[Expression] = []
@@ -37,6 +51,30 @@ def hash_null_matches(join: Relation, context: RuleContext) -> Relation | None:
     if not added or not context.has_many_pairs(replace(join, condition=conjunction(kept))):
         return None
     return context.with_key_columns(replace(join, condition=conjunction([*added, *kept])), join)
+
+
+def _hash_correlated_null_matches(apply: Apply, context: RuleContext) -> Relation | None:
+    """Rewrite such equalities in the filters of a subquery, which the engine turns into joins."""
+    outer = {column.id: OuterColumn(column.id, column.name, column.type) for column in output_columns(apply.left)}
+
+    def change(rows: Relation) -> Relation:
+        if not isinstance(rows, Filter):
+            return rows
+        join = Join("semi", apply.left, rows.child, None)
+        kept: list[Expression] = []
+        added: list[Expression] = []
+        for term in conjuncts(localize_outer_columns(rows.predicate, frozenset(outer))):
+            key = Sides(join).find_key(term)
+            if key is None or not key.matches_null or may_fail(term) or is_volatile(term):
+                kept.append(term)
+            else:
+                added += [part.as_term() for part in key.without_nulls()]
+        if not added or not context.has_many_pairs(replace(join, condition=conjunction(kept))):
+            return rows
+        return Filter(rows.child, substitute(conjunction([*added, *kept]), outer))
+
+    right = map_relations(apply.right, change)
+    return None if right == apply.right else replace(apply, right=right)
 
 
 def hash_alternatives(join: Relation, context: RuleContext) -> Relation | None:
