@@ -18,7 +18,8 @@ from tests.fuzz.dashboards.checking import DashboardChecker
 from tests.fuzz.fuzzer import DASHBOARDS, OPERANDS, SAMPLES, SCALARS, TYPED, Fuzzer
 from tests.fuzz.report import COLD_STATEMENTS, STATEMENTS
 from tests.fuzz.sampling import find_problem
-from tests.fuzz.servers import postgres_dsn
+from tests.fuzz.servers import SMALL_BATCHES, postgres_dsn
+from tests.fuzz.tables import ROWS_MAX
 from tests.named_limits import limits
 
 pytestmark = pytest.mark.processes
@@ -103,6 +104,14 @@ def test_every_join_rule_fires_and_keeps_the_answers(fuzzer: Fuzzer) -> None:
 
 
 @pytest.mark.long
+def test_the_node_with_small_batches_batches_the_windows_of_the_largest_tables(fuzzer: Fuzzer) -> None:
+    session = fuzzer.servers.connect(SMALL_BATCHES, name="windows", schema="windows")
+    session.do("SET closed_access_paths = 'few_rows, small_batches'")
+    for rows, operator in ((ROWS_MAX, " WindowAgg:"), (7, " BoundedWindowAgg:")):
+        query = f"EXPLAIN ANALYZE SELECT rank() OVER (PARTITION BY n % 2 ORDER BY n) FROM generate_series(1, {rows}) n"
+        assert operator in str(session.read(query))
+
+
 def test_half_of_the_small_tables_are_cold_in_two_of_three_sessions(fuzzer: Fuzzer) -> None:
     assert_no_failures(fuzzer, "nested", range(560, 630))
     assert fuzzer.counts[COLD_STATEMENTS] > 30

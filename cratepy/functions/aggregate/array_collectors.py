@@ -104,8 +104,6 @@ def find_array_collector(name: str, types: Types, result: DataType, constants: C
         case "percentile" | "median" if pa.types.is_decimal(arrow_type(types[0])):
             of_doubles = _median if name == "median" else _make_percentile(constants[0], result)
             return lambda lists: of_doubles(_to_doubles(lists))
-        case "min" | "max" if kind == TypeKind.INTERVAL:
-            return partial(_find_percentiles, 0.0, name == "max", result, is_continuous=False)
         case "percentile_cont" | "percentile_disc" if kind in NATIVE_ORDER or kind == TypeKind.INTERVAL:
             return partial(
                 _find_percentiles, constants[0], constants[1], result, is_continuous=name == "percentile_cont"

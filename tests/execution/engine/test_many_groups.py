@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -21,15 +22,32 @@ from cratepy.types.data_types import (
     DATE,
     DOUBLE,
     INTERVAL,
+    NUMERIC,
     TEXT,
     TIMESTAMP,
     TIMESTAMPTZ,
     array_of,
     row_of,
 )
+from cratepy.types.numeric_bounds import bounded_result
 from cratepy.types.ordering import order_key
 from cratepy.types.user_type_values import format_composite
-from tests.execution.engine.mixed_rows import DAYS, FLAG, FLOAT, GROUP, HUGE, ID, MIXED, NUMBER, PRICE, SPAN, TIME, WORD
+from tests.execution.engine.mixed_rows import (
+    DAYS,
+    FLAG,
+    FLOAT,
+    GROUP,
+    HUGE,
+    ID,
+    MIXED,
+    NUMBER,
+    PRICE,
+    SMALL,
+    SPAN,
+    TIME,
+    WORD,
+    WORDS,
+)
 from tests.execution.engine.tables import CONTEXT, TABLES, item, lit, ordered, rows
 from tests.execution.engine.window.test_batched_windows import nearly
 
@@ -38,6 +56,7 @@ DIRECTIONS = ((False, False), (True, True))
 CALLS = [
     *(Aggregate("count", (value,), BIGINT, True) for value in (*ORDERED, FLOAT)),
     *(Aggregate(name, (SPAN,), INTERVAL) for name in ("sum", "_postgres_sum", "avg", "min", "max")),
+    *(Aggregate("any_value", (value,), value.type) for value in (SPAN, WORDS)),
     *(Aggregate("median", (value,), DOUBLE) for value in (PRICE, HUGE, ID)),
     *(
         Aggregate(name, (SPAN, lit([0.3, None, 1.0], array_of(DOUBLE)), is_descending), array_of(INTERVAL))
@@ -94,11 +113,15 @@ def test_only_many_groups_are_listed(engine: Engine, groups: float, is_listed: b
     assert ("DISTINCT" not in engine.explain(relation, [MIXED.given], CONTEXT)) == is_listed
 
 
-def test_covariances_agree_with_those_of_the_engine(engine: Engine) -> None:
+def test_covariances_and_distinct_sums_agree_with_those_of_the_engine(engine: Engine) -> None:
     ids, huge = (Cast(value, DOUBLE, is_implicit=True) for value in (ID, HUGE))
     calls = Aggregate("covar_samp", (ids, FLOAT), DOUBLE, filter=FLAG), Aggregate("covar_pop", (huge, ids), DOUBLE)
-    relation = Aggregation(MIXED.leaf, (item(40, GROUP),), tuple(map(item, (50, 51), calls)))
-    assert "covar" not in engine.explain(relation, [MIXED.given], CONTEXT)
+    calls += Aggregate("sum", (SMALL,), BIGINT, True, FLAG), Aggregate("avg", (SMALL,), DOUBLE, True, FLAG)
+    calls += tuple(
+        Aggregate(name, (PRICE,), bounded_result(name, (PRICE.type,), NUMERIC), True) for name in ("sum", "avg")
+    )
+    relation = Aggregation(MIXED.leaf, (item(40, GROUP),), tuple(map(item, range(50, 60), calls)))
+    assert not re.search("covar|DISTINCT", engine.explain(relation, [MIXED.given], CONTEXT))
     expected = ordered(rows(engine, replace(relation, likely_rows=0.5)))
     assert [*map(list, ordered(rows(engine, relation)))] == [*map(nearly, expected)]
 

@@ -50,7 +50,7 @@ from cratepy.execution.engine.rendering.string_copies import TextCopy
 from cratepy.execution.engine.rewrite.keyed_operators import key_order
 from cratepy.execution.engine.rewrite.listed_groups import LISTED_PREFIX
 from cratepy.execution.engine.window.batched_windows import find_distances
-from cratepy.execution.engine.window.frame_functions import FrameFunction
+from cratepy.execution.engine.window.frame_functions import FrameFunction, evaluate_lists
 from cratepy.execution.engine.window.window_evaluators import (
     count_measures,
     evaluate_batched,
@@ -422,15 +422,19 @@ def _render_listed(expression: Aggregate, ctx: RenderContext) -> str:
     value = expression.arguments[0]
     if expression.function == "count":
         return call_with_lists(None, lambda: count_distinct_values, comparison_key(value))
-    constants = _find_constants(expression, ctx)
-    collect = _make_list_kernel(expression, constants, ctx, drops_duplicates=False)
-    if expression.function in ("min", "max"):
-        return call_with_lists(None, lambda: collect, value)
-    order = (*expression.order_by, SortKey(value))[0]
-    direction = order.is_descending, order.nulls_first
-    return call_with_lists(
-        (constants, direction), lambda: lambda lists: collect(sort_distinct(direction, lists)), value
-    )
+    constants, order = _find_constants(expression, ctx), (*expression.order_by, SortKey(value))[0]
+    drops_duplicates = expression.is_distinct and value.type.kind in NATIVE_ORDER
+    direction = (order.is_descending, order.nulls_first) if drops_duplicates else None
+    if expression.function in ("array_agg", "string_agg"):
+        collect = _make_list_kernel(expression, constants, ctx, drops_duplicates=False)
+    else:
+        call = Window(expression.function, (value,), expression.type)
+        collect = partial(evaluate_lists, _make_frame_function(call, ctx))
+
+    def aggregate(lists: Any) -> Any:
+        return collect(lists if direction is None else sort_distinct(direction, lists))
+
+    return call_with_lists((constants, direction), lambda: aggregate, value)
 
 
 def _find_constants(call: Aggregate | Window, ctx: RenderContext) -> tuple[Any, ...] | None:

@@ -1,8 +1,8 @@
 """Chooses the aggregates of many groups that a kernel computes from lists of their values.
 
 The engine keeps a hash table for each group of a DISTINCT aggregate, which takes kilobytes and tens of microseconds.
-It also keeps an object for each group of a covariance or of the extreme of intervals. It collects lists for all groups
-at once, but they hold every row, so they are used only if the groups may be many and their rows fit in memory.
+It also keeps an object for each group of a covariance, and to pick an interval or an array. It collects lists for all
+groups at once, but they hold every row, so they are used only if the groups may be many and their rows fit in memory.
 """
 
 from __future__ import annotations
@@ -60,6 +60,10 @@ def _is_slow(call: Expression) -> bool:
             return kind == TypeKind.INTERVAL and not call.order_by
         case name if name in COVARIANCES:
             return has_columns(call.arguments[1]) and not call.order_by
+        case "any_value":
+            return kind in (TypeKind.ARRAY, TypeKind.INTERVAL) and not call.order_by
+        case "sum" | "avg" if call.is_distinct:
+            return value.type.is_integer or (kind == TypeKind.NUMERIC and not is_text(value.type))
         case "count" if call.is_distinct:
             # The engine counts distinct integers for all groups at once.
             return (kind in NATIVE_EQUALITY or is_text(value.type)) and not value.type.is_integer

@@ -109,8 +109,9 @@ def find_distances(call: Window, context: StatementContext) -> Distances:
 
 
 def _is_quadratic(call: Window) -> bool:
-    """Return True if the engine would copy each row's frame for a small result."""
-    return collects_values(call) and call.function not in _LISTING and not is_numeric_sum(call)
+    """Return True if the engine would copy an unbounded frame for each row's small result."""
+    is_unbounded = call.frame is None or any("unbounded" in end.kind for end in (call.frame.start, call.frame.end))
+    return is_unbounded and collects_values(call) and call.function not in _LISTING and not is_numeric_sum(call)
 
 
 def _is_slow(call: Window) -> bool:

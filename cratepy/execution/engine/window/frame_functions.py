@@ -108,6 +108,17 @@ def evaluate_frames(function: FrameFunction, arguments: Sequence[Any], condition
     return take(found, is_new.cumsum() - 1)
 
 
+def evaluate_lists(function: FrameFunction, lists: Any) -> Any:
+    """Return an aggregate of one argument for each list, by treating the lists as frames of their elements."""
+    call, values = function.call, lists.flatten()
+    if not len(values):
+        return pa.nulls(len(lists), arrow_type(call.type))
+    values = values.cast(pa.float64(), safe=False) if call.type == DOUBLE else values
+    bounds: np.ndarray = np.append(0, to_numbers(lists.value_lengths()).cumsum())
+    found = evaluate_frames(function, [values], pa.repeat(True, len(values)), [(bounds[:-1], bounds[1:])])
+    return found.cast(arrow_type(call.type))
+
+
 def _aggregate(function: FrameFunction, arguments: Sequence[Any], ranges: list[Ranges]) -> Any:
     call, values, sizes = function.call, arguments[0], _count_rows(ranges)
     name, kind, is_one_range = call.function, call.arguments[0].type, len(ranges) == 1

@@ -135,6 +135,7 @@ def test_frames(compare: Compare, key: SortKey) -> None:
 
 
 @pytest.mark.parametrize("distance", [1, 2**59])
+@pytest.mark.usefixtures("compare")
 def test_a_range_of_extreme_keys_without_the_current_row(engine: Engine, batches: list[int], distance: int) -> None:
     over = (GROUP,), (SortKey(HUGE),), frame("range", -distance, distance, exclusion="current row")
     calls = [call for call in COLLECTED if not call[0].endswith(("_agg", "_by"))]
