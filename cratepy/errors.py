@@ -42,6 +42,8 @@ class Fault(StrEnum):
     NO_CAST = "no cast"
     NULL_KEY = "null key"
     UNCLOSED_QUOTE = "unclosed quote"
+    DUPLICATE_COLUMN = "duplicate column"
+    DUPLICATE_CONSTRAINT = "duplicate constraint"
 
 
 class CrateError(Exception):

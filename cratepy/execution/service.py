@@ -622,6 +622,11 @@ class ExecutionService:
         rows = await self._queries.keep(await self.run_query(plan, context), shares=2 + len(job.early_results))
         job.early_results.append((plan, rows))
 
+    def count_stream(self, context: StatementContext, *, took_s: float, rows: int) -> None:
+        """Count a whole COPY FROM STDIN for ``pg_stat_statements``. Only its batches are jobs."""
+        if self._jobs.log.policy.counts_shapes:
+            self._jobs.totals.add(context, took_s, rows)
+
     async def collect_profile(self, job_id: str, plan: Plan) -> list[str]:
         """Return the figures of the phases of a statement that ran for EXPLAIN ANALYZE, from all its nodes."""
         return await self._parts.profiles.collect(job_id, plan, self._cluster)

@@ -10,6 +10,7 @@ A secret is either a part of a URL, as in ``s3://key:secret@bucket``, or the val
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -74,6 +75,8 @@ _AFTER_USER_NAME: Final = frozenset({"with", "set", "reset", "connection", "vali
 _ASSIGNMENTS: Final = frozenset({"=", "=>", ":=", ":", "by", "to"})
 _BUILDERS: Final = frozenset({"||", "concat", "concat_ws", "format", "replace"})
 _NO_SECRET: Final = re.compile(r"\?|\$\d+|null")
+_BEFORE_BODY: Final = re.compile(r"\b(?:do|pg_temp)\b", re.IGNORECASE)
+_ESCAPED_QUOTE: Final = re.compile(r"['\\]'")
 _URL_TAIL: Final = re.compile(r"""://[^\s'"]++""")
 _WORD: Final = re.compile(r"[^\W_]+")
 
@@ -163,6 +166,7 @@ def split_secrets(text: str, parameters: Sequence[object] = ()) -> tuple[str, tu
         spans = set(_find_secrets_in_url(text, 0, len(text)))
     else:
         spans = set(_find_secrets_in_script(text))
+        spans.update(_find_secrets_in_bodies(text))
         # The parser may read nested comments in either way.
         if (blanked := blank_nested_comments(text)) != text:
             spans.update(_find_secrets_in_script(blanked))
@@ -223,6 +227,27 @@ def _find_secrets_in_script(text: str) -> Iterator[_Span]:
             content = match[0].strip("'\"`") if kind in ("string", "quoted") else match[0]
             statement.append(_Token(kind, content.lower(), start, end))
     yield from _find_secrets_in_statement(text, statement)
+
+
+def _find_secrets_in_bodies(text: str) -> Iterator[_Span]:
+    """Yield (start, end, mask) for the secrets in the bodies of DO and of temporary functions, which are strings."""
+    if not _BEFORE_BODY.search(text):
+        return
+    expects_body = False
+    for match in itertools.islice(_TOKEN.finditer(text), MASKED_TOKENS_MAX):
+        token = match[0]
+        expects_body = token != ";" and (expects_body or _BEFORE_BODY.fullmatch(token) is not None)
+        if not expects_body or match.lastgroup != "string":
+            continue
+        if match["tag"] is None:
+            opening = token.index("'") + 1
+            body = _ESCAPED_QUOTE.sub(" '", token[opening:-1])  # The space keeps the offsets as they are.
+        else:
+            opening = len(f"${match['tag']}$")
+            body = token[opening:-opening]
+        if "begin" in body.lower():
+            offset = match.start() + opening
+            yield from ((offset + start, offset + end, mask) for start, end, mask in _find_secrets_in_script(body))
 
 
 def _find_secrets_in_plain_text(text: str, start: int, end: int) -> Iterator[_Span]:

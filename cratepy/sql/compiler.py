@@ -158,17 +158,18 @@ def compile_text(
                 is_ingest=session.is_ingest,
                 changes_audit_log=changes_audit_log(planned.plan),
                 path_notes=own_paths.path_notes,
-                shape=_describe_shape(parsed, planned.plan, session, has_hidden_rows=analysis.has_hidden_rows),
+                shape=_describe_shape(parsed, planned.plan, catalog, has_hidden_rows=analysis.has_hidden_rows),
             )
         )
     return compiled
 
 
 def _describe_shape(
-    parsed: ParsedStatement, plan: Plan, session: SessionView, *, has_hidden_rows: bool
+    parsed: ParsedStatement, plan: Plan, catalog: CatalogView, *, has_hidden_rows: bool
 ) -> StatementShape:
     """Return the shape of a statement. It stays with the plan, so that no execution has to look at the text."""
-    query_id, text = normalize_statement(parsed, [schema for schema in session.search_path if not is_temporary(schema)])
+    schemas = [schema for schema in catalog.search_path if not is_temporary(schema)]
+    query_id, text = normalize_statement(parsed, schemas, catalog.is_subcolumn)
     if isinstance(plan, ExplainPlan) and isinstance(plan.analyze, ExplainedWrite):
         plan = plan.analyze.plan
     changes_rows = isinstance(plan, UpdatePlan) or (isinstance(plan, DeletePlan) and not plan.drops_partitions)

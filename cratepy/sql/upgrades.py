@@ -111,6 +111,7 @@ _CLUSTER_SETTINGS: Final = {
 _USER_SETTINGS: Final = {
     **dict.fromkeys(session_settings.USER_SQL_SETTINGS, Capability.USER_SQL_SETTINGS),
     session_settings.COMPATIBILITY: Capability.POSTGRES_COMPATIBILITY,
+    session_settings.CATALOG_SPELLING: Capability.DECLARED_SCHEMAS,
     session_settings.ROLE: Capability.SESSION_ROLES,
     session_settings.ROLLBACK_AFTER_WRITES: Capability.SESSION_ROLES,
 }

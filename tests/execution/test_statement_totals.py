@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import statistics
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from cratepy.execution.statement_totals import STATEMENT_SHAPES_BYTES_MAX, STATEMENT_SHAPES_MAX, StatementTotals
 from cratepy.execution.system.pg_stat_statements import _add_up
-from cratepy.model.plan.plans import NO_STATEMENT
+from cratepy.execution.writes.rows.conversion import encode_conversion
+from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
+from cratepy.model.plan.row_conversions import RowConversion
 from cratepy.model.plan.statement_tally import StatementShape, Tally
 from cratepy.runtime.clock import SystemClock
 
@@ -40,3 +43,9 @@ def test_the_durations_of_two_nodes_and_of_a_batch_add_up() -> None:
     row = _add_up([*first.copy(None).shapes, *second.copy(None).shapes], is_superuser=True)
     found = [row[f"{name}_exec_time"] for name in ("total", "min", "max", "mean", "stddev")]
     assert found == pytest.approx([25, 1, 9, 5, statistics.pstdev([3, 1, 9, 6, 6])])
+
+
+def test_the_tally_is_not_stored_with_a_rewrite() -> None:
+    stored = encode_conversion(RowConversion(), replace(NO_STATEMENT, tally=Tally(rows_read=5)))
+    assert b"tally" not in stored
+    assert msgspec.msgpack.decode(stored, type=tuple[RowConversion, StatementContext])[1].user == NO_STATEMENT.user

@@ -188,3 +188,33 @@ def test_values_may_leave_out_the_last_columns_of_an_insert_without_a_column_lis
         with pytest.raises(psycopg.Error, match="Number of target columns"):
             refused_by.execute(f"INSERT INTO short {rest}")
     session.execute("DROP TABLE short")
+
+
+def test_only_catalog_spelling_changes_identities_defaults_and_a_regclass(sessions):
+    session = sessions["postgres"]
+    session.execute("CREATE TABLE t (a int GENERATED ALWAYS AS IDENTITY, b bool DEFAULT FALSE)")
+    columns = "FROM information_schema.columns WHERE table_schema = current_schema AND table_name = 't'"
+    query = f"SELECT is_identity, 'pg_class'::regclass AS r, '' || 'pg_class'::regclass AS c {columns} AND "
+    default = f"SELECT column_default {columns} AND column_name = 'b'"
+    assert session.execute(query + "is_identity").fetchall() == [(True, "1259", "1259")]
+    assert one(session, default) == "FALSE"
+    session.execute(f"SET catalog_spelling = postgres; CREATE VIEW v AS {query} is_identity")
+    assert session.execute(query + "is_identity = 'YES'").fetchall() == [("YES", "pg_class", "pg_class")]
+    assert one(session, default) == "false"
+    for reader in sessions.values():
+        assert reader.execute("SELECT is_identity, c FROM v").fetchall() == [(True, "1259")]
+
+
+@pytest.mark.parametrize("name", ["pg_stat_statements", "pg_stat_statements_info", "pg_statio_all_tables"])
+def test_an_added_catalog_does_not_hide_a_table_of_the_user(sessions, name):
+    session = sessions["cratedb"]
+    session.execute(f"CREATE TABLE {name} (mine int) CLUSTERED INTO 1 SHARDS; INSERT INTO {name} VALUES (7)")
+    assert one(session, f"SELECT mine FROM {name}") == 7
+    assert one(session, f"SELECT '{name}'::regclass <> 'pg_catalog.{name}'::regclass")
+    session.execute(f"DROP TABLE {name}; SELECT * FROM {name}")
+
+
+def test_the_reset_of_statements_does_not_hide_a_function_of_the_user(sessions):
+    session, call = sessions["cratedb"], "pg_stat_statements_reset()"
+    session.execute(f"CREATE FUNCTION {call} RETURNS int LANGUAGE javascript AS 'function {call} {{ return 7; }}'")
+    assert one(session, f"SELECT {call}") == 7

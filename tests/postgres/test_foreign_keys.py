@@ -54,6 +54,7 @@ DESCRIPTIONS = (
 @pytest.fixture
 def session(connect):
     session = connect(options="-c search_path=linked -c compatibility=postgres -c unenforced=notice")
+    session.execute("SET catalog_spelling = postgres")
     yield session
     session.execute("DROP SCHEMA IF EXISTS linked CASCADE; DROP USER IF EXISTS linker")
 
@@ -131,3 +132,15 @@ def test_keys_survive_a_dump_and_an_import_with_rows_that_violate_them(
     restore(f"{shared_postgres.dsn} dbname={postgres_database.info.dbname}", dumped)
     assert import_postgres() == 0
     assert describe(session) == before
+
+
+def test_tables_that_are_restored_under_other_names_refer_to_each_other(session):
+    session.execute("CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE b (id int REFERENCES a)")
+    session.execute("CREATE REPOSITORY links TYPE fs WITH (location = 'links')")
+    session.execute("CREATE SNAPSHOT links.s TABLE a, b WITH (wait_for_completion = true)")
+    session.execute(
+        "RESTORE SNAPSHOT links.s ALL WITH (wait_for_completion = true, table_rename_replacement = 'new_$1')"
+    )
+    session.execute("DROP REPOSITORY links")
+    found = session.execute(f"SELECT conrelid::regclass, confrelid::regclass {KEYS}")
+    assert sorted(found) == [("b", "a"), ("new_b", "new_a")]

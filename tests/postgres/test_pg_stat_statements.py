@@ -25,9 +25,9 @@ def test_each_way_in_is_counted(cluster, connect):
         "WHERE query LIKE '%counted%' AND query NOT LIKE '%TABLE%' ORDER BY 1, 2"
     )
     assert found.fetchall() == [
+        ("COPY", 1, 2, 0),
         ("DECLARE", 1, 22, 22),
         ("EXPLAIN", 1, 1, 1),
-        ("INSERT", 2, 2, 0),
         ("INSERT", 20, 20, 0),
         ("SELECT", 31, 31, 31),
         ("UPDATE", 30, 30, 30),
@@ -47,6 +47,7 @@ def test_each_way_in_is_counted(cluster, connect):
         "(SELECT percentile_cont(0.1) WITHIN GROUP (ORDER BY total_exec_time) FROM pg_stat_statements)",
         "SELECT userid::regrole, queryid FROM public.pg_stat_statements(showtext := false)",
         "SELECT 1 FROM pg_roles r WHERE EXISTS (SELECT 1 FROM pg_stat_statements WHERE userid = r.oid LIMIT 1)",
+        "SELECT pg_stat_statements.calls FROM public.pg_stat_statements, public.pg_stat_statements_info",
         "SELECT dealloc FROM pg_stat_statements_info WHERE stats_reset <= now()",
         "SELECT pg_stat_statements_reset(userid, dbid, queryid) FROM pg_stat_statements LIMIT 1",
     ],
@@ -55,3 +56,14 @@ def test_the_usual_queries_of_tools_find_rows(connect, query):
     session = connect()
     session.execute("CREATE EXTENSION IF NOT EXISTS pg_stat_statements WITH SCHEMA public; SELECT 1")
     assert session.execute(query).fetchall()
+
+
+def test_sub_columns_have_their_own_shapes_and_other_keys_are_values(connect):
+    session = connect()
+    session.execute("CREATE TEMP TABLE keyed (o object(ignored) AS (city text, geo object AS (zip text)))")
+    for path in ("['city']", "['geo']['zip']", "['ann']", "['bob']") * 5:
+        session.execute(f"SELECT o FROM keyed WHERE o{path} = 'city'")
+    found = session.execute(
+        "SELECT split_part(query, 'WHERE ', 2), calls FROM pg_stat_statements WHERE query LIKE '%FROM keyed%'"
+    )
+    assert dict(found.fetchall()) == {"o['city'] = $1": 5, "o['geo']['zip'] = $1": 5, "o[$1] = $2": 10}

@@ -70,3 +70,26 @@ def test_a_step_sees_the_earlier_ones_over_http(cluster):
         " IF (SELECT sum(id) FROM stepped) = 1 THEN DROP TABLE stepped; END IF; END'"
     )
     assert cluster.nodes[0].sql("SELECT to_regclass('stepped')")["rows"] == [[None]]
+
+
+def test_a_new_constraint_is_reported_as_staying(session):
+    with pytest.raises(errors.UndefinedTable, match="stay"):
+        session.execute("DO 'BEGIN ALTER TABLE t ADD CHECK (id > 0); DELETE FROM missing; END'")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "DO $x$ BEGIN CREATE USER leaky PASSWORD 'hunter2'; LOOP; END $x$",
+        "DO 'BEGIN IF EXISTS (SELECT 1) THEN CREATE USER leaky PASSWORD ''hunter2''; LOOP; END'",
+        r"DO LANGUAGE plpgsql E'BEGIN CREATE REPOSITORY leaky TYPE s3 WITH (secret_key = \'hunter2\'); LOOP; END'",
+        "CREATE FUNCTION pg_temp.f(OUT n int) AS $$BEGIN CREATE USER leaky PASSWORD 'hunter2'; LOOP$$ LANGUAGE plpgsql",
+    ],
+)
+def test_a_secret_in_a_body_is_not_logged(connect, text):
+    session = connect()
+    with pytest.raises(errors.FeatureNotSupported):
+        session.execute(text)
+    logged = str(session.execute("SELECT stmt FROM sys.jobs_log WHERE error LIKE '%LOOP%'").fetchall())
+    assert "leaky" in logged
+    assert "hunter2" not in logged

@@ -304,20 +304,19 @@ def _describe_type(naming: _TypeNaming, data_type: DataType, column: ColumnDefin
     return {"data_type": general, "udt_schema": None if is_unknown else schema, "udt_name": short_type_name(data_type)}
 
 
-def _describe_identity(naming: _TypeNaming, column: ColumnDefinition | None) -> Row:
-    """Return the fields about an identity. CrateDB has booleans where PostgreSQL has YES and NO."""
-    no, yes = ("NO", "YES") if naming.has_postgres_types else (False, True)
+def _describe_identity(column: ColumnDefinition | None) -> Row:
+    """Return the fields about an identity."""
     if column is None or column.identity is None or column.identity.kind == "serial":
-        return {"is_identity": no}
+        return {"is_identity": False}
     options = column.identity.options
     return {
-        "is_identity": yes,
+        "is_identity": True,
         "identity_generation": column.identity.kind.upper(),
         "identity_start": str(options.start),
         "identity_increment": str(options.increment),
         "identity_minimum": str(options.minimum),
         "identity_maximum": str(options.maximum),
-        "identity_cycle": no,
+        "identity_cycle": False,
     }
 
 
@@ -356,7 +355,7 @@ def _column_row(
         "numeric_precision_radix": None if digits is None else (10 if data_type.kind == TypeKind.NUMERIC else 2),
         "numeric_scale": data_type.scale if data_type.kind == TypeKind.NUMERIC else None,
         "datetime_precision": data_type.second_digits if data_type.is_timestamp else None,
-        **_describe_identity(naming, column),
+        **_describe_identity(column),
         "udt_catalog": CATALOG_NAME,
         "column_details": {
             "name": path[0],

@@ -11,7 +11,7 @@ from functools import cache, partial
 from typing import Any, Final
 
 from cratepy.execution.system.foreign_keys import describe_for_pg_constraint, list_references
-from cratepy.execution.system.information_schema import schema_names, user_tables, visible_columns
+from cratepy.execution.system.information_schema import list_checked_columns, schema_names, user_tables, visible_columns
 from cratepy.execution.system.pg_indexes import (
     list_index_columns,
     list_selected_indexes,
@@ -301,7 +301,9 @@ def _pg_constraint(view: SystemView) -> Iterator[Row]:
             keys = number_key_columns(definition)
             yield _constraint_row(definition, primary_key_name(definition), "p", keys=keys)
         for check in definition.checks:
-            yield _constraint_row(definition, check.name, "c", text=print_stored_sql(check.sql))
+            checked = list_checked_columns(definition, check)
+            keys = [number for number, column in enumerate(definition.columns, 1) if column.name in checked]
+            yield _constraint_row(definition, check.name, "c", keys=keys or None, text=print_stored_sql(check.sql))
         for listed in list_unique_constraints(definition):
             index = listed.definition
             if index.nulls_are_equal and is_dumping(view.context):
@@ -328,7 +330,7 @@ def _constraint_row(
 ) -> dict[str, Any]:
     """Build a ``pg_constraint`` row.
 
-    ``kind`` is "p" or "u" for a primary key or a unique constraint with ``keys``, or "c" for a check with ``text``.
+    ``kind`` is "p" or "u" for a primary key or a unique constraint, or "c" for a check, which also has ``text``.
     """
     return {
         "oid": constraint_oid(definition.oid, name),

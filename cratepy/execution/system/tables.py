@@ -48,6 +48,7 @@ from cratepy.execution.system.view import (
     FindViewSources,
     MayDifferFromQuery,
     Provider,
+    Row,
     SelectsRelation,
     SystemView,
     find_no_sources,
@@ -55,11 +56,12 @@ from cratepy.execution.system.view import (
 )
 from cratepy.functions.catalog.pg_functions import is_dumping
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.system_tables import XMIN
+from cratepy.model.catalog.system_tables import XMIN, YES_OR_NO_COLUMNS
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ScanColumn
 from cratepy.types.arrow import arrow_type, to_arrow
+from cratepy.types.data_types import TEXT
 
 PROVIDERS: Final[Mapping[RelationName, Provider]] = {
     RelationName(schema, table): provider
@@ -155,5 +157,13 @@ class SystemTables:
             return pa.RecordBatch.from_struct_array(pa.array([{}] * len(rows), type=pa.struct([])))
         if any(column.source == XMIN for column in columns):
             rows = [{XMIN: local.state.version, **row} for row in rows]
-        arrays = [to_arrow([row.get(column.source) for row in rows], column.type) for column in columns]
+        arrays = [to_arrow(_list_values(rows, column), column.type) for column in columns]
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))
+
+
+def _list_values(rows: Sequence[Row], column: ScanColumn) -> Sequence[object]:
+    """Return the values of a column. The plan decides between booleans and words, because a view has its own types."""
+    values = [row.get(column.source) for row in rows]
+    if column.source in YES_OR_NO_COLUMNS and column.type == TEXT:
+        return [None if value is None else "YES" if value else "NO" for value in values]
+    return values

@@ -22,7 +22,7 @@ from cratepy.model.catalog.system_tables import system_tables
 from cratepy.model.cluster.index_names import list_taken_names
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.settings.session_settings import CATALOG_TYPES, COMPATIBILITY, POSTGRES
+from cratepy.model.settings.session_settings import CATALOG_SPELLING, CATALOG_TYPES, COMPATIBILITY, POSTGRES
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
 
@@ -112,12 +112,12 @@ class SystemView:
         return without_default_marks(shown) if is_postgres and not is_dumping(self.context) else shown
 
     def show_default(self, table: TableDefinition, column: ColumnDefinition) -> str | None:
-        """Return a column's default. With PostgreSQL's types, a simple one has PostgreSQL's spelling.
+        """Return a column's default. With ``catalog_spelling = postgres``, a simple one is as in PostgreSQL.
 
         Tools compare that text with their model, and the name of a sequence in it with the cast of a ``regclass``.
         """
         sql = shown_default(table, column)
-        if sql is None or not self.has_postgres_types or is_dumping(self.context):
+        if sql is None or self.context.settings.get(CATALOG_SPELLING) != POSTGRES or is_dumping(self.context):
             return sql
         if (call := _NEXTVAL.fullmatch(sql)) is None:
             return _SPELLINGS.get(sql.lower(), sql)

@@ -38,6 +38,7 @@ from cratepy.model.catalog.schema import (
 from cratepy.model.catalog.sequences import SequenceDefinition, own_sequences
 from cratepy.model.catalog.stored_compatibility import show_query, show_table
 from cratepy.model.catalog.stored_sql import print_stored_sql
+from cratepy.model.catalog.system_tables import order_search_path
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
@@ -162,8 +163,7 @@ def is_dumping(context: StatementContext) -> bool:
 
 def _resolve_on_search_path(context: StatementContext, index: _CatalogIndex, name: str) -> int | None:
     """Return the oid of the relation that an unqualified name refers to on the search path, or None."""
-    path = context.search_path if "pg_catalog" in context.search_path else ("pg_catalog", *context.search_path)
-    for schema in path:
+    for schema in order_search_path(context.search_path, name):
         oid = index.oids.get(RelationName(schema, name))
         if oid is not None:
             return oid

@@ -55,6 +55,10 @@ PER_NODE_TABLES: Final = frozenset(
 STATEMENT_STATISTICS: Final = RelationName("pg_catalog", "pg_stat_statements")
 #: The tables for which the handler node first fetches the totals of statements from all nodes.
 TABLES_OF_TOTALS: Final = (STATEMENT_STATISTICS, RelationName("pg_catalog", "pg_stat_statements_info"))
+#: The tables of pg_catalog that are sought last, because a user's table of that name may be older.
+_ADDED_CATALOGS: Final = frozenset({"pg_stat_statements", "pg_stat_statements_info", "pg_statio_all_tables"})
+#: The columns that are booleans in CrateDB, and YES or NO in PostgreSQL.
+YES_OR_NO_COLUMNS: Final = ("is_identity", "identity_cycle")
 
 #: The hidden column of pg_catalog's tables by which tools notice changes. It has the version of the cluster state.
 XMIN: Final = "xmin"
@@ -93,11 +97,21 @@ def with_postgres_types(columns: SystemColumns) -> SystemColumns:
         "attname": CATALOG_NAME_TYPE,
         "enumlabel": CATALOG_NAME_TYPE,
         "typname": CATALOG_NAME_TYPE,
-        "srrelid": INTEGER,
-        "is_identity": TEXT,
-        "identity_cycle": TEXT,
     }
     return tuple((name, types.get(name, kind)) for name, kind in columns)
+
+
+def with_postgres_spelling(columns: SystemColumns) -> SystemColumns:
+    """Return the columns of a catalog's table with the types that they have for ``catalog_spelling = postgres``."""
+    types = {"srrelid": INTEGER, **dict.fromkeys(YES_OR_NO_COLUMNS, TEXT)}
+    return tuple((name, types.get(name, kind)) for name, kind in columns)
+
+
+def order_search_path(search_path: tuple[str, ...], name: str) -> tuple[str, ...]:
+    """Return the schemas in which a relation's name is sought. ``pg_catalog`` comes first, unless it is listed."""
+    if name in _ADDED_CATALOGS:
+        return (*(schema for schema in search_path if schema != "pg_catalog"), "pg_catalog")
+    return search_path if "pg_catalog" in search_path else ("pg_catalog", *search_path)
 
 
 @cache

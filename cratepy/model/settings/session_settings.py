@@ -149,9 +149,12 @@ MAX_ACTIVE_SERIES: Final = "max_active_series"
 USER_CEILINGS: Final = (MAX_STATEMENT_TIME, MAX_STATEMENT_MEMORY, MAX_ROWS_PER_SECOND, MAX_ACTIVE_SERIES)
 UNENFORCED: Final = "unenforced"
 #: The settings of a user whose application was written for PostgreSQL. Some tools look for tables only in ``public``.
-APPLICATION_SETTINGS: Final = "compatibility = 'postgres', unenforced = 'except_unique', search_path = 'public'"
+APPLICATION_SETTINGS: Final = (
+    "compatibility = 'postgres', catalog_spelling = 'postgres', unenforced = 'except_unique', search_path = 'public'"
+)
 VIEW_READS: Final = "materialized_view_reads"
 TIMESTAMP_PRECISION: Final = "default_timestamp_precision"
+CATALOG_SPELLING: Final = "catalog_spelling"
 CATALOG_TYPES: Final = "catalog_types"
 COMPATIBILITY: Final = "compatibility"
 CRATEDB: Final = "cratedb"
@@ -177,6 +180,10 @@ SETTINGS: Final[tuple[Setting, ...]] = tuple(
 )
 #: The settings that can be read by name but are not listed: PostgreSQL's, and our own.
 _SILENT: Final = (
+    _declare(
+        CATALOG_SPELLING, ("crate", "postgres"), "crate",
+        "Whether a regclass, a default and is_identity are shown as in PostgreSQL, which migration tools need.",
+    ),
     _declare(
         CATALOG_TYPES, ("crate", "postgres"), "crate",
         "Whether certain columns of pg_catalog have CrateDB's types or PostgreSQL's, which some tools need.",

@@ -365,7 +365,7 @@ class PostgresConnection:
             return await copy_to_client(plan, self.session, self._client)
         self._is_copying = True
         try:
-            return await copy_from_client(plan, self.session, self._client, self._next_message)
+            return await copy_from_client(compiled, self.session, self._client, self._next_message)
         finally:
             self._is_copying = False
 

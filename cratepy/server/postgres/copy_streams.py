@@ -12,13 +12,14 @@ from functools import partial
 from typing import Any, Final
 
 import trio
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import BadCopyData, CrateError, JobKilled, ProtocolViolation
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.results import BulkItem, Result
 from cratepy.model.plan.parameter_columns import ParameterColumns
-from cratepy.model.plan.plans import CopyStreamPlan, InsertPlan
+from cratepy.model.plan.plans import CompiledStatement, CopyStreamPlan, InsertPlan
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.changed_values import describe_changed_texts
 from cratepy.protocols.postgres.copy_columns import ColumnarRows
@@ -80,17 +81,22 @@ async def _send_rows(result: Result, output: BinaryOutput | LineOutput, client: 
 
 
 async def copy_from_client(
-    plan: CopyStreamPlan, session: Session, client: ClientSocket, next_message: NextMessage
+    compiled: CompiledStatement, session: Session, client: ClientSocket, next_message: NextMessage
 ) -> Result:
     """Run COPY FROM STDIN: insert the rows that the client sends.
 
     If the statement skips errors, a warning gives the number of skipped rows. Otherwise the error of the first rejected
     row is raised.
     """
+    plan, clock = compiled.plan, session.services.clock
+    assert isinstance(plan, CopyStreamPlan)
+    context, started = session.make_context(compiled, ()), clock.monotonic()
     target = (await session.compile(plan.statement)).plan
     assert isinstance(target, InsertPlan)
     async with session.services.execution.admit_stream(session.id, target.table_uuid):
-        return await _receive_rows(plan, session, client, next_message)
+        result = await _receive_rows(plan, session, client, next_message)
+    session.services.execution.count_stream(context, took_s=clock.monotonic() - started, rows=result.rowcount)
+    return result
 
 
 async def _receive_rows(
@@ -206,7 +212,7 @@ class _CopyWriter:
         If the COPY skips errors, rejected rows are left out and the first error is remembered. Otherwise the error of
         the first rejected row is raised, and the rows before it stay inserted.
         """
-        compiled = await self._insert.prepare(self._session)
+        compiled = replace(await self._insert.prepare(self._session), shape=None)  # The COPY is counted instead.
         values, refused = await trio.to_thread.run_sync(self._decode, rows, compiled.parameter_types)
         indexes = [index for index in range(len(rows)) if index not in refused] if refused else range(len(rows))
         stops = not self._plan.format.skips_errors

@@ -19,6 +19,7 @@ from cratepy.functions.scalar.text.patterns import regexp_replace
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.catalog.expiry import TableExpiry
+from cratepy.model.catalog.foreign_keys import change_foreign_keys
 from cratepy.model.catalog.names import RelationName, check_relation_name
 from cratepy.model.catalog.roles import Access, Role
 from cratepy.model.catalog.schema import Partition, RestoreSource, SettingValue, TableDefinition
@@ -104,6 +105,7 @@ def build_restore_command(
         uuid = new_id()
         source = None if selected.table.partitioned_by else RestoreSource(restore_id, selected.table.uuid)
         made = replace(selected.table.make_standalone(), name=name, uuid=uuid, oid=0, version=1, restored_from=source)
+        made = change_foreign_keys(made, lambda key: replace(key, target=new_names.get(key.target, key.target)))
         if name != selected.table.name:
             made = replace(made, expiry=replace(made.expiry or TableExpiry(), copy_of=selected.table.name))
         if made.materialized is not None:

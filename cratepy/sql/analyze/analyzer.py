@@ -19,7 +19,7 @@ from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown
 from cratepy.limits import PARAMETERS_MAX
 from cratepy.model.catalog.catalog_objects import user_types_in
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
-from cratepy.model.settings.session_settings import RESTORE
+from cratepy.model.settings.session_settings import CATALOG_SPELLING, DUMP, POSTGRES, RESTORE
 from cratepy.resources.work_budget import leave_event_loop
 from cratepy.sql.analyze.admin import sessions, snapshots
 from cratepy.sql.analyze.admin.privileges import check_statement_privileges
@@ -169,6 +169,13 @@ def _analyze_statement(
 def _analyze_by_kind(
     context: Context, node: statement_tree.Statement, parsed: ParsedStatement
 ) -> tuple[AnalyzedStatement, str]:
+    # pg_dump unites oids with a regclass, which in PostgreSQL gives oids.
+    context.catalog.has_postgres_spelling = (
+        context.session.settings.get(CATALOG_SPELLING) == POSTGRES
+        and context.dump_mode != DUMP
+        and not isinstance(node, statement_tree.DdlStatement)
+        and not context.catalog.is_in_stored_sql
+    )
     if context.session.routines and (use := analyze_routine_use(context, node)):
         return use, use.tag
     match node:

@@ -41,7 +41,14 @@ from cratepy.model.catalog.names import (
 from cratepy.model.catalog.roles import Access, Permission
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
-from cratepy.model.catalog.system_tables import SystemColumns, system_tables, with_postgres_types
+from cratepy.model.catalog.system_tables import (
+    TABLES_OF_TOTALS,
+    SystemColumns,
+    order_search_path,
+    system_tables,
+    with_postgres_spelling,
+    with_postgres_types,
+)
 from cratepy.model.catalog.table_blocks import check_blocks, check_replication, operation_display_name
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, belongs_to, is_temporary
 from cratepy.model.cluster.index_names import find_indexes
@@ -53,7 +60,7 @@ from cratepy.model.cluster.visibility import filter_visible
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.sql.analyze.similar_names import similar_names
 from cratepy.sql.analyze.view_binding import ViewBinding
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, innermost
 from cratepy.types.registry import type_oid
 
 _T = TypeVar("_T")
@@ -156,6 +163,10 @@ class CatalogView:
         is_ingest: bool = False,
     ) -> None:
         self._has_postgres_types = has_postgres_types
+        #: True for ``catalog_spelling = postgres``. Stored SQL never has it, so that it means the same to all sessions.
+        self.has_postgres_spelling = False
+        #: The tables that the text names outside of views, by uuid.
+        self._named_tables: dict[str, TableDefinition] = {}
         self.state = state
         self.sees_blob_content = False
         #: The table that a refresh fills. Its statements name it ``MAINTAINED``, and need no privilege on it.
@@ -345,6 +356,11 @@ class CatalogView:
         if (history := self.history_tables.get(parts)) is not None and permission in ("DQL", None):
             return history
         found = self.find(parts)
+        if found is None and permission == "DQL" and parts[-2:-1] == ("public",):
+            # Monitoring tools name the schema in which PostgreSQL installs an extension.
+            found = next((self._find_exact(name) for name in TABLES_OF_TOTALS if name.name == parts[-1]), None)
+        if isinstance(found, TableDefinition):
+            self._named_tables[found.uuid] = found
         if found is not None:
             # A request that writes a blob also reads its chunks, and needs only DML.
             is_blob_read = permission == "DQL" and self.sees_blob_content and found.name.schema == BLOB_SCHEMA
@@ -356,6 +372,13 @@ class CatalogView:
         error = self._describe_unknown(parts)
         is_hidden = any(self._find_exact(name) is not None for name in self.candidates(parts))
         raise error.as_refusal() if is_hidden else error
+
+    def is_subcolumn(self, path: Sequence[str]) -> bool:
+        """Return True if a table that the text names has this sub-column, such as ``("address", "city")``."""
+        kinds = [column.type for table in self._named_tables.values() if (column := table.column(path[0]))]
+        for key in path[1:]:
+            kinds = [inner for kind in kinds if (inner := innermost(kind).field(key)) is not None]
+        return bool(kinds)
 
     def _describe_unknown(self, parts: tuple[str, ...]) -> CrateError:
         """Return the error for a relation that does not exist, which is the same for one that is hidden."""
@@ -421,7 +444,7 @@ class CatalogView:
 
     def _list_schemas_for(self, name: str) -> Sequence[str]:
         """Return the search path for a relation. In a view, the schema that the name is bound to comes first."""
-        path, binding = self._effective_search_path(), self.binding
+        path, binding = order_search_path(self.search_path, name), self.binding
         return (
             path
             if binding is None
@@ -436,6 +459,8 @@ class CatalogView:
         columns = system_tables().get(name) if name.schema in SYSTEM_SCHEMAS else None
         if columns is not None and self._has_postgres_types:
             columns = with_postgres_types(columns)
+        if columns is not None and self.has_postgres_spelling:
+            columns = with_postgres_spelling(columns)
         return SystemTable(name, columns) if columns is not None else None
 
     def _suggestion(self, schemas: tuple[str, ...], name: str) -> str:

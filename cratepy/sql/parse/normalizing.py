@@ -12,13 +12,14 @@ a command may be bare words, as in ``WITH (password = hunter2)``, so a command i
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 import xxhash
 
 from cratepy.model.catalog.keywords import RESERVED
+from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.masking import mask_secrets
 from cratepy.sql.parse.literal_rows import find_first_row
 from cratepy.sql.parse.statement_tree import InsertNode, LiteralRows, LongValues, ParsedStatement
@@ -70,9 +71,14 @@ class _Brackets:
         self.item_start = len(pieces) + 1
 
 
-def normalize_statement(parsed: ParsedStatement, schemas: Sequence[str]) -> tuple[int, str]:
-    """Return the id and the text of a statement's shape. ``schemas`` is the search path, which is part of the id."""
-    pieces = _fold_lists(_read_pieces(tokenize_statements(_without_rows(parsed))[0]))
+def normalize_statement(
+    parsed: ParsedStatement, schemas: Sequence[str], is_subcolumn: Callable[[Sequence[str]], bool]
+) -> tuple[int, str]:
+    """Return the id and the text of a statement's shape. ``schemas`` is the search path, which is part of the id.
+
+    The key in ``address['city']`` is kept if it names a sub-column. Any other key may be a value.
+    """
+    pieces = _fold_lists(_read_pieces(tokenize_statements(_without_rows(parsed))[0], is_subcolumn))
     compared = mask_secrets(" ".join([piece.key for piece in pieces if piece.key]))
     digest = xxhash.xxh3_64_digest("\0".join((compared, *schemas)).encode(errors="replace"))
     numbers = itertools.count(1)
@@ -94,11 +100,15 @@ def _without_rows(parsed: ParsedStatement) -> str:
     return f"{head}({row}), ({row}){tail}"
 
 
-def _read_pieces(cursor: Cursor) -> Iterator[_Piece]:
+def _read_pieces(cursor: Cursor, is_subcolumn: Callable[[Sequence[str]], bool]) -> Iterator[_Piece]:
     """Yield the tokens of a statement. A value, with its sign, is one piece without a text."""
     source, is_command = cursor.source, cursor.key not in _DATA_STATEMENTS
     previous, is_in_positions = "", False
+    path: tuple[str, ...] = ("",)
     while key := cursor.key:
+        is_key = key == STRING and previous == "[" and cursor.peek() == "]" and is_subcolumn((*path, cursor.text))
+        if key not in ("[", "]"):
+            path = (*path, cursor.text) if is_key else (cursor.text,)
         start = cursor.start
         follows_space = source[start - 1 : start].isspace() or source.endswith("*/", 0, start)
         # The numbers of `GROUP BY 1, 2` name columns.
@@ -108,6 +118,8 @@ def _read_pieces(cursor: Cursor) -> Iterator[_Piece]:
         is_in_positions = begins_positions or is_position or (is_in_positions and key in _AFTER_POSITION)
         if is_position:
             key = text = cursor.advance()
+        elif is_key:
+            key = text = quote_literal(cursor.advance())
         elif _take_value(cursor, previous):
             key, text = _VALUE, ""
         elif key == QUOTED:

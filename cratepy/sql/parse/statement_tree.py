@@ -755,7 +755,7 @@ class ExecuteNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SequenceNode(msgspec.Struct, frozen=True, kw_only=True):
-    """A CREATE SEQUENCE (``action`` create), a restart at ``clauses.start``, or OWNED BY (``action`` own).
+    """A statement about a sequence, whose ``action`` is create, restart, retype, rename or own.
 
     ``is_optional`` means IF [NOT] EXISTS, and ``owner`` is the qualified name of the owning column.
     """

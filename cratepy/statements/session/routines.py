@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, Final, assert_never
 
 import trio
 
-from cratepy.errors import CrateError, SQLParseError, TooManyRequests, TypeMismatch, UnsupportedFeature
+from cratepy.errors import CrateError, Fault, SQLParseError, TooManyRequests, TypeMismatch, UnsupportedFeature
 from cratepy.execution.bound_statement import bind_statement
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
-from cratepy.model.plan.plans import CompiledStatement, QueryPlan, RoutinePlan, ScriptPlan
+from cratepy.model.plan.plans import CompiledStatement, ConstraintPlan, QueryPlan, RoutinePlan, ScriptPlan, UniquePlan
 from cratepy.model.plan.routines import (
     DIAGNOSTICS,
     Block,
@@ -40,6 +40,8 @@ SESSION_ROUTINES_MAX: Final = 64
 #: The classes of SQLSTATEs that a handler can catch: errors in the data or in the statement. WHEN OTHERS must not hide
 #: a cancellation, a failure of the cluster, or that a statement which PostgreSQL would run is not supported.
 _CATCHABLE: Final = ("21", "22", "23", "2B", "3F", "42")
+#: PostgreSQL's SQLSTATEs for errors that clients get as 42601. Handlers go by these.
+_FAULT_STATES: Final[dict[Fault | None, str]] = {Fault.DUPLICATE_COLUMN: "42701", Fault.DUPLICATE_CONSTRAINT: "42710"}
 
 
 async def run_routine(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
@@ -104,7 +106,7 @@ class _Call:
                 case DiagnosticsStep():
                     if caught is None:
                         raise SQLParseError("GET STACKED DIAGNOSTICS cannot be used outside an exception handler")
-                    items = caught.sqlstate, caught.message, caught.detail or ""
+                    items = _FAULT_STATES.get(caught.fault, caught.sqlstate), caught.message, caught.detail or ""
                     self._assign(step.into, [items[DIAGNOSTICS.index(step.item)]], [TEXT])
                 case IfStep():
                     await self.run_steps(await self._choose_branch(step), caught)
@@ -124,8 +126,9 @@ class _Call:
         try:
             await self.run_steps(block.steps, caught)
         except CrateError as error:
-            handler = next((known for known in block.handlers if error.sqlstate.startswith(known.prefixes)), None)
-            if handler is None or not error.sqlstate.startswith(_CATCHABLE):
+            sqlstate = _FAULT_STATES.get(error.fault, error.sqlstate)
+            handler = next((known for known in block.handlers if sqlstate.startswith(known.prefixes)), None)
+            if handler is None or not sqlstate.startswith(_CATCHABLE):
                 raise
             if staying := self.changes.describe_changes(since):
                 if self._session.settings.show(ROLLBACK_AFTER_WRITES) == "error":
@@ -147,7 +150,9 @@ class _Call:
         except CrateError as error:
             self.changes.record_change(compiled, error, cluster.state)
             raise
-        if bind_statement(compiled.plan).is_change or isinstance(compiled.plan, ScriptPlan):
+        if bind_statement(compiled.plan).is_change or isinstance(
+            compiled.plan, ScriptPlan | ConstraintPlan | UniquePlan
+        ):
             self.changes.record_change(compiled, len(rows) or result.rowcount, cluster.state)
         self.notices += result.notices
         self.warnings += result.warnings

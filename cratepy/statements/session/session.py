@@ -89,6 +89,7 @@ from cratepy.model.plan.routines import Routine
 from cratepy.model.plan.statement_tally import Tally
 from cratepy.model.settings.access_paths import CLOSED_PATHS, FORCE_OPTIMIZATIONS, close_inline_paths
 from cratepy.model.settings.session_settings import (
+    CATALOG_SPELLING,
     CATALOG_TYPES,
     CLIENT_ENCODING,
     COMPATIBILITY,
@@ -161,6 +162,7 @@ _PLANNING_SETTINGS: Final = frozenset(
         UNENFORCED,
         VIEW_READS,
         DUMP_MODE,
+        CATALOG_SPELLING,
         CATALOG_TYPES,
         COMPATIBILITY,
         TIMESTAMP_PRECISION,
@@ -252,6 +254,9 @@ class Execution(Protocol):
 
     def progress(self, job_id: str) -> JobProgress | None:
         """Return the progress of a COPY FROM on this node, or None for any other job."""
+
+    def count_stream(self, context: StatementContext, *, took_s: float, rows: int) -> None:
+        """Count a whole COPY FROM STDIN for ``pg_stat_statements``."""
 
     async def collect_profile(self, job_id: str, plan: Plan) -> list[str]:
         """Return the figures of the phases of a statement that ran for EXPLAIN ANALYZE."""

@@ -42,3 +42,7 @@ SELECT * FROM pg_temp.f()
 DISCARD TEMP
 SELECT * FROM pg_temp.f()
 --> ERROR
+-- Migrations skip the columns and checks that exist already.
+CREATE TABLE repeated (n int CONSTRAINT positive CHECK (n > 0))
+DO 'BEGIN ALTER TABLE repeated ADD n int; EXCEPTION WHEN duplicate_column THEN NULL; END'
+DO 'BEGIN ALTER TABLE repeated ADD CONSTRAINT positive CHECK (n > 0); EXCEPTION WHEN duplicate_object THEN NULL; END'

@@ -9,7 +9,7 @@ from cratepy.sql.parse.parser import parse
 
 
 def normalize(text: str, schema: str = "doc") -> tuple[int, str]:
-    return normalize_statement(parse(text)[0], [schema])
+    return normalize_statement(parse(text)[0], [schema], lambda _: False)
 
 
 @pytest.mark.parametrize(

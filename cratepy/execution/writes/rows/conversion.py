@@ -35,7 +35,6 @@ from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, KeyChange, RowConversion, RowUpdate, TypeChange
-from cratepy.model.plan.statement_tally import Tally
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID, VERSION
 from cratepy.support.decoders import make_json_decoder, make_msgpack_decoder
@@ -54,7 +53,8 @@ def encode_conversion(conversion: RowConversion, context: StatementContext) -> b
     """Encode a conversion for the cluster state, with the parts of its statement's context that
     expressions can read.
     """
-    kept = msgspec.structs.replace(context, text="", secrets=(), drawn=None, path_notes={}, tally=Tally())
+    kept = msgspec.structs.asdict(msgspec.structs.replace(context, text="", secrets=(), drawn=None, path_notes={}))
+    del kept["tally"]  # It is no part of the stored format.
     return msgspec.msgpack.encode((conversion, kept))
 
 

@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from cratepy.errors import ResourceUnknown, SQLParseError, UnsupportedFeature, VersionConflict
+from cratepy.errors import Fault, ResourceUnknown, SQLParseError, UnsupportedFeature, VersionConflict
 from cratepy.model.catalog.foreign_keys import change_foreign_keys, list_foreign_keys
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.key_rules import list_generated
@@ -337,9 +337,14 @@ def add_constraint(context: Context, node: statement_tree.AlterTableNode, table:
                 "Test the whole array instead, for example with ALL"
             )
         if any(known.name == check.name for known in table.checks):
-            raise SQLParseError(f"a check constraint of the same name is already declared [{check.name}]")
+            raise SQLParseError(
+                f"a check constraint of the same name is already declared [{check.name}]",
+                fault=Fault.DUPLICATE_CONSTRAINT,
+            )
         if _has_foreign_key(table, check.name):
-            raise SQLParseError(f"a foreign key of the same name is already declared [{check.name}]")
+            raise SQLParseError(
+                f"a foreign key of the same name is already declared [{check.name}]", fault=Fault.DUPLICATE_CONSTRAINT
+            )
         changed = replace(table, checks=(*table.checks, check))
         condition, undo = check.sql, f"DROP CONSTRAINT {quoted_name(check.name)}"
         constraint = check.name

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from cratepy.errors import OperationOnInaccessibleRelation, SQLParseError, UnsupportedFeature
+from cratepy.errors import Fault, OperationOnInaccessibleRelation, SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS, may_hold_conflicts
 from cratepy.model.catalog.names import RelationName, check_column_name, check_relation_name
@@ -285,7 +285,9 @@ def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: T
             indexes += subcolumn_indexes(context, written, subcolumn_path(name, *written.path))
             continue
         if table.column(written.name) is not None:
-            raise SQLParseError(f"The table {table.name} already has a column named {written.name}")
+            raise SQLParseError(
+                f"The table {table.name} already has a column named {written.name}", fault=Fault.DUPLICATE_COLUMN
+            )
         columns.append(table_definitions.column_definition(context, written, 0))
         indexes += nested_indexes(context, written.type, written.name)
     columns.extend(column for name, column in changed.items() if table.column(name) is None)
@@ -308,7 +310,10 @@ def _new_column_checks(
     known = {check.name for check in table.checks}
     for check in found:
         if check.name in known:
-            raise SQLParseError(f"a check constraint of the same name is already declared [{check.name}]")
+            raise SQLParseError(
+                f"a check constraint of the same name is already declared [{check.name}]",
+                fault=Fault.DUPLICATE_CONSTRAINT,
+            )
     return found
 
 

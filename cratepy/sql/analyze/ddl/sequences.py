@@ -86,14 +86,31 @@ def analyze_sequence_ddl(context: Context, node: statement_tree.SequenceNode) ->
         return CommandPlan(command=CreateSequence(name=name, options=options, if_not_exists=node.is_optional))
     if node.is_optional and context.catalog.sequence(node.name) is None:
         return NoOperationPlan()
+    if clauses.name is not None:
+        return _plan_rename(context, node.name, clauses.name)
     sequence = _resolve_sequence(context, node.name, "DDL")
     if node.action == "own":
         return _plan_owned_by(context, sequence, node.owner)
     options = sequence.options
+    if clauses.type is not None:
+        # Django sends this after ALTER COLUMN … TYPE, which has changed the sequence too.
+        if resolve_type_name(context, clauses.type) != options.type:
+            raise UnsupportedFeature("The type of a sequence changes only with its column: use ALTER COLUMN … TYPE")
+        return NoOperationPlan()
     start = options.start if clauses.start is None else clauses.start
     if not options.minimum <= start <= options.maximum:
         raise BadRequest(f"RESTART value ({start}) must be between {options.minimum} and {options.maximum}")
     return CommandPlan(command=SetCounter(key=sequence.key, last=start, is_taken=False))
+
+
+def _plan_rename(context: Context, old: tuple[str, ...], new: str) -> Plan:
+    """Accept the RENAME TO that tools send after they have renamed a table or column, whose sequence has followed."""
+    renamed = context.catalog.sequence((*old[:-1], new))
+    if renamed is None or renamed.owner is None or context.catalog.sequence(old) is not None:
+        _resolve_sequence(context, old, "DDL")
+        raise UnsupportedFeature("The name of a sequence changes only with that of its table or column")
+    context.catalog.access.require("DDL", *renamed.privilege_target)
+    return NoOperationPlan(notice=f"{renamed.name} is already named after its table and column, skipping")
 
 
 def _plan_owned_by(context: Context, sequence: SequenceDefinition, owner: tuple[str, ...]) -> Plan:

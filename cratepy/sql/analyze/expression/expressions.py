@@ -218,7 +218,11 @@ class ExpressionAnalyzer:
     def call(self, name: str, arguments: list[Expression], node: Node) -> Expression:
         """Return the call of a scalar function or operator. ``node`` is its syntax, for error messages."""
         build = build_postgres_call if self.context.is_postgres else build_time_call
-        if self.context.is_postgres and name in _JOINS_TEXTS and all(e.type.element is None for e in arguments):
+        if (
+            self.context.catalog.has_postgres_spelling
+            and name in _JOINS_TEXTS
+            and all(e.type.element is None for e in arguments)
+        ):
             arguments = [self.name_relation(argument, node) for argument in arguments]
         bound = partial(build, self.context, partial(self._bind, node))
         return build_with_key_numbers(self.context, bound, name, arguments)

@@ -33,6 +33,8 @@ def extract_session_calls(context: Context, query: tree.Query) -> tuple[tree.Que
                 break
             case tree.Function((*schema, "set_config")) if not select.tables or schema not in ([], ["pg_catalog"]):
                 continue
+            case tree.Function((*_, "pg_stat_statements_reset") as parts) if context.catalog.functions(parts):
+                continue  # The user's function may be older.
             case tree.Function((*_, name), arguments, over=None) if name in SESSION_CALLS:
                 types, needed, _ = SESSION_CALLS[name]
                 if not needed <= len(arguments) <= len(types):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.relations import Item, OutputColumn, Project
-from cratepy.model.settings.session_settings import DUMP
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.query.queries import QueryRelation
@@ -14,10 +13,8 @@ from cratepy.types.data_types import REGCLASS
 
 
 def name_relations(context: Context, result: QueryRelation) -> QueryRelation:
-    """Cast the ``regclass`` columns of a client's query to text, if the session has PostgreSQL's compatibility."""
-    if not context.is_postgres or all(column.type != REGCLASS for column in result.columns):
-        return result
-    if context.dump_mode == DUMP:  # pg_dump unites oids with a regclass, which in PostgreSQL gives oids.
+    """Cast the ``regclass`` columns of a client's query to text, if the session has ``catalog_spelling = postgres``."""
+    if not context.catalog.has_postgres_spelling or all(column.type != REGCLASS for column in result.columns):
         return result
     analyzer = ExpressionAnalyzer(context, Scope(), clause="SELECT")
     items = []

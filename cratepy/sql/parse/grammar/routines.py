@@ -42,6 +42,7 @@ _CONDITIONS: Final = {
     "dependent_objects_still_exist": "2BP01",
     "invalid_schema_name": "3F000",
     "insufficient_privilege": "42501",
+    "duplicate_column": "42701",
     "undefined_column": "42703",
     "undefined_object": "42704",
     "duplicate_object": "42710",

@@ -53,7 +53,7 @@ def parse_create_sequence(cursor: Cursor) -> Statement:
 
 
 def parse_alter_sequence(cursor: Cursor) -> Statement:
-    """Parse the rest of ALTER SEQUENCE … RESTART or OWNED BY.
+    """Parse the rest of ALTER SEQUENCE … RESTART, AS, RENAME TO or OWNED BY.
 
     OWNER TO becomes a statement without effect. Any other action raises UnsupportedFeature.
     """
@@ -65,6 +65,14 @@ def parse_alter_sequence(cursor: Cursor) -> Statement:
     if cursor.take_words("owned", "by"):
         owner = parse_qualified_name(cursor)
         return SequenceNode(action="own", name=name, clauses=SequenceClauses(), is_optional=is_optional, owner=owner)
+    if cursor.take_words("rename", "to"):
+        clauses = SequenceClauses(name=cursor.name())
+        return SequenceNode(action="rename", name=name, clauses=clauses, is_optional=is_optional)
+    if cursor.take("as"):
+        clauses = SequenceClauses(type=parse_type(cursor))
+        if not cursor.key:
+            return SequenceNode(action="retype", name=name, clauses=clauses, is_optional=is_optional)
+        raise UnsupportedFeature("ALTER SEQUENCE … AS cannot be combined with other changes")
     if not cursor.take("restart"):
         raise UnsupportedFeature("ALTER SEQUENCE supports RESTART only")
     start = cursor.signed_integer() if cursor.take("with") or cursor.key else None
