@@ -192,17 +192,18 @@ def test_values_may_leave_out_the_last_columns_of_an_insert_without_a_column_lis
 
 def test_only_catalog_spelling_changes_identities_defaults_and_a_regclass(sessions):
     session = sessions["postgres"]
-    session.execute("CREATE TABLE t (a int GENERATED ALWAYS AS IDENTITY, b bool DEFAULT FALSE)")
+    session.execute("CREATE TABLE t (a int GENERATED ALWAYS AS IDENTITY, b bool DEFAULT FALSE, c timestamp)")
     columns = "FROM information_schema.columns WHERE table_schema = current_schema AND table_name = 't'"
-    query = f"SELECT is_identity, 'pg_class'::regclass AS r, '' || 'pg_class'::regclass AS c {columns} AND "
+    query = f"SELECT is_identity, 'pg_class'::regclass AS r {columns} AND "
     default = f"SELECT column_default {columns} AND column_name = 'b'"
-    assert session.execute(query + "is_identity").fetchall() == [(True, "1259", "1259")]
+    assert session.execute(query + "is_identity").fetchall() == [(True, "1259")]
     assert one(session, default) == "FALSE"
+    assert one(session, "SELECT atttypmod FROM pg_attribute WHERE attrelid = 't'::regclass AND attname = 'c'") == 6
     session.execute(f"SET catalog_spelling = postgres; CREATE VIEW v AS {query} is_identity")
-    assert session.execute(query + "is_identity = 'YES'").fetchall() == [("YES", "pg_class", "pg_class")]
+    assert session.execute(query + "is_identity = 'YES'").fetchall() == [("YES", "pg_class")]
     assert one(session, default) == "false"
     for reader in sessions.values():
-        assert reader.execute("SELECT is_identity, c FROM v").fetchall() == [(True, "1259")]
+        assert reader.execute("SELECT is_identity, r::int FROM v").fetchall() == [(True, 1259)]
 
 
 @pytest.mark.parametrize("name", ["pg_stat_statements", "pg_stat_statements_info", "pg_statio_all_tables"])

@@ -195,6 +195,7 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
         identities |= {(definition.oid, c.name): _IDENTITIES[c.identity.kind] for c in columns if c.identity}
         if view.has_postgres_types:
             declared |= {(definition.oid, c.name): c.declared_type for c in columns if c.is_varchar}
+        if view.has_postgres_spelling:
             precisions |= {
                 (definition.oid, c.name): innermost(c.type).second_digits if c.has_written_precision else -1
                 for c in columns

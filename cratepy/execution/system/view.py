@@ -86,6 +86,11 @@ class SystemView:
         """True if the session has asked for PostgreSQL's types in the catalogs."""
         return self.context.settings.get(CATALOG_TYPES) == POSTGRES
 
+    @property
+    def has_postgres_spelling(self) -> bool:
+        """True if the session has asked for the spellings that migration tools compare with their models."""
+        return self.context.settings.get(CATALOG_SPELLING) == POSTGRES
+
     def list_selected_tables(self) -> list[TableDefinition]:
         """Return the tables that the query may ask about, sorted by name and without their partitions."""
         tables = (table.definition for table in self.state.tables.values() if table.definition.partition is None)
@@ -109,7 +114,11 @@ class SystemView:
         """Return a table with its SQL as the session would have to write it."""
         is_postgres = shows_postgres_sql(self.context)
         shown = show_table(table, is_postgres=is_postgres)
-        return without_default_marks(shown) if is_postgres and not is_dumping(self.context) else shown
+        return (
+            without_default_marks(shown, of_all_revisions=self.has_postgres_spelling)
+            if is_postgres and not is_dumping(self.context)
+            else shown
+        )
 
     def show_default(self, table: TableDefinition, column: ColumnDefinition) -> str | None:
         """Return a column's default. With ``catalog_spelling = postgres``, a simple one is as in PostgreSQL.
@@ -117,7 +126,7 @@ class SystemView:
         Tools compare that text with their model, and the name of a sequence in it with the cast of a ``regclass``.
         """
         sql = shown_default(table, column)
-        if sql is None or self.context.settings.get(CATALOG_SPELLING) != POSTGRES or is_dumping(self.context):
+        if sql is None or not self.has_postgres_spelling or is_dumping(self.context):
             return sql
         if (call := _NEXTVAL.fullmatch(sql)) is None:
             return _SPELLINGS.get(sql.lower(), sql)

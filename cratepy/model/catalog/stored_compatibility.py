@@ -157,15 +157,16 @@ def show_table(table: TableDefinition, *, is_postgres: bool) -> TableDefinition:
     )
 
 
-def without_default_marks(table: TableDefinition) -> TableDefinition:
+def without_default_marks(table: TableDefinition, *, of_all_revisions: bool = False) -> TableDefinition:
     """Remove the revision's comment from the defaults that :func:`show_table` shows with PostgreSQL's meaning.
 
     Migration tools compare a default with the ``now()`` of their model. Running that again restores the comment.
     """
-    opening = f"({_REVISION_COMMENTS[ZONED_DEFAULTS_REVISION]} "
 
     def show(column: ColumnDefinition) -> ColumnDefinition:
         sql = column.default_sql or ""
+        revision = read_revision(sql) if of_all_revisions else 0
+        opening = f"({_REVISION_COMMENTS[revision or ZONED_DEFAULTS_REVISION]} "
         inner = sql[len(opening) : -1]
         depths = accumulate((character == "(") - (character == ")") for character in inner)
         is_enclosed = sql.startswith(opening) and min(depths, default=0) >= 0

@@ -78,3 +78,9 @@ ALTER SEQUENCE numbers RENAME TO moved_id_seq
 --> ERROR
 ALTER SEQUENCE moved_id_seq AS smallint
 --> ERROR
+-- These are TypeORM's spellings of CURRENT_DATE and CURRENT_TIMESTAMP(3).
+CREATE TABLE stamped (d date DEFAULT ('now'::text)::date, t timestamptz DEFAULT ('now'::text)::timestamp(3) with time zone)
+INSERT INTO stamped DEFAULT VALUES RETURNING d = current_date, t = now()::timestamptz(3)
+--> [(True, True)]
+SELECT column_default FROM information_schema.columns WHERE table_name = 'stamped' ORDER BY ordinal_position
+--> [("('now'::text)::date",), ("('now'::text)::timestamp(3) with time zone",)]

@@ -37,6 +37,7 @@ def test_constraints_keep_their_clauses_and_refuse_the_keys_of_old_rows(tmp_path
                 ("UNIQUE NULLS NOT DISTINCT (n) DEFERRABLE", True),
             ]
             assert "REFERENCES t(id) ON DELETE CASCADE" in session.execute(query, ["f"]).fetchone()[0]
+            session.execute("SET catalog_spelling = postgres")
             shown = "SELECT format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = 't'::regclass"
             assert ("timestamp(3) without time zone",) in session.execute(shown).fetchall()
             for values in ("'USER7', 5000", "'new', 7", "'new', NULL"):

@@ -92,6 +92,8 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
         return cast_to(a.context, a.analyze(node.operand), TEXT)  # The functions take a JSON path as text.
     target = resolve_type_name(a.context, node.type)
     operand = a.analyze(node.operand)
+    if operand == Cast(_NOW, TEXT) and not node.is_try:
+        operand = _NOW  # TypeORM writes CURRENT_DATE as ('now'::text)::date, as PostgreSQL once printed it.
     if operand.type.kind == TypeKind.RECORD and target == TEXT and a.context.is_postgres:
         operand = _record_as_row(a, operand)
     target = cast_target(a.context, operand, target, has_precision=bool(node.type.arguments))
@@ -179,6 +181,7 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
     return build_cast(a.context, operand, _merge_object_fields(operand.type, target), is_try=node.is_try)
 
 
+_NOW: Final = Literal("now", TEXT)
 #: The kinds whose values are cast from arrays, so that a deeper array is not one of more dimensions.
 _LISTS: Final = (TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR)
 #: Pseudo-types that are only a notation for an oid or a name, with the function that converts in both directions.
