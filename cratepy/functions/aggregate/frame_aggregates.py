@@ -146,7 +146,8 @@ def _sum(terms: np.ndarray, starts: np.ndarray, ends: np.ndarray, check: Callabl
 def sum_growing_frames(terms: np.ndarray, starts: np.ndarray, ends: np.ndarray) -> np.ndarray:
     """Return the sums of frames that begin with their partition, added from left to right as in PostgreSQL."""
     firsts = starts[np.diff(starts, prepend=-1) != 0]
-    sizes, totals = np.diff(firsts, append=len(terms)), np.append(terms, 0.0)
+    sizes = np.diff(firsts, append=len(terms))
+    totals: np.ndarray = np.append(terms, 0.0)
     # Long partitions are summed one by one, and short ones side by side, so neither loop exceeds √rows steps.
     is_long = sizes * sizes > len(terms)
     for first, end in zip(firsts[is_long].tolist(), (firsts + sizes)[is_long].tolist(), strict=True):

@@ -30,7 +30,8 @@ def split_intervals(values: pa.Array) -> pa.Array:
     if not len(values):
         return pa.array([], INTERVAL_PARTS)
     months, days, micros = interval_fields(values)
-    parts = (to_mask(values.is_valid()).astype(np.int64), months, days, micros >> _LOW_BITS, micros % 2**_LOW_BITS)
+    counts: np.ndarray = to_mask(values.is_valid()).astype(np.int64)
+    parts = (counts, months, days, micros >> _LOW_BITS, micros % 2**_LOW_BITS)
     return pa.StructArray.from_arrays(parts, fields=list(INTERVAL_PARTS))
 
 

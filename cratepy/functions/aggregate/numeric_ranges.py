@@ -121,7 +121,7 @@ def _accumulate_long_numbers(numerics: pa.Array, rows: Any, result_count: int) -
 
 def find_numeric_dispersions(name: str, argument: DataType, result: DataType, lists: pa.Array) -> pa.Array:
     """Return the variance or the standard deviation of each list of numerics, from their sum and sum of squares."""
-    bounds = np.append(0, to_numbers(pc.list_value_length(lists)).cumsum())
+    bounds: Any = np.append(0, to_numbers(pc.list_value_length(lists)).cumsum())
     return find_range_dispersions(name, argument, result, lists.flatten(), bounds[:-1], bounds[1:])
 
 
@@ -129,9 +129,9 @@ def find_range_dispersions(
     name: str, argument: DataType, result: DataType, values: pa.Array, starts: Any, ends: Any
 ) -> pa.Array:
     """Return the variance or the standard deviation of the numerics from each start up to its exclusive end."""
-    is_bound = np.zeros(len(values) + 1, bool)
+    is_bound: np.ndarray = np.zeros(len(values) + 1, bool)
     is_bound[0] = is_bound[starts] = is_bound[ends] = True
-    bounds = np.flatnonzero(is_bound)
+    bounds: Any = np.flatnonzero(is_bound)
     totals, squares = (_RunningTotals(values, bounds, read) for read in (_read_short, _read_squares))
     pieces, collect = [], make_collector(name, (argument,), result)
     for first in range(0, len(starts), SLICE_ROWS):

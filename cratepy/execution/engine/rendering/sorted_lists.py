@@ -73,7 +73,7 @@ def sort_distinct(direction: Direction, lists: pa.Array) -> pa.Array:
     values = sort_lists([direction], lists, lists).flatten()
     if len(values) < 2:
         return lists
-    bounds = np.append(0, view_numbers(pc.list_value_length(lists).fill_null(0)).cumsum())
+    bounds: np.ndarray = np.append(0, view_numbers(pc.list_value_length(lists).fill_null(0)).cumsum())
     is_first = np.concatenate([[True], np.diff(number_runs(values)) != 0, [True]])
     is_first[bounds] = True
     offsets = pa.array(is_first.cumsum()[bounds] - 1, pa.int32())

@@ -234,7 +234,7 @@ def _collect(function: FrameFunction, arguments: Sequence[Any], ranges: list[Ran
         lengths = (ends[frames] - starts[frames]).ravel()
         before: np.ndarray = np.append(0, lengths.cumsum())
         rows = (starts[frames].ravel() - before[:-1]).repeat(lengths) + np.arange(before[-1])
-        offsets = before[:: len(ranges)].astype(np.int32)
+        offsets: np.ndarray = before[:: len(ranges)].astype(np.int32)
         is_empty = pa.array(np.diff(offsets) == 0)
         lists = (pa.ListArray.from_arrays(offsets, as_large_string(take(a, rows)), mask=is_empty) for a in arguments)
         pieces.append(function.collect(*lists))

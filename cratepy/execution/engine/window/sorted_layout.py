@@ -101,7 +101,7 @@ def find_frames(layout: Layout, call: Window, distances: Distances, order: Seque
         if not distance:
             return peers
         if unit == "groups":
-            edges = np.append(layout.peers.firsts, len(peers))
+            edges: np.ndarray = np.append(layout.peers.firsts, len(peers))
             return edges.take(layout.peers.numbers + (distance + is_end), mode="clip")
         line = _line_up(layout, order[0], abs(distance) + 1, is_descending=call.order_by[0].is_descending)
         found = line.searchsorted(line + distance, "right" if is_end else "left")
