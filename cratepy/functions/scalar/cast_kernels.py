@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 
-from cratepy.functions.kernel_utils import as_large_string, leave_nulls
+from cratepy.functions.kernel_utils import PartialResult, as_large_string, leave_nulls, to_mask
 from cratepy.functions.scalar.list_elements import Elements, build_lists
 from cratepy.functions.scalar.time.interval_texts import format_intervals, parse_intervals
 from cratepy.functions.sliced_kernels import in_slices
@@ -25,11 +25,20 @@ from cratepy.types.parsing import BOOLEANS
 from cratepy.types.registry import definition_of
 from cratepy.types.string_arrays import change_rows, concatenate, find_rows, null_matches, null_rows, to_hex
 
+#: A kernel pads strings up to this length. The row function checks the size of longer results.
+_PADDED_CHARS_MAX: Final = 256
+
 
 def find_cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = False) -> Callable[[Any], Any] | None:
     """Return the kernel that casts an array from ``source`` to ``target``, or None if there is none."""
     if source.kind == target.kind == TypeKind.TEXT and target.length is not None and not is_implicit:
         return lambda texts: pc.utf8_slice_codeunits(as_large_string(texts), 0, target.length)
+    if (
+        source.kind == TypeKind.TEXT
+        and target.kind == TypeKind.CHARACTER
+        and 0 < (target.length or 0) <= _PADDED_CHARS_MAX
+    ):
+        return in_slices(partial(_fit_characters, target, is_implicit=is_implicit))
     if (cast := find_column_cast(source, target)) is None:
         return None
 
@@ -68,6 +77,12 @@ def cast_elements(cast: Kernel, lists: pa.Array) -> pa.Array:
     values = cast(elements.values) if len(elements.values) else cast(pa.nulls(1, elements.values.type))[:0]
     is_unsure = leave_nulls(values, elements.values).needs_fallback
     return null_rows(build_lists(elements.lengths, values, lists.is_null()), elements.rows[is_unsure])
+
+
+def _fit_characters(target: DataType, texts: pa.Array, *, is_implicit: bool) -> PartialResult:
+    """Cast strings to ``char(n)``. Only an explicit cast cuts them without a check."""
+    fitted = pc.utf8_rpad(pc.utf8_slice_codeunits(texts, 0, target.length), target.length)
+    return PartialResult(fitted, to_mask(pc.greater(pc.utf8_length(texts), target.length)) & is_implicit)
 
 
 def _objects_to_jsonb(objects: pa.Array) -> pa.Array:

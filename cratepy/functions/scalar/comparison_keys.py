@@ -48,7 +48,7 @@ _KINDS_WITH_FLOATS: Final = FLOAT_KINDS | {
 #: Matches text that may differ from its key: it has a number that ends in ".0", or an object with several keys.
 _MAY_DIFFER_FROM_KEY: Final = r'\.0(\D|$)|,\s*"'
 #: Matches ``jsonb`` with a fraction that ends in a zero, a negative zero, an exponent or a very long number.
-_JSONB_MAY_DIFFER_FROM_KEY: Final = r"\.\d*0(\D|$)|-0(\D|$)|\d[eE]|\d{20}"
+JSONB_MAY_DIFFER_FROM_KEY: Final = r"\.\d*0(\D|$)|-0(\D|$)|\d[eE]|\d{20}"
 _JSON_DECODER: Final = msgspec.json.Decoder(float_hook=lambda text: msgspec.Raw(_key_of_json_number(text)))
 
 
@@ -179,7 +179,7 @@ def comparison_keys_of_array(array: pa.Array, data_type: DataType) -> pa.Array:
     # Documents and composite values are strings, in which NaN has only one spelling.
     strings = as_large_string(array)
     if data_type.kind == TypeKind.JSONB:
-        is_suspect = pc.match_substring_regex(strings, _JSONB_MAY_DIFFER_FROM_KEY)
+        is_suspect = pc.match_substring_regex(strings, JSONB_MAY_DIFFER_FROM_KEY)
     elif has_visible_forms(data_type):
         is_suspect = strings.is_valid()
     else:

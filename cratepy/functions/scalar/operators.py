@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from cratepy.functions.kernel_utils import PartialResult
 from cratepy.functions.scalar.array_kernels import COMPARISONS, quantified_kernel
+from cratepy.functions.scalar.equality_kernels import equality_kernel
 from cratepy.functions.scalar.ip_addresses import in_network, in_network_kernel, make_address_comparison
 from cratepy.functions.scalar.object_kernels import concatenation_kernel
 from cratepy.functions.scalar.time.datetime_kernels import interval_lengths
@@ -105,7 +106,7 @@ def _comparison_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], s
 
 
 def _comparison_kernel(symbol: str) -> ArrowMaker:
-    """Return a factory of the kernel that compares intervals or orders IP addresses, which the engine cannot do."""
+    """Return a factory of the kernel for the types that the engine cannot compare, such as intervals and arrays."""
 
     def compare_intervals(left: Any, right: Any) -> PartialResult:
         left_lengths, right_lengths = interval_lengths(left), interval_lengths(right)
@@ -115,7 +116,9 @@ def _comparison_kernel(symbol: str) -> ArrowMaker:
     def choose(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
         if all(argument.kind == TypeKind.INTERVAL for argument in arguments):
             return compare_intervals
-        return None if symbol in ("=", "<>") else make_address_comparison(COMPARISONS[symbol])(arguments, result)
+        if symbol in ("=", "<>"):
+            return equality_kernel(is_negated=symbol == "<>", compares_nulls=False)(arguments, result)
+        return make_address_comparison(COMPARISONS[symbol])(arguments, result)
 
     return choose
 
@@ -274,6 +277,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=_EQUALITY,
         row_of=_is_distinct_row,
         sql=_is_distinct_sql,
+        arrow=equality_kernel(is_negated=True, compares_nulls=True),
         takes_null=True,
         can_raise=False,
     ),
@@ -282,6 +286,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=_EQUALITY,
         row_of=lambda arguments, result: _negation(_is_distinct_row(arguments, result)),
         sql=lambda arguments, result: "({0} IS NOT DISTINCT FROM {1})" if _is_distinct_sql(arguments, result) else None,
+        arrow=equality_kernel(is_negated=False, compares_nulls=True),
         takes_null=True,
         can_raise=False,
     ),

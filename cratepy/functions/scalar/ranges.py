@@ -1,8 +1,8 @@
 """Declares the constructors, operators and functions of ranges (PostgreSQL's manual, section 9.20).
 
-They run row by row. A range is stored as text, such as ``[1,5)``. ``_declare`` parses each argument into a ``_Span``,
-whose start and end can be compared without asking whether they are inclusive. So ``[1,5)`` and ``[5,9)`` are adjacent
-because the end of one equals the start of the other.
+A range is stored as text, such as ``[1,5)``. ``_declare`` parses each argument into a ``_Span``, whose start and end
+can be compared without asking whether they are inclusive. So ``[1,5)`` and ``[5,9)`` are adjacent because the end of
+one equals the start of the other. ``range_kernels`` does the same for whole arrays.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from cratepy.errors import BadRequest
-from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.scalar.range_kernels import bound_kernel, constructor_kernel, contain, predicate_kernel
+from cratepy.functions.signatures import ArrowMaker, Declaration, signatures
 from cratepy.types.casts import convert
 from cratepy.types.data_types import RANGES, DataType, TypeKind
 from cratepy.types.user_type_values import Boundary, Bounds, format_range, parse_range, range_boundaries
@@ -27,7 +28,7 @@ class _Span(NamedTuple):
     end: Boundary
 
 
-def _declare(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
+def _declare(name: str, types: str, compute: Callable[..., Any], arrow: ArrowMaker | None = None) -> Declaration:
     """Declare a function for every range type. In ``types``, ``R`` is the range type and ``E`` its element type.
 
     ``compute`` takes a :class:`_Span`, or None for an empty range, for each argument. It returns a range as Bounds.
@@ -53,7 +54,7 @@ def _declare(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
         for text in types.split("; ")
         for of in RANGES.values()
     )
-    return Declaration(name=name, signatures=signatures(*texts), row_of=row_of)
+    return Declaration(name=name, signatures=signatures(*texts), row_of=row_of, arrow=arrow)
 
 
 def _element_kind(of: DataType) -> str:
@@ -77,13 +78,15 @@ def _declare_constructor(of: DataType) -> Declaration:
         name=of.name,
         signatures=signatures(*texts),
         row_of=lambda types, _result: partial(row, types[0]),
+        arrow=constructor_kernel,
         takes_null=True,
     )
 
 
-def _declare_predicate(operator: str, holds: Callable[[_Span, _Span], bool]) -> Declaration:
-    """Declare a boolean operator on two ranges that is false if either is empty."""
-    return _declare(f"_range_op_{operator}", "R,R -> boolean", lambda a, b: bool(a and b and holds(a, b)))
+def _declare_predicate(operator: str, holds: Callable[[Any, Any], Any]) -> Declaration:
+    """Declare a boolean operator on two ranges that is false if either is empty. ``holds`` also gets arrays."""
+    arrow = predicate_kernel(lambda a, b: holds(a, b) & ~a.is_empty & ~b.is_empty)
+    return _declare(f"_range_op_{operator}", "R,R -> boolean", lambda a, b: bool(a and b and holds(a, b)), arrow)
 
 
 def _contains(whole: _Span | None, part: _Span | None) -> bool:
@@ -92,7 +95,7 @@ def _contains(whole: _Span | None, part: _Span | None) -> bool:
 
 
 def _overlap(a: _Span, b: _Span) -> bool:
-    return a.start < b.end and b.start < a.end
+    return (a.start < b.end) & (b.start < a.end)
 
 
 def _from_to(first: _Span, last: _Span) -> Bounds:
@@ -133,20 +136,25 @@ def _difference(a: _Span | None, b: _Span | None) -> Bounds | None:
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     *map(_declare_constructor, RANGES.values()),
-    _declare("_range_op_@>", "R,R -> boolean; R,E -> boolean", _contains),
-    _declare("_range_op_<@", "R,R -> boolean; E,R -> boolean", lambda part, whole: _contains(whole, part)),
+    _declare("_range_op_@>", "R,R -> boolean; R,E -> boolean", _contains, predicate_kernel(contain)),
+    _declare(
+        "_range_op_<@",
+        "R,R -> boolean; E,R -> boolean",
+        lambda part, whole: _contains(whole, part),
+        predicate_kernel(lambda part, whole: contain(whole, part)),
+    ),
     _declare_predicate("&&", _overlap),
     _declare_predicate("<<", lambda a, b: a.end <= b.start),
     _declare_predicate(">>", lambda a, b: b.end <= a.start),
     _declare_predicate("&<", lambda a, b: a.end <= b.end),
     _declare_predicate("&>", lambda a, b: a.start >= b.start),
-    _declare_predicate("-|-", lambda a, b: a.end == b.start or b.end == a.start),
+    _declare_predicate("-|-", lambda a, b: (a.end == b.start) | (b.end == a.start)),
     _declare("_range_op_+", "R,R -> R", _union),
     _declare("_range_op_*", "R,R -> R", _intersection),
     _declare("_range_op_-", "R,R -> R", _difference),
     _declare("range_merge", "R,R -> R", _merge),
-    _declare("_range_lower", "R -> E", lambda span: span and span.bounds.lower),
-    _declare("_range_upper", "R -> E", lambda span: span and span.bounds.upper),
+    _declare("_range_lower", "R -> E", lambda span: span and span.bounds.lower, bound_kernel(0)),
+    _declare("_range_upper", "R -> E", lambda span: span and span.bounds.upper, bound_kernel(1)),
     _declare("isempty", "R -> boolean", lambda span: span is None),
     _declare("lower_inc", "R -> boolean", lambda span: bool(span and span.bounds.includes_lower)),
     _declare("upper_inc", "R -> boolean", lambda span: bool(span and span.bounds.includes_upper)),

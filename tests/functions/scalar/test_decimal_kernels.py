@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from cratepy.functions.scalar.numbers import decimal_kernels
 from cratepy.types.data_types import (
     BIGINT,
     DOUBLE,
@@ -101,6 +102,18 @@ def test_each_row_is_rounded_to_its_own_places(name: str, chance: Random) -> Non
     for kind in TYPES * 3:
         places = chance.choices([*range(-18, 34), None, 2**31 - 1, -(2**31)], k=ROWS)
         assert not check_call(name, (kind, INTEGER), NUMERIC, [draw(chance, kind), places])
+
+
+@pytest.mark.parametrize("name", ["op_-", "_postgres_divide"])
+def test_a_run_of_equal_rows_is_read_once(name: str, chance: Random, monkeypatch: pytest.MonkeyPatch) -> None:
+    read, counts = decimal_kernels.read_numerics, []
+    monkeypatch.setattr(decimal_kernels, "read_numerics", lambda array: counts.append(len(array)) or read(array))
+    totals = [total for total in ("7.25", "-3.10", "0") for _ in range(200)]
+    means = [mean for mean in ("3", "0", "-1.5", "7") for _ in range(150)]
+    totals[5], means[9] = None, LONG[0]
+    assert check_call(name, (MONEY, NUMERIC), NUMERIC, [totals, means]) == [9]
+    check_call(name, (MONEY, NUMERIC), NUMERIC, [list(map(str, range(600))), means])
+    assert counts == [10, 10, 600, 6]
 
 
 def test_roots_powers_and_buckets(chance: Random) -> None:

@@ -5,6 +5,7 @@ In a case, a type stands for a column of random values, and any other argument f
 
 from __future__ import annotations
 
+import itertools
 import json
 import random
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ import pytest
 from cratepy.errors import CrateError
 from cratepy.functions import sliced_kernels
 from cratepy.functions.registry import declaration_of, resolve, table_function_of
+from cratepy.functions.scalar.cast_kernels import find_cast_kernel
 from cratepy.model.plan.expressions import Literal
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
@@ -252,6 +254,27 @@ def test_a_cast_agrees_with_its_row_function(source: DataType, target: DataType)
     _, (values,) = make_columns(target.name, [source])
     assert len(check_cast(source, target, values)) < 0.2 * len(values)
     check_cast(source, target, [None])
+
+
+@pytest.mark.parametrize("name", ["op_=", "op_<>", "op_is_distinct_from", "op_is_not_distinct_from"])
+def test_documents_and_arrays_are_tested_for_equality(name: str) -> None:
+    numbers = ["1", "1.0", "true", '"1"', "0", "-0.0", "1E+500", "1.0E+500", str(2**63), str(2**63 + 1), "null"]
+    documents = [form % number for number in numbers for form in ("%s", '{"a": [%s]}')]
+    pools = {JSONB: [*documents, *PARTS], TEXTS: [[], [None], [""], ["a", None], ["a", "b"], ["b", "a"]]}
+    for item in (BIGINT, BOOLEAN, MONEY, NUMERIC, DATE, TIMESTAMP, UUID):
+        pools[array_of(item)] = make_columns(name, [array_of(item)])[1][0][:12]
+    for kind, pool in pools.items():
+        pairs = list(itertools.product([None, *pool], repeat=2))
+        assert len(check_call(name, (kind, kind), BOOLEAN, list(zip(*pairs, strict=True)))) < 0.15 * len(pairs)
+        assert not check_call(name, (kind, kind), BOOLEAN, [[None], pool[:1]])
+        assert not check_call(name, (kind, kind), BOOLEAN, [pool[:1], pool[:1]])
+
+
+def test_only_an_explicit_cast_to_a_fixed_length_cuts_strings() -> None:
+    target, texts = DataType(TypeKind.CHARACTER, length=3), ["", "é😀", "abc", "éécd", None]
+    assert not check_cast(TEXT, target, texts)
+    found = find_cast_kernel(TEXT, target, is_implicit=True)(to_arrow(texts, TEXT))
+    assert found.needs_fallback.nonzero()[0].tolist() == [3]
 
 
 def test_digits_and_spaces_of_other_scripts_are_left_but_letters_are_not() -> None:

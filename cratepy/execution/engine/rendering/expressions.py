@@ -71,7 +71,7 @@ from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name, native_cast
 from cratepy.functions.scalar.json.reading_kernels import fuse_keys
 from cratepy.functions.scalar.operators import array_depth, flatten_levels
-from cratepy.functions.scalar.text.like import compile_like, expand_quantified_like
+from cratepy.functions.scalar.text.like import compile_like, escape_with_backslashes, expand_quantified_like
 from cratepy.functions.scalar.text.splitting import is_native_split_part
 from cratepy.functions.signatures import Volatility
 from cratepy.functions.user_functions import USER_FUNCTION, planned_function
@@ -498,7 +498,7 @@ def _render_call(expression: Call, ctx: RenderContext) -> str:
     (inner, *_) = expression.arguments or (expression,)
     if expression.function == "op_not" and isinstance(inner, Call) and inner.function == "op_is_distinct_from":
         expression = msgspec.structs.replace(inner, function="op_is_not_distinct_from")
-    expression = fuse_keys(expression)
+    expression = _remove_escape(fuse_keys(expression), ctx)
     declaration = declaration_of(expression.function)
     types = tuple(argument.type for argument in expression.arguments)
     result = expression.type
@@ -708,6 +708,20 @@ def _render_null_safe(expression: Call, arguments: Sequence[str], template: str)
     nothing = arrow_cast("''" if is_text(left.type) else "0", left.type)
     values = " = ".join(f"coalesce({argument}, {nothing})" for argument in arguments)
     return f"({values} AND ({arguments[0]} IS NULL) = ({arguments[1]} IS NULL))"
+
+
+def _remove_escape(call: Call, ctx: RenderContext) -> Call:
+    """Rewrite LIKE with a constant pattern and ESCAPE for the engine, which knows only the backslash."""
+    if call.function not in _PATTERNS or len(call.arguments) != 3 or not all(map(is_constant, call.arguments[1:])):
+        return call
+    try:
+        pattern, escape = (evaluate_expression(part, NO_COLUMNS, ctx.context) for part in call.arguments[1:])
+        if pattern is None or escape is None or len(pattern) > _ENGINE_LIKE_CHARS_MAX:
+            return call
+        plain = Literal(escape_with_backslashes(pattern, escape), TEXT)
+    except CrateError:
+        return call  # The error belongs to the rows that reach the call.
+    return Call(call.function, (call.arguments[0], plain), call.type)
 
 
 def _engine_supports_pattern(expression: Call, ctx: RenderContext) -> bool:

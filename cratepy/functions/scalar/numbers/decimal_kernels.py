@@ -8,8 +8,10 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.kernel_utils import PartialResult, leave_nulls, null_mask, to_numbers
+from cratepy.functions.kernel_utils import PartialResult, leave_nulls, null_mask, to_mask, to_numbers, value_codes
 from cratepy.functions.signatures import ArrowMaker
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.decimal_arrays import (
     DecimalArray,
@@ -31,8 +33,11 @@ from cratepy.types.decimal_conversion import (
     write_integers,
     write_numerics,
 )
+from cratepy.types.string_arrays import take_string_views
 
 _GUARD_DIGITS: Final = 9
+#: A shorter array is computed in less time than it takes to look for runs of equal rows.
+_RUN_SEARCH_ROWS_MIN: Final = 512
 
 
 def numeric_kernel(compute: Callable[..., Any], otherwise: ArrowMaker | None = None) -> ArrowMaker:
@@ -48,7 +53,7 @@ def numeric_kernel(compute: Callable[..., Any], otherwise: ArrowMaker | None = N
 
         def compute_slice(*arrays: pa.Array) -> pa.Array:
             operands: Iterator[Any] = (
-                read_numerics(array) if kind.kind == TypeKind.NUMERIC else to_numbers(array).astype(np.int64)
+                _read_runs(array) if kind.kind == TypeKind.NUMERIC else to_numbers(array).astype(np.int64)
                 for array, kind in zip(arrays, arguments, strict=True)
             )
             found, nulls = compute(*operands), null_mask(*arrays)
@@ -58,11 +63,47 @@ def numeric_kernel(compute: Callable[..., Any], otherwise: ArrowMaker | None = N
         def kernel(*arrays: pa.Array) -> PartialResult | None:
             if len(arrays[0]) < ARRAY_ROWS_MIN:
                 return None
-            return leave_nulls(compute_in_slices(compute_slice, *arrays), *arrays)
+            if (runs := _find_runs(*arrays)) is None:
+                return leave_nulls(compute_in_slices(compute_slice, *arrays), *arrays)
+            firsts, lengths = runs
+            found = compute_in_slices(compute_slice, *(_take(array, firsts) for array in arrays))
+            # As views, the results of a run are equal in their bits too, so the next kernel finds the same runs.
+            return leave_nulls(
+                _take(found.cast(arrow_type(result)), np.repeat(np.arange(len(firsts)), lengths)), *arrays
+            )
 
         return kernel
 
     return make
+
+
+def _find_runs(*arrays: pa.Array) -> tuple[np.ndarray, np.ndarray] | None:
+    """Return the first row and the length of each run of equal rows, or None if that would not halve the work.
+
+    A constant is one run, and ``avg(price) OVER (PARTITION BY shop)`` has one for each shop.
+    """
+    if (count := len(arrays[0])) < _RUN_SEARCH_ROWS_MIN:
+        return None
+    is_first = np.arange(count) == 0
+    for codes in map(value_codes, arrays):
+        is_first[1:] |= ~to_mask(pc.equal(codes[1:], codes[:-1]))
+        if 2 * np.count_nonzero(is_first) > count:
+            return None
+    firsts = np.flatnonzero(is_first)
+    return firsts, np.diff(firsts, append=count)
+
+
+def _read_runs(array: pa.Array) -> DecimalArray:
+    """Read numerics, and parse each run of equal strings only once."""
+    if array.type != pa.string_view() or (runs := _find_runs(array)) is None:
+        return read_numerics(array)
+    firsts, lengths = runs
+    limbs, point, is_negative, is_known = read_numerics(take_string_views(array, firsts))
+    return DecimalArray(limbs.repeat(lengths, axis=1), point, is_negative.repeat(lengths), is_known.repeat(lengths))
+
+
+def _take(array: pa.Array, rows: np.ndarray) -> pa.Array:
+    return take_string_views(array, rows) if array.type == pa.string_view() else array.take(rows)
 
 
 def raise_to_small_powers(bases: DecimalArray, exponents: DecimalArray, digits: int) -> DecimalArray:

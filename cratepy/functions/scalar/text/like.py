@@ -72,6 +72,17 @@ def compile_like(pattern: str, escape: str, *, ignores_case: bool) -> re.Pattern
     return _like_patterns.put(key, expression, size=estimate_cached_bytes(len(pattern)))
 
 
+def escape_with_backslashes(pattern: str, escape: str) -> str:
+    """Return a pattern that means the same without ESCAPE. Raise SQLParseError if the given one is malformed."""
+    compile_like(pattern, escape, ignores_case=False)
+    characters, parts = iter(pattern), []
+    for character in characters:
+        is_literal = character in (escape, "\\")
+        meant = next(characters) if character == escape else character
+        parts.append("\\" + meant if is_literal and meant in "%_\\" else meant)
+    return "".join(parts)
+
+
 def _make_like(ignores_case: bool) -> Callable[..., bool]:
     """Return the row function for LIKE or, with ``ignores_case``, ILIKE."""
 
