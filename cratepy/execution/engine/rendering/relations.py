@@ -42,6 +42,7 @@ from cratepy.execution.engine.rendering.set_pieces import render_pieces
 from cratepy.execution.engine.rendering.set_positions import render_positions
 from cratepy.execution.engine.rendering.short_circuit import guard_join_conditions
 from cratepy.execution.engine.rendering.sorted_joins import SortedJoinRenderer
+from cratepy.execution.engine.rendering.text_keys import equate_as_texts
 from cratepy.execution.engine.rendering.window_memory import render_window_memory_check
 from cratepy.execution.engine.rewrite.keyed_operators import split_off_nan
 from cratepy.execution.engine.rewrite.sort_keys import key_columns, with_key_columns, with_order_columns
@@ -521,7 +522,7 @@ class Renderer:
             written = guard_join_conditions(operands(relation.condition, "op_and"), left_ids, self._ctx.may_fail)
             if self._gathers_sides and relation.kind in ("semi", "anti"):
                 written = [part for condition in written for part in split_off_nan(condition)]
-            conditions.extend(render(condition, self._ctx) for condition in written)
+            conditions.extend(render(condition, self._ctx) for condition in equate_as_texts(written, left_ids))
         words = _JOINS
         if relation.builds_right:
             left, right, words = right, left, _MIRRORED_JOINS
