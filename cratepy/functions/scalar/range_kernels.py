@@ -144,7 +144,8 @@ def _cut_bounds(ranges: pa.Array) -> list[tuple[pa.Array, Any]]:
     """Return, for each side, the texts of the bounds or NULL, and whether the boundary lies after the bound."""
     has_bounds = pc.not_equal(ranges, EMPTY).fill_null(False)
     data, offsets = string_bytes(pc.if_else(has_bounds, ranges, "(,)") if has_bounds.false_count else ranges)
-    firsts, commas, lasts = offsets[:-1], np.flatnonzero(data == ord(",")), offsets[1:] - 1
+    firsts, commas = offsets[:-1], np.flatnonzero(data == ord(","))
+    lasts: np.ndarray = offsets[1:] - 1
 
     def cut(starts: Any, ends: Any) -> pa.Array:
         is_quoted = data[starts] == ord('"')
