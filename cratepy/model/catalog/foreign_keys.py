@@ -48,9 +48,9 @@ def change_foreign_keys(table: TableDefinition, change: Callable[[ForeignKey], F
 
 def format_foreign_key(key: ForeignKey, target: str) -> str:
     """Return the clause ``FOREIGN KEY …`` as PostgreSQL prints it, given the SQL name of the referenced table."""
-    own, referenced = (", ".join(map(format_identifier, names)) for names in (key.columns, key.target_columns))
+    referring, referenced = (", ".join(map(format_identifier, names)) for names in (key.columns, key.target_columns))
     clauses = (
-        f"FOREIGN KEY ({own}) REFERENCES {target}({referenced})",
+        f"FOREIGN KEY ({referring}) REFERENCES {target}({referenced})",
         "MATCH FULL" if key.is_full_match else "",
         f"ON UPDATE {key.on_update}" if key.on_update != NO_ACTION else "",
         f"ON DELETE {key.on_delete}" if key.on_delete != NO_ACTION else "",
