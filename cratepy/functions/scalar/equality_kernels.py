@@ -10,12 +10,12 @@ import pyarrow as pa
 
 from cratepy.functions.kernel_utils import PartialResult, to_mask
 from cratepy.functions.scalar.comparison_keys import JSONB_MAY_DIFFER_FROM_KEY
-from cratepy.functions.scalar.json.comparing_kernels import compare_values
 from cratepy.functions.scalar.list_elements import Elements
 from cratepy.functions.signatures import ArrowMaker
 from cratepy.functions.sliced_kernels import in_slices
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DATETIME_KINDS, JSONB, DataType, TypeKind
+from cratepy.types.json_columns import NUMBER, kinds_of
 from cratepy.types.string_arrays import string_bytes
 
 #: Like integers, equal values of these kinds have the same bytes.
@@ -61,13 +61,16 @@ def _compare_documents(left: pa.Array, right: pa.Array) -> tuple[np.ndarray, np.
 
     Equal documents can differ only in how they spell their numbers, as ``[1.0]`` and ``[1]`` do.
     """
-    signs = compare_values(left, right)
-    rows = np.flatnonzero(np.isnan(signs))
+    is_equal, kinds = to_mask(pc.equal(left, right)), kinds_of(left)
+    is_open = ~is_equal & (kinds == kinds_of(right)) & (kinds >= NUMBER)
+    numbers = np.flatnonzero(is_open & (kinds == NUMBER))
+    is_open[numbers] = to_mask(pc.equal(*(side.take(numbers).cast(pa.float64()) for side in (left, right))))
+    rows = np.flatnonzero(is_open)
     rows = rows[_count_spaces_and_quotes(left.take(rows)) == _count_spaces_and_quotes(right.take(rows))]
     is_unsure: np.ndarray = np.zeros(len(left), bool)
     for side in (left, right):
         is_unsure[rows] |= to_mask(pc.match_substring_regex(side.take(rows), JSONB_MAY_DIFFER_FROM_KEY))
-    return signs == 0, is_unsure
+    return is_equal, is_unsure
 
 
 def _count_spaces_and_quotes(texts: pa.Array) -> np.ndarray:
