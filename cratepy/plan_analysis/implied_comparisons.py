@@ -15,23 +15,27 @@ from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.model.plan.expressions import (
     BIND,
     BOUND_OPERAND,
+    FALSE,
     MIRRORED_COMPARISONS,
+    TRUE,
     Call,
     Case,
     Cast,
+    Column,
     Expression,
     Literal,
     disjuncts,
 )
 from cratepy.model.plan.walk import column_ids, conjunction, disjunction, replace_subexpressions
+from cratepy.plan_analysis.built_ranges import align_ends
 from cratepy.types import intervals
-from cratepy.types.arrow import is_text
-from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, FLOAT_KINDS, INTERVAL, REAL, TypeKind
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, FLOAT_KINDS, INTEGER, INTERVAL, REAL, TEXT, TypeKind
 
 #: Each inequality, and the one that is true where it is false.
 INEQUALITIES: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
 #: A band that is computed with doubles is widened by this share of its operands, which exceeds all rounding errors.
 _MARGIN, _MARGIN_OF_REALS = 1e-14, 1e-6
+_LAST_CHARACTER: Final = Literal("\U0010ffff", TEXT)
 
 
 class Restated(NamedTuple):
@@ -54,6 +58,16 @@ def restate(term: Expression, left: Set[int]) -> Restated | None:
             return Restated(_inline_operands(body, operands), False)
         case Call("_range_op_@>" | "_range_op_&&" | "_range_op_<@", (first, second)):
             return _restate_ranges(first, second)
+        case Call("starts_with", (text, prefix)):
+            return _restate_prefix(text, prefix)
+        case Call("op_like", (text, Call("op_||" | "concat", (Column() | Cast(), Literal())) as prefix)):
+            for special in "%_\\":
+                prefix = _compute("split_part", prefix, Literal(special, TEXT), Literal(1, INTEGER))
+            return _restate_prefix(text, prefix)
+        case Call("op_<<", (address, block)):
+            first, last = (Call("_network_order", (block, is_last), TEXT) for is_last in (FALSE, TRUE))
+            order = to_sort_value(address)
+            return Restated(conjunction([_test("op_>=", order, first), _test("op_<=", order, last)]), False)
         case Call(function, (first, second)) if function in INEQUALITIES:
             mirrored = MIRRORED_COMPARISONS[function]
             return _restate_inequality(first, function, second, left) or _restate_inequality(
@@ -110,17 +124,23 @@ def _restate_ranges(first: Expression, second: Expression) -> Restated:
             return value, value
         return [Call(name, (value,), value.type.attributes[0].type) for name in ("_range_lower", "_range_upper")]
 
-    (start, end), (other_start, other_end) = find_ends(first), find_ends(second)
+    first, second = sorted((first, second), key=lambda value: value.type.kind != TypeKind.RANGE)
+    start, end, other_start, other_end = align_ends(*find_ends(first), *find_ends(second))
     pairs = ((start, other_end), (other_start, end))
     return Restated(conjunction([disjunction([_test("op_<=", *pair), *map(_is_null, pair)]) for pair in pairs]), False)
+
+
+def _restate_prefix(text: Expression, prefix: Expression) -> Restated:
+    """Say that a text lies between its prefix and that prefix followed by the last character of Unicode."""
+    is_before_end = _test("op_<", text, Call("op_||", (prefix, _LAST_CHARACTER), TEXT))
+    has_last_character = _test("op_>", Call("strpos", (text, _LAST_CHARACTER), INTEGER), Literal(0, INTEGER))
+    ends = [_test("op_>=", text, prefix), disjunction([is_before_end, has_last_character])]
+    return Restated(conjunction(ends), False)
 
 
 def _restate_inequality(value: Expression, function: str, limit: Expression, left: Set[int]) -> Restated | None:
     """Restate ``value <function> limit`` by taking ``value`` apart."""
     if not is_mixed(value, left):
-        if value.type.kind == TypeKind.NUMERIC and is_text(value.type) and not is_mixed(limit, left):
-            # Numerics of any length are strings in Arrow. Rounding them keeps their order, but makes some equal.
-            return Restated(_test(_or_equal(function), Cast(value, DOUBLE), Cast(limit, DOUBLE)), False)
         return None
     match value:
         case Call("coalesce", (first, *_)):
@@ -169,20 +189,30 @@ def _restate_band(value: Expression, function: str, limit: Expression, left: Set
             terms.append(_test(comparison, _compute(shift, _widen(moved), _widen(limit)), _widen(other)))
         else:
             distance = _compute("op_*", _compute("op_+", _to_double(limit), slack), Literal(scale, DOUBLE))
-            terms.append(_compare_with_margin(moved, shift, distance, comparison, other))
+            within, *not_finite = _compare_with_margin(moved, shift, distance, comparison, other)
+            # The distance from NaN or an infinity is never below a finite limit.
+            needs_finite = is_absolute and first.type.kind in FLOAT_KINDS and _is_finite_constant(limit)
+            terms.append(within if needs_finite else disjunction([within, *not_finite]))
     return Restated(conjunction(terms), is_exact)
 
 
 def _compare_with_margin(
     moved: Expression, shift: str, distance: Expression, comparison: str, other: Expression
-) -> Expression:
-    """Compare ``moved <shift> distance`` with ``other`` as doubles, so that neither rounding nor NaN loses a pair."""
+) -> list[Expression]:
+    """Compare ``moved <shift> distance`` with ``other`` as doubles, so that rounding loses no pair.
+
+    The comparison is followed by the conditions under which it cannot be trusted, because a value is not finite.
+    """
     share = Literal(_MARGIN_OF_REALS if moved.type == REAL else _MARGIN, DOUBLE)
     moved, other = _to_double(moved), _to_double(other)
     margin = _compute("op_*", _compute("op_+", _compute("abs", moved), _compute("abs", distance)), share)
     end = _compute("op_-" if "<" in comparison else "op_+", _compute(shift, moved, distance), margin)
     are_not_finite = [_test("op_>=", _compute("abs", value), Literal(math.inf, DOUBLE)) for value in (end, other)]
-    return disjunction([_test(_or_equal(comparison), end, other), *are_not_finite])
+    return [_test(_or_equal(comparison), end, other), *are_not_finite]
+
+
+def _is_finite_constant(number: Expression) -> bool:
+    return isinstance(number, Literal) and math.isfinite(float(number.value or 0))
 
 
 def _is_whole_ticks(limit: Expression, time: Expression) -> bool:

@@ -6,6 +6,7 @@ bounds, of which the second is *open* for some rows. Its last term has to be tes
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Sequence, Set
 from dataclasses import field
 from typing import Final
@@ -14,13 +15,15 @@ import msgspec
 
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER
 from cratepy.model.plan.expressions import FALSE, Call, Expression, conjuncts, disjuncts
-from cratepy.model.plan.walk import column_ids, count_nodes, disjunction
+from cratepy.model.plan.relations import Join
+from cratepy.model.plan.walk import column_ids, conjunction, count_nodes, disjunction, output_ids
+from cratepy.plan_analysis.built_ranges import spell_out_ranges
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.implied_comparisons import INEQUALITIES, is_mixed, orient, restate, to_sort_value
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.support.records import dataclass
-from cratepy.types.arrow import arrow_type, is_text
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.arrow import arrow_type
+from cratepy.types.data_types import BOOLEAN, DataType, TypeKind
 
 #: Each bound takes memory for each indexed row, so further ones are tested on the pairs.
 JOIN_BOUNDS_MAX: Final = 6
@@ -61,7 +64,8 @@ class JoinTerms:
 def classify_terms(condition: Expression | None, left: Set[int]) -> JoinTerms:
     """Classify the terms of a join's condition. ``left`` has the ids of the left side's columns."""
     terms = JoinTerms()
-    for term in conjuncts(condition):
+    parts = ([term] if is_volatile(term) else spell_out_ranges(term) for term in conjuncts(condition))
+    for term in itertools.chain.from_iterable(parts):
         if (key := orient(term, left)) is not None and key.function not in INEQUALITIES:
             terms.keys.append(key)
         elif not (is_mixed(term, left) or may_fail(term) or is_volatile(term)):
@@ -76,10 +80,25 @@ def classify_terms(condition: Expression | None, left: Set[int]) -> JoinTerms:
     return terms
 
 
+def bound_unequal(join: Join, *, allows_several: bool = False) -> Join:
+    """Give a join that tests only ``a.id <> b.id`` for each pair the bound that neither value is NULL.
+
+    A search can then sum up the other rows of a group, or stop at the first of them. Other joins stay as they are.
+    """
+    left = output_ids(join.left)
+    tests = classify_terms(join.condition, left).pair_tests
+    unequal = [test for test in tests if isinstance(test, Call) and test.function == "op_<>"]
+    if not tests or unequal != tests or (len(tests) > 1 and not allows_several) or join.follows_key:
+        return join
+    first, second = (Call("op_isnull", (value,), BOOLEAN) for value in unequal[0].arguments)
+    bound = Call("op_<", (first, Call("op_not", (second,), BOOLEAN)), BOOLEAN)
+    if may_fail(bound) or is_volatile(bound) or orient(bound, left) is None:
+        return join
+    return msgspec.structs.replace(join, condition=conjunction([bound, *conjuncts(join.condition)]))
+
+
 def is_searchable(data_type: DataType) -> bool:
     """Return True if the type's values in Arrow have the order that SQL gives them."""
-    if data_type.kind == TypeKind.NUMERIC:
-        return not is_text(data_type)
     return data_type.kind in NATIVE_ORDER and data_type.kind != TypeKind.CHARACTER
 
 

@@ -15,7 +15,7 @@ from cratepy.model.plan.relations import Filter, Join, Project, Relation, Sort, 
 from cratepy.model.plan.walk import conjunction, count_nodes, has_columns, map_keys, output_ids, substitute
 from cratepy.plan_analysis.can_raise import may_fail, strip_widening
 from cratepy.plan_analysis.implied_comparisons import orient
-from cratepy.plan_analysis.join_bounds import classify_terms, is_searchable
+from cratepy.plan_analysis.join_bounds import bound_unequal, classify_terms, is_searchable
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import BIGINT, BOOLEAN, FLOAT_KINDS
 
@@ -64,7 +64,7 @@ def reads_range_join(relation: Relation, order: tuple[SortKey, ...] = ()) -> boo
     if below is None or below.join.follows_key:
         return False
     left, order = output_ids(below.join.left), map_keys(order, lambda key: substitute(key, below.values))
-    return bool(classify_terms(below.join.condition, left).bounds or split_by_distance(order, left))
+    return bool(classify_terms(bound_unequal(below.join).condition, left).bounds or split_by_distance(order, left))
 
 
 def find_first_rows(relation: Filter) -> FirstRows | None:

@@ -24,6 +24,7 @@ from tests.simulation.nodes.scripts import run_script
 
 _COUNT: Final = "SELECT count(*) FROM t a"
 _PEERS: Final = "FROM t b WHERE b.kind = a.kind"
+_HOT: Final = "FROM t b WHERE b.hot = a.hot"
 _PAIRS: Final = ", ".join(f"({n}, 'k{n % 3}')" for n in range(limits.JOINED_LIST_ROWS_MIN))
 #: Each query with the rule that has to apply. The table has 600 rows, and ``n`` is the id or, in every tenth, NULL.
 _REWRITTEN: Final = (
@@ -33,6 +34,11 @@ _REWRITTEN: Final = (
     ("reduce_semi_join", f"{_COUNT} WHERE NOT EXISTS (SELECT 1 {_PEERS} AND (b.hot, b.id) > (a.hot, a.id))", 3),
     ("reduce_semi_join", f"{_COUNT} WHERE EXISTS (SELECT 1 FROM t b WHERE b.hot = a.hot AND b.id <> a.id)", 301),
     ("reduce_semi_join", f"{_COUNT} WHERE NOT EXISTS (SELECT 1 FROM t b WHERE b.id - 2 = ANY(a.ids))", 2),
+    ("reduce_semi_join", f"{_COUNT} WHERE EXISTS (SELECT 1 {_HOT} AND b.state <> a.state)", 301),
+    ("reduce_semi_join", f"{_COUNT} WHERE EXISTS (SELECT 1 {_HOT} AND b.token <> a.token)", 301),
+    ("reduce_semi_join", f"{_COUNT} WHERE EXISTS (SELECT 1 {_HOT} AND b.n * 0 IS DISTINCT FROM a.n * 0)", 301),
+    ("reduce_semi_join", f"{_COUNT} WHERE NOT EXISTS (SELECT 1 FROM t b WHERE b.state = a.state AND b.id > a.id)", 3),
+    ("hash_alternatives", f"{_COUNT} JOIN t b ON a.id = b.id OR (a.state = b.state AND b.id = 0)", 799),
     ("mark_subquery", f"{_COUNT} WHERE id * 2 >= ALL (SELECT id * 2 {_PEERS})", 3),
     ("mark_subquery", f"{_COUNT} WHERE (id >= ALL (SELECT n {_PEERS})) IS NULL", 3),
     ("mark_subquery", f"{_COUNT} WHERE (n, kind) NOT IN (SELECT n, lower('k0' || left(kind, 0)) FROM t)", 400),
@@ -81,8 +87,10 @@ class Table:
         return [] if result.columns is None else [tuple(row) for row in await collect_rows(result)]
 
     async def fill(self) -> None:
-        columns = "id int PRIMARY KEY, n int, hot int, kind text, ids int[]"
+        columns = "id int PRIMARY KEY, n int, hot int, kind text, ids int[], state state, token uuid"
         values = "i, CASE WHEN i % 10 > 0 THEN i END, greatest(i, 300), 'k' || i % 3, [i, i + 1, i]"
+        values += ", ('k' || i % 3)::state, md5(i::text)::uuid"
+        await self.run("CREATE TYPE state AS ENUM ('k2', 'k0', 'k1')")
         await self.run(f"CREATE TABLE t ({columns}) CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 0)")
         await self.run(f"INSERT INTO t SELECT {values} FROM generate_series(0, 599) AS g (i)")
         await self.run("OPTIMIZE TABLE t")

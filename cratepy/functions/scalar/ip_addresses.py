@@ -33,6 +33,13 @@ def in_network(address: str, block: str) -> bool:
     return ipaddress.ip_address(address) in _parse_network(block)
 
 
+def _find_network_end(block: str, is_last: bool) -> str:
+    """Return the sort key of the first or the last address of a CIDR block."""
+    network = _parse_network(block)
+    address = network.broadcast_address if is_last else network.network_address
+    return address_sort_key(str(address).partition("%")[0])  # A scope, as in "fe80::%eth0", has no order.
+
+
 def _parse_network(block: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
     """Parse a CIDR block, which may have a short IPv4 prefix such as ``192.168/16``."""
     prefix, slash, length = block.partition("/")
@@ -107,4 +114,5 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=address_sort_key,
         arrow=lambda _arguments, _result: lambda addresses: address_sort_keys(addresses).cast(pa.string_view()),
     ),
+    Declaration(name="_network_order", signatures=signatures("text,boolean -> text"), row=_find_network_end),
 )

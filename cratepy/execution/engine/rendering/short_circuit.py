@@ -17,13 +17,25 @@ from typing import Final
 
 import msgspec
 
-from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Expression, Literal, case_when
-from cratepy.model.plan.walk import column_ids, conjunction, is_join_key
+from cratepy.model.plan.expressions import (
+    FALSE,
+    TRUE,
+    Aggregate,
+    Branch,
+    Call,
+    Case,
+    Column,
+    Expression,
+    Literal,
+    case_when,
+)
+from cratepy.model.plan.walk import column_ids, conjunction, is_join_key, subexpressions, transform
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import BOOLEAN, DataType
 
 MayFail = Callable[[Expression], bool]
 _COMPARISONS: Final = frozenset({"op_=", "op_<>", "op_<", "op_<=", "op_>", "op_>="})
+_DIVISIONS: Final = frozenset({"op_/", "op_%", "_postgres_divide"})
 
 
 def guard_conditions(conditions: Sequence[Expression], may_fail: MayFail) -> list[Expression]:
@@ -122,9 +134,30 @@ def guard_join_conditions(
     found = [*safe, *(_guard_join_key(key, safe, left, may_fail) for key in keys)]
     if others:
         rest = _short_circuit_and(others, may_fail)
+        if not any(is_join_key(condition, left) for condition in conditions):
+            rest = _divide_in_pairs(rest, conjunction(conditions), left)
         guards = [condition for condition in found if not is_volatile(condition)]
         found.append(_guard(conjunction(guards), rest, may_fail) if guards else rest)
     return found
+
+
+def _divide_in_pairs(test: Expression, condition: Expression, left: frozenset[int]) -> Expression:
+    """Let the divisors in a part of a join's condition name a column of the other side.
+
+    In a join without keys, the engine computes ``100 / b.n`` for all rows of ``b`` first, even from within a CASE.
+    """
+    columns = {_side(node, left): node for node in subexpressions(condition) if isinstance(node, Column)}
+
+    def tie(node: Expression) -> Expression:
+        if not isinstance(node, Call) or node.function not in _DIVISIONS or (side := _side(node, left)) == "both":
+            return node
+        dividend, divisor, *others = node.arguments
+        if not column_ids(divisor) or (other := columns.get("left" if side == "right" else "right")) is None:
+            return node
+        tied = Case((Branch(Call("op_isnull", (other,), BOOLEAN), divisor),), divisor, divisor.type)
+        return msgspec.structs.replace(node, arguments=(dividend, tied, *others))
+
+    return transform(test, tie)
 
 
 def _side(expression: Expression, left: frozenset[int]) -> str:

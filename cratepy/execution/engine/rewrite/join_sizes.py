@@ -41,6 +41,8 @@ from cratepy.types.value_sizes import has_variable_size
 SEARCHED_PAIRS_MIN: Final = 1_000_000
 #: It tests this many pairs in the time that it takes to index one row or to search for one.
 _PAIRS_PER_ROW_MIN: Final = 32
+#: Keys are frequent if two random rows have the same one with at least this chance.
+_FREQUENT_SHARE_MIN: Final = 0.02
 #: The rows that a set-returning call or a recursion is assumed to make of one.
 _SET_ROWS: Final = 1_000
 _NUMBER_BYTES, _STRING_BYTES = 8, 32
@@ -67,6 +69,14 @@ class JoinSizes:
         right *= self._count_peers(join.right, [key.arguments[1] for key in keys])
         # By the inequality of Cauchy and Schwarz, the joins of each side with itself bound this one.
         return math.sqrt(left * right) >= enough
+
+    def has_frequent_key(self, join: Join, keys: Sequence[Call]) -> bool:
+        """Return True if a sample shows that a few keys fill much of the right side, which statistics cannot tell."""
+        rows = self.count_rows(join.right)
+        if math.prod(self.estimate_sides(join)) * _FREQUENT_SHARE_MIN < SEARCHED_PAIRS_MIN:
+            return False
+        # Without a sample, all rows count as peers.
+        return rows * _FREQUENT_SHARE_MIN <= self._count_peers(join.right, [key.arguments[1] for key in keys]) < rows
 
     def can_index_right(self, join: Join, bounds: Sequence[Bound]) -> bool:
         """Return True if an index of the right side is likely to fit in memory."""

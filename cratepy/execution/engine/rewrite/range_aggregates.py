@@ -34,6 +34,7 @@ from cratepy.model.plan.walk import (
     substitute,
 )
 from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.implied_comparisons import to_sort_value
 from cratepy.plan_analysis.join_bounds import is_searchable
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import BIGINT
@@ -116,13 +117,14 @@ def is_searched_order(value: Expression, searched: SearchedJoin) -> bool:
 
     That is so if the value is bounded itself, or if there is only one bound.
     """
-    bounds = searched.terms.bounds
-    return is_sortable(value, searched) and (len(bounds) == 1 or any(bound.right[0] == value for bound in bounds))
+    bounds, order = searched.terms.bounds, to_sort_value(value)
+    return is_sortable(value, searched) and (len(bounds) == 1 or any(bound.right[0] == order for bound in bounds))
 
 
 def is_sortable(value: Expression, searched: SearchedJoin) -> bool:
     """Return True if the value can be computed for all right rows and then sorted."""
-    return is_searchable(value.type) and column_ids(value) <= output_ids(searched.join.right) and not may_fail(value)
+    is_of_right = column_ids(value) <= output_ids(searched.join.right)
+    return is_of_right and is_searchable(to_sort_value(value).type) and not may_fail(value)
 
 
 def _needs_each_row_once(aggregate: Expression, left: frozenset[int]) -> bool:

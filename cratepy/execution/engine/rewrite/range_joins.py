@@ -55,7 +55,7 @@ from cratepy.model.plan.walk import (
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path, pays
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.dependent_join import sign_items
-from cratepy.plan_analysis.join_bounds import classify_terms
+from cratepy.plan_analysis.join_bounds import bound_unequal, classify_terms
 from cratepy.plan_analysis.join_readers import JoinBelow, find_first_rows, find_join_below, split_by_distance
 from cratepy.plan_analysis.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.plan_analysis.volatility import is_volatile
@@ -94,11 +94,13 @@ class _Rewriter:
         return with_children(relation, [self.rewrite(child) for child in children(relation)])
 
     def _search_aggregates(self, aggregation: Aggregation) -> Relation | None:
-        if (below := find_join_below(aggregation.child)) is None or not self._pays(below.join):
+        if (below := find_join_below(aggregation.child)) is None:
+            return None
+        if not self._pays(join := bound_unequal(below.join)):
             return None
         direct = map_expressions(aggregation, lambda value: substitute(value, below.values))
         assert isinstance(direct, Aggregation)
-        for searched in self._list_searches(below.join):
+        for searched in self._list_searches(join):
             if searched.can_find_matches and (found := aggregate_by_search(direct, searched, self._ids)):
                 return found
         return None
@@ -117,7 +119,8 @@ class _Rewriter:
             left, limit = output_ids(join.left), max(1, count + offset)
             order = tuple(key for key in keys if not column_ids(key.expression) <= left)
             if partition <= left and (
-                pairs := self._search_in_order(join, order, limit) or self._search_by_distance(join, order, limit)
+                pairs := self._search_in_order(bound_unequal(join), order, limit)
+                or self._search_by_distance(join, order, limit)
             ):
                 rows = _project(pairs, below, first.numbered.child)
                 return replace(relation, child=replace(first.numbered, child=rows))
@@ -162,6 +165,8 @@ class _Rewriter:
         return rows and _project(rows, below, relation)
 
     def _search_pairs(self, join: Join) -> Relation | None:
+        if join.kind in ("semi", "anti"):
+            join = self._bound_existence(join)
         if not self._pays(join):
             return None
         rows = self._search_directly(join)
@@ -170,6 +175,16 @@ class _Rewriter:
         if rows is None:
             note_path(AccessPath.RANGE_JOINS, self._context, "no side can be indexed in memory")
         return rows and with_output(rows, output_columns(join))
+
+    def _bound_existence(self, join: Join) -> Join:
+        """Give a bound to a semi or anti join that the planner has not reduced. A search stops at the first match."""
+        if (bounded := bound_unequal(join, allows_several=True)) is join:
+            return join
+        terms = classify_terms(join.condition, output_ids(join.left))
+        if len(terms.residual) == 1 and not self._sizes.has_frequent_key(join, terms.keys):
+            return join
+        searched = SearchedJoin(bounded, self._ids)
+        return bounded if self._can_index(searched) and searched.can_find_matches else join
 
     def _search_directly(self, join: Join) -> Relation | None:
         usable = (way for way in self._list_searches(join) if way.join.kind == "inner" or way.can_find_matches)

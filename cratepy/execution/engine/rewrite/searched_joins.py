@@ -40,7 +40,7 @@ from cratepy.model.plan.walk import (
     with_output,
 )
 from cratepy.plan_analysis.can_raise import may_fail
-from cratepy.plan_analysis.implied_comparisons import INEQUALITIES, is_mixed
+from cratepy.plan_analysis.implied_comparisons import INEQUALITIES, is_mixed, to_sort_value
 from cratepy.plan_analysis.join_bounds import Bound, classify_terms, is_searchable
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.arrow import arrow_type
@@ -102,7 +102,8 @@ class SearchedJoin:
         is_unmatched: Expression = FALSE
         if (kind == "left") != (limit == 1):
             is_unmatched = Call("op_isnull", (self._add_column(self._right_items, TRUE),), BOOLEAN)
-        rows: Relation = self._build_search(Search(order=map_keys(order, self._precompute), limit=limit))
+        order = map_keys(order, lambda key: self._precompute(to_sort_value(key)))
+        rows: Relation = self._build_search(Search(order=order, limit=limit))
         # A test that can fail keeps the bounds as its guard, or the engine would move it below the search.
         repeats_bounds = order or not self._has_exact_runs() or any(map(may_fail, self.terms.residual))
         tests = _safe_first(self.terms.pair_tests if repeats_bounds else self.terms.residual)

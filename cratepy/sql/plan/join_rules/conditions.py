@@ -116,14 +116,21 @@ def list_alternatives(term: Expression) -> list[Expression]:
 def are_key_types(first: DataType, second: DataType) -> bool:
     """Return True if values of these types are equal exactly when GROUP BY would put them together."""
     is_same = first == second or (first.kind == second.kind and first.kind in (TypeKind.TEXT, TypeKind.NUMERIC))
-    return is_same and (first.is_integer or first.is_timestamp or first.kind in _FILLERS)
+    return is_same and _find_any_value(first) is not None
 
 
 def make_filler(data_type: DataType) -> Literal:
     """Return the value that a key, or an array of keys, has on both sides where it is not to be compared."""
     if data_type.element is not None:
         return Literal([make_filler(data_type.element).value], data_type)
-    return Literal(0 if data_type.is_integer or data_type.is_timestamp else _FILLERS[data_type.kind], data_type)
+    return Literal(_find_any_value(data_type), data_type)
+
+
+def _find_any_value(data_type: DataType) -> object:
+    """Return some value of a type that can be a key, and None for other types."""
+    if data_type.kind == TypeKind.ENUM and data_type.named is not None:
+        return next(iter(data_type.named.labels), None)
+    return 0 if data_type.is_integer or data_type.is_timestamp else _FILLERS.get(data_type.kind)
 
 
 def keep_rows(relation: Relation, terms: Iterable[Expression]) -> Relation:

@@ -9,21 +9,24 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.model.plan.expressions import Aggregate, Call, Expression, conjuncts, disjuncts
+from cratepy.model.plan.expressions import Aggregate, Call, Cast, Expression, Literal, conjuncts, disjuncts
 from cratepy.model.plan.relations import Aggregation, Item, Join, Relation
 from cratepy.model.plan.walk import column_ids, conjunction, disjunction, replace_subexpressions, substitute
 from cratepy.plan_analysis.can_raise import may_fail
-from cratepy.sql.plan.join_rules.conditions import RIGHT, Sides, are_key_types, keep_rows, make_filler
+from cratepy.sql.plan.join_rules.conditions import RIGHT, Sides, are_key_types, is_null, keep_rows, make_filler
 from cratepy.sql.plan.join_rules.context import RuleContext, may_copy
-from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind
+from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, TypeKind
 
 _BOTH: Final = ("min", "max")
+_DIFFERENCES: Final = ("op_<>", "op_is_distinct_from")
 #: For each comparison, the extremes of its first and of its second operand that are most likely to satisfy it.
 _EXTREMES: Final = {
     **dict.fromkeys(("op_<", "op_<="), (("min",), ("max",))),
     **dict.fromkeys(("op_>", "op_>="), (("max",), ("min",))),
-    "op_<>": (_BOTH, _BOTH),
+    **dict.fromkeys(_DIFFERENCES, (_BOTH, _BOTH)),
 }
+#: The extremes of these kinds are taken from their texts, which differ if the values do but may have another order.
+_UNEQUAL_AS_TEXT: Final = (TypeKind.UUID, TypeKind.IP, TypeKind.ENUM)
 _OF_BOOLEANS: Final = {"min": "bool_and", "max": "bool_or"}
 
 
@@ -71,15 +74,22 @@ def _test_group(test: Expression, sides: Sides, aggregates: list[Item], context:
         return aggregate("max", test)
     if not isinstance(test, Call) or test.function not in _EXTREMES:
         return None
+    first, second = (operand.type for operand in test.arguments)
+    if test.function in _DIFFERENCES and first == second and first.kind in _UNEQUAL_AS_TEXT:
+        test = Call(test.function, tuple(Cast(operand, TEXT) for operand in test.arguments), BOOLEAN)
     value = _find_monotonic_operand(test, sides)
-    if value is None or not are_key_types(value.type, value.type) or value.type.kind in (TypeKind.UUID, TypeKind.IP):
+    if value is None or not are_key_types(value.type, value.type) or value.type.kind in _UNEQUAL_AS_TEXT:
         return None
 
     def test_extreme(function: str) -> Expression:
         return replace_subexpressions(test, lambda node: aggregate(function, node) if node is value else None)
 
     functions = _EXTREMES[test.function][test.arguments.index(value)] if value in test.arguments else _BOTH
-    return disjunction(list(map(test_extreme, functions)))
+    tests = list(map(test_extreme, functions))
+    if test.function == "op_is_distinct_from":  # The extremes leave out NULL, which is a value of its own here.
+        of_null = replace_subexpressions(test, lambda node: Literal(None, value.type) if node is value else None)
+        tests.append(conjunction([aggregate("max", is_null(value)), of_null]))
+    return disjunction(tests)
 
 
 def _find_monotonic_operand(call: Call, sides: Sides) -> Expression | None:

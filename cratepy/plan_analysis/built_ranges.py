@@ -1,0 +1,70 @@
+"""Spells out a test of ranges that a query builds from their ends, so that a join need not build one for each pair.
+
+``tstzrange(starts, ends) @> t`` becomes ``starts <= t AND t < ends``, where an end that is NULL is open.
+"""
+
+from __future__ import annotations
+
+import itertools
+from typing import NamedTuple
+
+from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Expression, Literal
+from cratepy.model.plan.walk import disjunction
+from cratepy.types.data_types import BOOLEAN, TypeKind
+
+
+class _Span(NamedTuple):
+    """A range that includes its start."""
+
+    start: Expression
+    end: Expression
+    #: The comparison of a value within the span with its end.
+    function: str
+
+
+def spell_out_ranges(term: Expression) -> list[Expression]:
+    """Return terms that are all true exactly where this one is. Any other kind of term is returned as it is."""
+    match term:
+        case Call("_range_op_@>", (whole, point)) | Call("_range_op_<@", (point, whole)):
+            if (span := _read_span(whole)) and point.type.kind != TypeKind.RANGE:
+                start, end, point = align_ends(span.start, span.end, point)
+                return [
+                    _test("op_not", _test("op_isnull", point)),
+                    disjunction([_test("op_<=", start, point), _test("op_isnull", start)]),
+                    disjunction([_test(span.function, point, end), _test("op_isnull", end)]),
+                ]
+        case Call("_range_op_&&", ranges) if len(spans := list(filter(None, map(_read_span, ranges)))) == 2:
+            # A range that does not begin before its own end is empty.
+            return [
+                disjunction([_test(b.function, a.start, b.end), _test("op_isnull", a.start), _test("op_isnull", b.end)])
+                for a, b in itertools.product(spans, repeat=2)
+            ]
+    return [term]
+
+
+def align_ends(*values: Expression) -> list[Expression]:
+    """Cast the ends of a range, and the values after them, to one type. Only a point can have microseconds."""
+    common = next((value.type for value in values if value.type.has_micros), values[0].type)
+    return [value if value.type == common else Cast(value, common) for value in values]
+
+
+def _read_span(value: Expression) -> _Span | None:
+    """Return the ends of a call such as ``daterange(a, b, '[]')``, or None for any other value."""
+    if not isinstance(value, Call) or value.type.kind != TypeKind.RANGE or value.function != value.type.name:
+        return None
+    match value.arguments[2:]:
+        case [] | [Literal("[)")]:
+            function = "op_<"
+        case [Literal("[]")]:
+            function = "op_<="
+        case _:
+            return None
+    element = value.type.attributes[0].type
+    start, end = (given if given.type == element else Cast(given, element) for given in value.arguments[:2])
+    # A range whose ends are in the wrong order is still built, which raises the error.
+    is_reversed = Branch(_test("op_>", start, end), Call("_range_lower", (value,), element))
+    return _Span(Case((is_reversed,), start, element), Case((is_reversed,), end, element), function)
+
+
+def _test(function: str, *arguments: Expression) -> Call:
+    return Call(function, arguments, BOOLEAN)
