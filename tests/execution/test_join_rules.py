@@ -25,6 +25,7 @@ from tests.simulation.nodes.scripts import run_script
 _COUNT: Final = "SELECT count(*) FROM t a"
 _PEERS: Final = "FROM t b WHERE b.kind = a.kind"
 _HOT: Final = "FROM t b WHERE b.hot = a.hot"
+_SAME_OR_NULL: Final = "a.n = b.n OR a.n IS NULL AND b.n IS NULL"
 _PAIRS: Final = ", ".join(f"({n}, 'k{n % 3}')" for n in range(limits.JOINED_LIST_ROWS_MIN))
 #: Each query with the rule that has to apply. The table has 600 rows, and ``n`` is the id or, in every tenth, NULL.
 _REWRITTEN: Final = (
@@ -48,6 +49,7 @@ _REWRITTEN: Final = (
     ("drop_duplicates_early", "SELECT max(a.id) + min(b.n) FROM t a JOIN t b USING (kind)", 600),
     ("drop_duplicates_early", f"{_COUNT} WHERE id IN (SELECT b.n FROM t b JOIN t c USING (kind))", 540),
     ("join_aggregate_subquery", "SELECT sum((SELECT count(*) FROM t b WHERE b.id = ANY(a.ids))) FROM t a", 1_199),
+    ("hash_null_matches", f"SELECT sum((SELECT count(*) FROM t b WHERE {_SAME_OR_NULL})) FROM t a", 540 + 60 * 60),
     ("hash_null_matches", f"{_COUNT} JOIN t b ON a.n::bigint IS NOT DISTINCT FROM b.n", 540 + 60 * 60),
     ("hash_alternatives", f"{_COUNT} JOIN t b ON a.id IN (b.id, b.n)", 600),
     ("hash_alternatives", f"{_COUNT} FULL JOIN t b ON a.n = b.id OR a.id = b.n", 660),
