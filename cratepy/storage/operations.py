@@ -55,6 +55,8 @@ class ConflictRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     scope: FailureScope = "row"
     #: The signatures of the keys that each row has in common with the ``expected`` version, and that need no check.
     unchanged: tuple[str, ...] = ()
+    #: The numbers of the indexes in which DO UPDATE may free a key for a later row of the statement.
+    updated: tuple[int, ...] = ()
     #: If True, the rows are only checked, and none is written.
     is_trial: bool = False
 

@@ -46,6 +46,16 @@ INSERT INTO u VALUES (0, 'any')
 UPDATE u SET a = 11 WHERE a = 2
 INSERT INTO u (a) VALUES (21) ON CONFLICT (b, c) DO UPDATE SET a = excluded.a
 SELECT * FROM u ORDER BY a
+CREATE TABLE w (id int PRIMARY KEY, a int UNIQUE, b int UNIQUE, is_main bool)
+INSERT INTO w VALUES (1, 1, 1, true)
+INSERT INTO w VALUES (1, 2, 0), (2, 1, 2) ON CONFLICT (id) DO UPDATE SET a = excluded.a RETURNING *
+INSERT INTO w VALUES (3, 1, 3), (4, 4, 2) ON CONFLICT (a) DO UPDATE SET b = excluded.b RETURNING *
+INSERT INTO w VALUES (5, 1, 3), (6, 6, 3) ON CONFLICT (a) DO UPDATE SET b = excluded.b
+CREATE UNIQUE INDEX one_main ON w ((1)) WHERE is_main
+CREATE UNIQUE INDEX one_other ON w ((1.5)) WHERE NOT is_main
+UPDATE w SET is_main = true WHERE id = 2
+INSERT INTO w SELECT n, n, n, n > 30 FROM generate_series(10, 50) AS g (n) ON CONFLICT DO NOTHING
+SELECT * FROM w ORDER BY id
 """
 #: For each type: two spellings of one value, and another value.
 VALUES = {

@@ -436,7 +436,7 @@ class BlockWriter:
         outcome: BlockOutcome,
     ) -> tuple[dict[int, str | KeyRefusal], list[int]]:
         """Record the errors of refused rows. Return those that ON CONFLICT handles, and those to offer again."""
-        rule, state = make_insert_rule(program), self._cluster.state
+        rule, state = make_insert_rule(program, block.layout), self._cluster.state
         duplicates, again, error = {}, [], None
         for row, reason in refused.items():
             if reason == "conflict":
@@ -575,7 +575,7 @@ def _make_row_writes(program: WriteProgram, block: RowBlock) -> RowWrites:
         ids=block.ids,
         shards=block.shards,
         rows=block.ids.rows if isinstance(block.ids, SeriesIds) else block.batch(),
-        rule=make_insert_rule(program) if block.layout.unique_keys else None,
+        rule=make_insert_rule(program, block.layout) if block.layout.unique_keys else None,
     )
 
 

@@ -29,10 +29,11 @@ from cratepy.types.postgres_output import output_text
 _COMPARED_ROW_NS: Final = 10_000
 
 
-def make_insert_rule(program: WriteProgram) -> ConflictRule:
+def make_insert_rule(program: WriteProgram, layout: TableLayout) -> ConflictRule:
     """Return the rule for the rows of an insert."""
     arbiters = (PRIMARY_KEY,) if program.ids is not None and program.conflict is None else program.arbiters
-    return ConflictRule(arbiters=arbiters, scope=program.failure_scope)
+    keys = () if program.conflict is None else list_changed_keys(program.conflict, layout)
+    return ConflictRule(arbiters=arbiters, scope=program.failure_scope, updated=tuple(key.index.number for key in keys))
 
 
 def make_update_rule(changes: Changes, layout: TableLayout, scope: FailureScope) -> ConflictRule | None:

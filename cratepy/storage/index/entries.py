@@ -21,6 +21,7 @@ from cratepy.model.plan.walk import subexpressions
 from cratepy.storage.buffer.buffered_segment import BufferedBlock
 from cratepy.storage.chunks.dictionary_arrays import expand
 from cratepy.storage.head.head_segment import HeadBlock
+from cratepy.storage.index.array_keys import compute_array
 from cratepy.storage.index.keys import INDEX_TEXT_BYTES_MAX, Form, to_sortable_array
 from cratepy.storage.index.specs import IndexSpec, KeyPart
 from cratepy.storage.rows.cells import cast_stored_column
@@ -99,12 +100,14 @@ def _evaluate(
 ) -> pa.Array:
     """Return the value of an expression for each row. A row on which it fails gets NULL, and is added to ``failed``."""
     columns = {node.id: node for node in subexpressions(expression) if isinstance(node, Column)}
-    arrays = [(read_column(block, column.name, layout), column.type) for column in columns.values()]
+    arrays = {key: read_column(block, column.name, layout) for key, column in columns.items()}
+    if (whole := compute_array(expression, arrays, block.row_count)) is not None:
+        return whole
     compute, is_text = prepare_expression(expression), expression.type.kind is TypeKind.TEXT
     results = []
     for start in range(0, block.row_count, EVALUATED_ROWS):
         check()
-        inputs = [from_arrow(array.slice(start, EVALUATED_ROWS), kind) for array, kind in arrays]
+        inputs = [from_arrow(array.slice(start, EVALUATED_ROWS), columns[key].type) for key, array in arrays.items()]
         rows = range(start, min(start + EVALUATED_ROWS, block.row_count))
         values: list[Any] = []
         for row, *cells in zip(rows, *inputs, strict=True):

@@ -23,6 +23,7 @@ from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.walk import subexpressions
 from cratepy.resources.work_budget import spend_work
+from cratepy.storage.index.array_keys import compute_array
 from cratepy.storage.index.entries import EVALUATED_ROWS, VALUE_ERRORS
 from cratepy.storage.index.keys import Form, encode_limit, to_sortable_array
 from cratepy.storage.index.specs import IndexSpec, KeyPart, resolve_parts
@@ -63,7 +64,7 @@ class _Value:
 
     def __init__(self, part: KeyPart) -> None:
         self.part = part
-        nodes = () if part.expression is None else subexpressions(part.expression)
+        nodes = subexpressions(part.expression or Column(0, part.source, part.type))
         self.columns = {node.id: node for node in nodes if isinstance(node, Column)}
         self._compute = None if part.expression is None else prepare_expression(part.expression)
 
@@ -84,23 +85,24 @@ class _Value:
     def read_words(self, read_array: ReadArray, count: int) -> tuple[np.ndarray, np.ndarray | None, list[int]]:
         """Return a word for each row, a mask of those that are not NULL unless all are, and the rows that fail."""
         part = self.part
-        if self._compute is not None or part.form is Form.ORDER_KEY:
-            return self._compute_words(read_array, count)
         spend_work(_ARRAY_VALUE_NS * count)
-        array = read_array(part.source)
+        arrays = {key: read_array(column.name) for key, column in self.columns.items()}
+        array = arrays[0] if part.expression is None else compute_array(part.expression, arrays, count)
+        if array is None or part.form is Form.ORDER_KEY:
+            return self._compute_words(arrays, count)
         if part.form is Form.TEXT:
             return hash_array(array.fill_null("") if array.null_count else array), unpack_validity(array), []
         words, is_valid = to_numpy(to_sortable_array(array, part.form, part.type))
         return words.view(np.uint64), is_valid, []
 
-    def _compute_words(self, read_array: ReadArray, count: int) -> tuple[np.ndarray, np.ndarray, list[int]]:
-        columns = self.columns or {0: Column(0, self.part.source, self.part.type)}
-        arrays = [(read_array(column.name), column.type) for column in columns.values()]
+    def _compute_words(self, stored: dict[int, pa.Array], count: int) -> tuple[np.ndarray, np.ndarray, list[int]]:
+        columns = self.columns
+        arrays = [(stored[key], column.type) for key, column in columns.items()]
         spend_work(_PYTHON_VALUE_NS * count + _PYTHON_BYTE_NS * sum(array.nbytes for array, _ in arrays))
         compute, words, are_valid, failed = self._compute, list[int](), [], []
         for start in range(0, count, EVALUATED_ROWS):
             inputs = [from_arrow(array.slice(start, EVALUATED_ROWS), kind) for array, kind in arrays]
-            for cells in zip(*inputs, strict=True):
+            for cells in zip(*inputs, strict=True) if inputs else [()] * min(EVALUATED_ROWS, count - start):
                 try:
                     value = compute(dict(zip(columns, cells, strict=True)), NO_STATEMENT) if compute else cells[0]
                     words.append(_to_word(self.normalize(value)))
@@ -128,7 +130,6 @@ class UniqueKey(IndexSpec):
         values = list(map(_Value, self.parts))
         #: The columns and sub-columns that the key and its condition read.
         self.sources = {column.name for value in values for column in value.columns.values()}
-        self.sources.update(part.source for part in self.parts if part.source)
         self._condition = values.pop() if values and index.condition else None
         self._values = values
 

@@ -126,7 +126,7 @@ def decide(
     replaced: list[tuple[RowHolder, Sequence[int]]] = []
     replaced_in_batch: list[int] = []
     written: dict[str, _CurrentVersion | None] = {}
-    rule = batch.rule or DEFAULT_RULE
+    rule, upserted_ids = batch.rule or DEFAULT_RULE, set[str]()
     if unique is not None and rule.scope == "all" and batch.expected is not None:
         # The rows are written together, so they may swap their keys.
         versions_now = enumerate(_current_version(locations.get(row_id)) for row_id in batch.ids)
@@ -138,9 +138,13 @@ def decide(
             refusal = unique.find_refusal(row, row_id, rule, is_duplicate=refusal is not None)
             if refusal is None:
                 unique.accept(row, row_id)
-            elif rule.scope == "all" and rule.is_violation(refusal):
+            elif not rule.is_violation(refusal):
+                upserted_ids.add(refusal.owner if isinstance(refusal, KeyRefusal) else row_id)
+            elif isinstance(refusal, KeyRefusal) and refusal.number in rule.updated and refusal.owner in upserted_ids:
+                refusal = "conflict"  # The row is offered again after the DO UPDATE of an earlier one.
+            elif rule.scope == "all":
                 return _refuse_all(batch, row, refusal, locations)
-            elif rule.scope == "rest" and rule.is_violation(refusal):
+            elif rule.scope == "rest":
                 failures.append((row, refusal))
                 failures += [(later, "conflict") for later in range(row + 1, len(batch.ids))]
                 break

@@ -69,6 +69,9 @@ def analyze_index(context: Context, table: TableDefinition, index: SortedIndexDe
     def analyze(key: IndexKey) -> IndexKey:
         is_postgres = is_postgres_sql(key.sql)
         expression = _analyze_sql(context, table, key.sql, is_postgres=is_postgres)
+        # A unique index of a constant allows one row, as in ``((true)) WHERE is_default``.
+        if not has_columns(expression) and not index.is_unique:
+            raise _invalid_key_error(key.sql)
         kind = innermost(expression.type).kind
         if key in index.keys and (kind in _UNSORTED_KINDS or (kind is TypeKind.JSONB and index.method == "gin")):
             raise UnsupportedFeature(f"a sorted index does not help to search values of type {expression.type.name}")
@@ -153,10 +156,13 @@ def _analyze_sql(context: Context, table: TableDefinition, sql: str, *, is_postg
             expression = analyzer.analyze(parse_stored_sql(sql))
     finally:
         del context.notices[notice_count:]
-    reads_columns = has_columns(expression) and all(table.column(path[0]) for path in referenced_paths(sql))
-    if not reads_columns or not is_immutable(expression):
-        raise UnsupportedFeature(f"{without_mark(sql)} is not an immutable expression of the table's columns")
+    if not all(table.column(path[0]) for path in referenced_paths(sql)) or not is_immutable(expression):
+        raise _invalid_key_error(sql)
     return _bind_to_storage(expression, table)
+
+
+def _invalid_key_error(sql: str) -> UnsupportedFeature:
+    return UnsupportedFeature(f"{without_mark(sql)} is not an immutable expression of the table's columns")
 
 
 def _bind_to_storage(expression: Expression, table: TableDefinition) -> Expression:
