@@ -34,6 +34,7 @@ from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.model.catalog.names import AUDIT_LOG, RelationName
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.unique_placement import check_shrinkable
 from cratepy.model.cluster.commands import (
     AddColumns,
     ChangeTable,
@@ -278,12 +279,16 @@ class PlanExecutor:
                         lambda after: after.table(AUDIT_LOG) is not None, timeout_s=AUDIT_TABLE_WAIT_S
                     )
                 return result
+            case CommandPlan(command=ChangeTable(definition=table)) if plan.searched_index:
+                result = await self._run_command(plan)
+                await self._duplicates.verify_new_index(table, plan.searched_index)
+                return result
             case CommandPlan(command=ChangeTable(definition=table)) if _changes_indexes(state, table):
+                await self._duplicates.verify_reindexed(state, table)
                 with _conflict_if_stale(compiled):
                     result = await self._run_command(plan)
                 await wait_for_shrinking(self._cluster, table)
                 result.warnings = (*result.warnings, *await self._writes.update_indexes(table.uuid))
-                await self._duplicates.verify_new_index(state, table)
                 return result
             case CommandPlan(command=DropSubscription(name)):
                 result = await self._run_command(plan)
@@ -318,7 +323,11 @@ class PlanExecutor:
                 return await self._snapshots.execute(plan, context)
             case ResizePlan():
                 return await run_resize(plan, self._cluster, self._clock)
-            case RewritePlan():
+            case RewritePlan(target=target):
+                if plan.new_indexes and (source := state.current(target.uuid)) and source.definition.shards > 1:
+                    await self._writes.refresh(RefreshPlan(tables=(target.uuid,)))
+                    rows = await self._count(RowCount(table_uuid=target.uuid, table=target.name, columns=()))
+                    check_shrinkable(target, target.sorted_indexes[-1], rows=rows)
                 with _conflict_if_stale(compiled):
                     return await run_rewrite(plan, context, self._cluster, self._clock)
             case SubscribePlan():

@@ -19,11 +19,14 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.execution.commands.duplicates import DuplicateSearch
+from cratepy.execution.writes.write_service import WriteService
+from cratepy.model.catalog import unique_placement
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.settings.session_settings import APPLICATION_SETTINGS
 from cratepy.shards.mirroring.subscriber import Subscriber
 from cratepy.statements.session import unique_constraints
 from cratepy.statements.session.session import Session
+from cratepy.storage.unique import stored_keys
 from tests.simulation.nodes.node import ConnectionLost, Process
 from tests.simulation.nodes.scenarios import find_master, find_table, run_scenario, wait_all_started, wait_until
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script, run_script
@@ -34,6 +37,7 @@ from tests.simulation.test_standbys import ForgetfulPublisher
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, v int)"
 FILL = "INSERT INTO t VALUES " + ", ".join(f"({number}, {number})" for number in range(1, 21))
 ADD = "ALTER TABLE t ADD UNIQUE (v)"
+ADD_COLUMN = "ALTER TABLE t ADD COLUMN IF NOT EXISTS w int UNIQUE"
 NOTICE = "SET unenforced = notice"
 #: The definition of a table, a constraint, and the shards that the table then has or the advice of the error.
 LAYOUTS = (
@@ -93,11 +97,12 @@ def test_the_layout_decides_whether_a_constraint_shrinks_its_table_or_is_refused
 def test_a_large_or_resized_table_is_not_shrunk_but_one_of_an_earlier_release_is() -> None:
     async def script(node: Process) -> None:
         await run(node, TABLE, FILL)
-        with (
-            mock.patch.object(unique_constraints, "SHRINK_ROWS_MAX", 19),
-            pytest.raises(UnsupportedFeature, match=r"more than 19 rows.*include \(id\).*number_of_shards = 1"),
-        ):
-            await node.sql(ADD)
+        for statement in (ADD_COLUMN, ADD):
+            with (
+                mock.patch.object(unique_placement, "SHRINK_ROWS_MAX", 19),
+                pytest.raises(UnsupportedFeature, match=r"more than 19 rows.*include \(id\).*number_of_shards = 1"),
+            ):
+                await node.sql(statement)
         with pytest.raises(UnsupportedFeature, match="has 2 shards"):
             await run(node, "ALTER TABLE t SET (number_of_shards = 2)", ADD)
         for shards, expected in ((3, (3, [False])), (4, (1, [True]))):
@@ -159,6 +164,50 @@ def test_an_interrupted_statement_leaves_no_constraint_and_the_former_shards(end
         assert await fetch(world.living[0], "SELECT count(*) FROM t") == [(20,)]
 
     run_scenario(script)
+
+
+def test_a_new_column_comes_with_its_constraint_even_if_the_node_dies() -> None:
+    async def script(world: World) -> None:
+        master = find_master(world)
+        handler = next(node for node in world.living if node is not master)
+        await run(handler, TABLE, FILL)
+        await wait_all_started(world)
+
+        async def crash() -> None:
+            await master.cluster.wait_for(lambda _: bool(find_table(master, "t").definition.resize), timeout_s=60)
+            world.crash(handler.name, is_power_cut=True)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(crash)
+            with pytest.raises(ConnectionLost):
+                await handler.sql(ADD_COLUMN)
+        await wait_until(lambda: find_table(master, "t").definition.running_resize is None)
+        await run(master, ADD_COLUMN, "UPDATE t SET w = 1 WHERE id = 1")
+        await assert_duplicate(master, "UPDATE t SET w = 1 WHERE id = 2")
+        assert await fetch(master, "SELECT count(*) FROM t") == [(20,)]
+
+    run_scenario(script)
+
+
+def test_a_writer_does_not_hash_the_segments_for_a_new_index() -> None:
+    update_indexes = WriteService.update_indexes
+
+    async def script(node: Process) -> None:
+        async def write_first(*arguments):
+            await node.sql("UPDATE t SET v = -v WHERE id = 1")
+            return await update_indexes(*arguments)
+
+        await node.sql(f"{TABLE} CLUSTERED INTO 1 SHARDS")
+        await run(node, "INSERT INTO t SELECT n, n FROM generate_series(1, 3000) AS g (n)", "OPTIMIZE TABLE t")
+        with (
+            mock.patch.object(WriteService, "update_indexes", write_first),
+            mock.patch.object(stored_keys, "build_in_memory", wraps=stored_keys.build_in_memory) as build,
+        ):
+            await node.sql(ADD)
+        assert all(call.args[0][0].row_count < 10 for call in build.call_args_list)
+        await assert_duplicate(node, "INSERT INTO t VALUES (0, 3000)")
+
+    run_script(script)
 
 
 def test_if_not_exists_does_not_rely_on_an_index_that_another_statement_fails_to_add() -> None:
@@ -308,5 +357,13 @@ def test_a_promoted_subscriber_enforces_the_constraint_and_reports_duplicates(is
             await wait_until(lambda: describe(standby) == (1, [True]))
             assert ("has duplicates" in await run(standby, "DROP SUBSCRIPTION s")) == is_behind
         await assert_duplicate(standby, "INSERT INTO t VALUES (22, 1)")
+        validity = (
+            "SELECT convalidated, indisvalid FROM pg_constraint, pg_index WHERE conindid = indexrelid AND contype = 'u'"
+        )
+        if is_behind:
+            await assert_duplicate(standby, "REINDEX TABLE t", "t_v_key")
+            assert await fetch(standby, validity) == [(False, False)]
+            await run(standby, "DELETE FROM t WHERE id = 21", "REINDEX TABLE t")
+        assert await fetch(standby, validity) == [(True, True)]
 
     run_local_script(script, tmp_path / "publisher", tmp_path / "standby")

@@ -103,9 +103,9 @@ def _find_differences(saved: TableDefinition, existing: TableDefinition, *, is_s
         is_known = any(old.name == check.name if has_new_names else old.sql == check.sql for old in saved.checks)
         if not is_known and any(may_reference(check.sql, column.name) for column in old_columns):
             yield f"the rows may violate constraint '{check.name}'"
-    held = [_describe_uniqueness(index) for index in saved.unique_indexes]
+    held = [_describe_uniqueness(index) for index in saved.unique_indexes if not index.may_have_duplicates]
     for index in existing.unique_indexes:
-        if _describe_uniqueness(index) not in held and not is_implied_by_key(existing, index):
+        if not (_describe_uniqueness(index) in held or is_implied_by_key(existing, index) or index.may_have_duplicates):
             yield f"the rows may violate unique constraint '{index.name}'"
 
 

@@ -50,7 +50,7 @@ from cratepy.model.catalog.names import check_relation_name
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import FULL_DISK_BLOCK, OLDEST_SEGMENT_FORMAT, Partition, TableDefinition
 from cratepy.model.catalog.sort_keys import carry_sort_key
-from cratepy.model.catalog.unique_placement import find_single_shard_index
+from cratepy.model.catalog.unique_placement import find_single_shard_index, is_implied_by_key
 from cratepy.model.cluster.commands import (
     CreateSubscription,
     DropSubscription,
@@ -482,8 +482,11 @@ def _detach_mirrors(state: ClusterState, tables: Iterable[TableDefinition]) -> C
         state = drop_replacement(state, table_uuid)
         for entry_uuid in (table_uuid, *partitions_of(state, table_uuid).by_oid.values()):
             entry = state.tables[entry_uuid]
+            # A subscriber that is behind may have the row that took over a key, and the row that had it.
+            detached = replace(entry.definition, mirror_of=None, version=entry.definition.version + 1)
+            doubted = [index.number for index in detached.unique_indexes if not is_implied_by_key(detached, index)]
             changed[entry_uuid] = TableState(
-                replace(entry.definition, mirror_of=None, version=entry.definition.version + 1),
+                detached.mark_duplicates(doubted, are_possible=True),
                 tuple(replace(routing, mirrored=None) for routing in entry.routing),
             )
     return replace(state, tables={**state.tables, **changed}) if changed else state

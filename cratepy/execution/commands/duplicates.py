@@ -26,7 +26,8 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
-from cratepy.model.catalog.unique_placement import can_enforce, is_implied_by_key
+from cratepy.model.catalog.unique_placement import can_enforce
+from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.partitions import check_all_blocks, tables_with_shards
 from cratepy.model.cluster.state import ClusterState
 from cratepy.shards.primary.durability import Durability
@@ -41,6 +42,7 @@ FIND_DUPLICATE: Final = "shard/find_duplicate"
 DUPLICATE_SEARCH_S: Final = 3600.0
 #: How long the searches after DROP SUBSCRIPTION may take together, since a failover is waiting for that statement.
 PROMOTED_SEARCH_S: Final = 10.0
+_REMEDY: Final = "Find them with GROUP BY, delete the outdated rows, and run REINDEX"
 
 
 class FindDuplicate(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,39 +80,49 @@ class DuplicateSearch:
     def register(self) -> None:
         self._cluster.transport.register(FIND_DUPLICATE, FindDuplicate, self._on_find_duplicate)
 
-    async def verify_new_index(self, before: ClusterState, table: TableDefinition) -> None:
-        """Raise DuplicateKey if rows violate an unverified index that a table did not have in the state ``before``."""
+    async def verify_new_index(self, table: TableDefinition, constraint_id: str) -> None:
+        """Raise DuplicateKey if rows violate an index against which all running writes are checked."""
+        index = next(index for index in table.unique_indexes if index.constraint_id == constraint_id)
+        if (key := await self._search_table(table, index)) is not None:
+            raise duplicate_error(index, key)
+
+    async def verify_reindexed(self, before: ClusterState, table: TableDefinition) -> None:
+        """Raise DuplicateKey if a new definition calls an index valid that still has duplicates.
+
+        The error does not show the key, because REINDEX does not need the privilege to read.
+        """
         old = before.current(table.uuid)
-        for index in table.unique_indexes:
-            if table.is_verified(index) or (old is not None and old.definition.has_constraint(index.constraint_id)):
-                continue
-            if (key := await self._search_table(table, index)) is not None:
-                raise duplicate_error(index, key)
+        valid = {index.number for index in table.unique_indexes if not index.may_have_duplicates}
+        for index in () if old is None else old.definition.unique_indexes:
+            if index.may_have_duplicates and index.number in valid and await self._search_table(table, index):
+                raise DuplicateKey(f'{table.name} has duplicates in "{index.name}". {_REMEDY}', subject=index.name)
 
     async def check_promoted(self, before: ClusterState, subscription: str) -> list[str]:
-        """Return warnings about the unique indexes of the tables that a subscription had in the state ``before``.
-
-        A subscriber that stops behind its publisher may have the row that took over a value, and the row that had it.
-        """
+        """Validate the unique indexes that a subscription had in the state ``before``. Warn of those that fail."""
         oids = {
             table.definition.oid for table in before.tables.values() if table.definition.subscription == subscription
         }
         tables = [table.definition for table in self._cluster.state.tables.values() if table.definition.oid in oids]
         warnings, deadline = [], trio.current_time() + PROMOTED_SEARCH_S
         for table in tables:
-            for index in (index for index in table.unique_indexes if not is_implied_by_key(table, index)):
+            for index in (index for index in table.unique_indexes if index.may_have_duplicates):
                 try:
                     with trio.fail_at(deadline):
                         if await self._search_table(table, index) is None:
+                            await self._mark_valid(table, index)
                             continue
                     finding = "has"
                 except (CrateError, trio.TooSlowError):
                     finding = "could not be checked for"
                 warnings.append(
                     f'{table.name} {finding} duplicates in "{index.name}", which a subscriber has if it stops before '
-                    "it has caught up. Find them with GROUP BY, and delete the outdated rows"
+                    f"it has caught up. {_REMEDY}"
                 )
         return warnings
+
+    async def _mark_valid(self, table: TableDefinition, index: SortedIndexDefinition) -> None:
+        table, index = _get_current(self._cluster.state, table, index)
+        await self._cluster.submit(ChangeTable(definition=table.mark_duplicates([index.number], are_possible=False)))
 
     async def _search_table(self, table: TableDefinition, index: SortedIndexDefinition) -> str | None:
         """Search each shard once, following failovers and resizes. Raise ShardUnavailable if one stays unavailable."""
@@ -153,7 +165,7 @@ class DuplicateSearch:
             lambda state: state.version >= request.state_version, timeout_s=limits.ROUTING_WAIT_S
         )
         copy = self._store.shard(request.table_uuid, request.shard)
-        if copy is None or request.index not in copy.definition.unique_indexes:
+        if copy is None or not request.index.is_ready or request.index not in copy.definition.unique_indexes:
             return FoundDuplicate(has_searched=False)
         try:
             key = await trio.to_thread.run_sync(copy.find_duplicate, request.index, abandon_on_cancel=True)

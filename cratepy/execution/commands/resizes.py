@@ -9,7 +9,8 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, RequestTimeout, ResizeFailed, error_from_wire
+from cratepy.errors import CrateError, DuplicateKey, RequestTimeout, ResizeFailed, error_from_wire
+from cratepy.execution.commands.duplicates import duplicate_error
 from cratepy.execution.commands.statements import run_command
 from cratepy.execution.results import UNKNOWN_ROWS, Result
 from cratepy.execution.writes.rows.conversion import encode_conversion
@@ -68,6 +69,14 @@ async def wait_for_shrinking(cluster: StateSource, table: TableDefinition) -> No
         await cluster.wait_for(has_ended, timeout_s=math.inf)
 
 
+def _with_key_as_detail(error: CrateError, table: TableDefinition) -> CrateError:
+    """Return a mirror's error about a duplicate in PostgreSQL's form. The cluster state keeps only its message."""
+    for index in table.unique_indexes if isinstance(error, DuplicateKey) else ():
+        if key := error.message.partition(f'"{index.name}": Key ')[2]:
+            return duplicate_error(index, key.removesuffix(" is duplicated"))
+    return error
+
+
 async def run_rewrite(plan: RewritePlan, context: StatementContext, cluster: ClusterService, clock: Clock) -> Result:
     """Rewrite a table's rows to another definition, and wait until the table has it.
 
@@ -80,6 +89,7 @@ async def run_rewrite(plan: RewritePlan, context: StatementContext, cluster: Clu
         used_columns=plan.used_columns,
         moves_rows=plan.moves_rows,
         changes_values=plan.changes_values,
+        new_indexes=plan.new_indexes,
     )
     command = BeginRewrite(rewrite=rewrite, mirror_uuid=clock.new_id(), started_ms=clock.wall_ms())
 
@@ -101,5 +111,5 @@ async def run_rewrite(plan: RewritePlan, context: StatementContext, cluster: Clu
     if resize is None or resize.mirror_uuid != command.mirror_uuid:
         raise ResizeFailed(f"'{plan.target.name}' was dropped or changed by another statement while it was rewritten")
     if resize.error is not None:
-        raise error_from_wire(*resize.error)
+        raise _with_key_as_detail(error_from_wire(*resize.error), plan.target)
     raise ResizeFailed(f"'{plan.target.name}' keeps its definition and all its rows: {resize.failure}")

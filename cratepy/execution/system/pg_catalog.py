@@ -314,7 +314,7 @@ def _pg_constraint(view: SystemView) -> Iterator[Row]:
                 "conindid": listed.oid,
                 "condeferrable": bool(index.deferral),
                 "condeferred": index.deferral.endswith("DEFERRED"),
-                "convalidated": index.is_enforced and definition.is_verified(index),
+                "convalidated": index.is_enforced and definition.is_verified(index) and not index.may_have_duplicates,
                 "conenforced": index.is_enforced,
             }
     for reference in list_references(view):

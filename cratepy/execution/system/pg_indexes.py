@@ -62,9 +62,10 @@ def pg_index(view: SystemView) -> Iterator[Row]:
             "indimmediate": not index.deferral,
             "indisclustered": False,
             # pg_dump leaves out an invalid index. One that is only recorded would make the restore fail.
-            "indisvalid": listed.table.is_verified(index) and (index.is_enforced or not is_dumping(view.context)),
+            "indisvalid": listed.table.is_verified(index)
+            and (index.is_enforced if is_dumping(view.context) else not index.may_have_duplicates),
             "indcheckxmin": False,
-            "indisready": True,
+            "indisready": index.is_ready,
             "indislive": True,
             "indisreplident": False,
             "indkey": numbers,

@@ -65,7 +65,8 @@ def list_endangered_indexes(table: TableDefinition) -> list[SortedIndexDefinitio
         return any(may_reference(key.sql, name) for key in (*index.keys, index.condition) if key for name in used)
 
     indexes = (index for index in table.unique_indexes if not is_implied_by_key(table, index))
-    return [index for index in indexes if table.rewrite.moves_rows or reads_used_column(index)]
+    new = table.rewrite.new_indexes
+    return [index for index in indexes if table.rewrite.moves_rows or index.number in new or reads_used_column(index)]
 
 
 def find_disturbed_column(table: TableDefinition) -> str | None:

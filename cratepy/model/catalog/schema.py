@@ -6,7 +6,7 @@ SHOW CREATE TABLE prints that text, and it stays valid when the expression class
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Final
 
 import msgspec
@@ -196,6 +196,8 @@ class Rewrite(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     moves_rows: bool
     #: True if a USING expression may change values, which a write block forbids as it forbids an UPDATE.
     changes_values: bool = False
+    #: The numbers of the unique indexes that come with new columns.
+    new_indexes: tuple[int, ...] = ()
 
 
 class Verification(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
@@ -408,6 +410,16 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         required = (column.oid for column in self.columns if not column.is_nullable)
         unique = (index.constraint_id for index in self.unique_indexes)
         return constraint in (*required, *unique, *(check.name for check in self.checks))
+
+    def mark_duplicates(self, numbers: Container[int], *, are_possible: bool) -> TableDefinition:
+        """Return the definition with a record of whether the unique indexes with these numbers may have duplicates."""
+        indexes = tuple(
+            msgspec.structs.replace(index, may_have_duplicates=are_possible)
+            if index.number in numbers and index.refuses_duplicates
+            else index
+            for index in self.sorted_indexes
+        )
+        return msgspec.structs.replace(self, sorted_indexes=indexes)
 
     def without_constraint(self, constraint: str | int) -> TableDefinition:
         """Return the definition without the constraint that a :class:`Verification` names.

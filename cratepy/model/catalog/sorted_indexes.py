@@ -65,6 +65,10 @@ class SortedIndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True,
     deferral: str = ""
     #: Names a unique index to the verification of the rows that were there before it, even if it is renamed meanwhile.
     constraint_id: str = ""
+    #: False while the files of a new unique index are built. Writes are not checked yet, so they need not wait.
+    is_ready: bool = True
+    #: True from the end of a subscription until a search finds no duplicates. New ones are refused meanwhile.
+    may_have_duplicates: bool = False
 
     @property
     def refuses_duplicates(self) -> bool:

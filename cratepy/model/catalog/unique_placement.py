@@ -60,6 +60,15 @@ def check_enforceable(table: TableDefinition) -> None:
             )
 
 
+def check_shrinkable(table: TableDefinition, index: SortedIndexDefinition, *, rows: int) -> None:
+    """Raise UnsupportedFeature if a table has too many rows to be copied to one shard for an index."""
+    if rows > SHRINK_ROWS_MAX:
+        raise UnsupportedFeature(
+            f'UNIQUE "{index.name}" needs one shard, and {table.name} is not shrunk automatically because it has '
+            f"more than {SHRINK_ROWS_MAX} rows. {describe_remedies(table, index)}"
+        )
+
+
 def describe_remedies(table: TableDefinition, index: SortedIndexDefinition) -> str:
     """Return the two ways to make equal keys of an index meet, as a sentence of an error."""
     if _is_routed_by_values(table, index):

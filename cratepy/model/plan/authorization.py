@@ -104,7 +104,7 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
                 _authorize_cold_repository(plan.settings.settings, state, access)
         case plans.RewritePlan():
             _require(access, "DDL", plan.target.name)
-            if not plan.conversion.new_values:
+            if not plan.conversion.new_values or plan.new_indexes:
                 _require(access, "DQL", plan.target.name)  # Its errors quote the values of rows.
             _authorize_changed_table(plan.target, state, access)
         case plans.PutRepositoryPlan() | plans.DropSnapshotPlan() | plans.VerifySnapshotPlan():

@@ -462,6 +462,8 @@ class CommandPlan(msgspec.Struct, frozen=True, tag_field="$", tag="command", kw_
     command: Command
     #: The uuid of a table whose running writes have to end before the statement does. They may not know of the change.
     awaits_writes_to: str = ""
+    #: The ``constraint_id`` of a new unique index, whose rows are then searched for duplicates.
+    searched_index: str = ""
     #: The class name and message of the error if the table to which the command adds columns has rows.
     error_if_rows: tuple[str, str] | None = None
 
@@ -500,6 +502,7 @@ class RewritePlan(msgspec.Struct, frozen=True, tag_field="$", tag="rewrite", kw_
     used_columns: tuple[ColumnDefinition, ...]
     moves_rows: bool
     changes_values: bool = False
+    new_indexes: tuple[int, ...] = ()
 
 
 class AddColumnsPlan(msgspec.Struct, frozen=True, tag_field="$", tag="add_columns_plan", kw_only=True):

@@ -88,7 +88,8 @@ class SnapshotHistory:
         for index in newest.unique_indexes:
             if index.constraint_id and index.constraint_id not in held:
                 newest = newest.without_constraint(index.constraint_id)
-        return newest.make_standalone()
+        doubted = {index.number for index in first.definition.unique_indexes if index.may_have_duplicates}
+        return newest.mark_duplicates(doubted, are_possible=True).make_standalone()
 
     def describe(self, uuid: str) -> str:
         """Return the label of a table or partition for the list of failures."""

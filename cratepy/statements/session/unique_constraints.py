@@ -1,9 +1,10 @@
 """Adds a unique index to a table that may have rows, while writers go on.
 
 1. If the table has to shrink, a query looks for duplicates, so that the usual failure copies no rows.
-2. The index is published with a verification, and primaries refuse new duplicates. In the same change of the cluster
+2. The index is published with a verification, and the shards build its files. In the same change of the cluster
    state, the master begins to shrink the table if the index needs one shard.
-3. Once the resize and the earlier writes have ended, the primaries search their rows for duplicates
+3. After both, the index becomes *ready*, and primaries refuse new duplicates.
+4. Once the earlier writes have ended, the primaries search their rows for duplicates
    (:mod:`cratepy.execution.commands.duplicates`). Only then does the index become valid.
 
 If the statement ends in any other way, the master removes the index and gives the table its former number of shards.
@@ -41,9 +42,8 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.unique_placement import (
-    SHRINK_ROWS_MAX,
     can_enforce,
-    describe_remedies,
+    check_shrinkable,
     describe_single_shard,
     follows_routing,
 )
@@ -88,11 +88,7 @@ async def _check_beforehand(session: Session, table: TableDefinition) -> None:
     if can_enforce(table, index):
         return
     rows = await session.services.execution.count_rows(table.uuid, table.name)
-    if rows > SHRINK_ROWS_MAX:
-        raise UnsupportedFeature(
-            f'UNIQUE "{index.name}" needs one shard, and {table.name} is not shrunk automatically because it has '
-            f"more than {SHRINK_ROWS_MAX} rows. {describe_remedies(table, index)}"
-        )
+    check_shrinkable(table, index, rows=rows)
     # An index computes its expressions in UTC.
     has_expressions = any(key and key.expression for key in (*index.keys, index.condition))
     if rows < 2 or (has_expressions and session.settings.zone != UTC):
@@ -155,7 +151,8 @@ async def _add_and_verify(
             table = replace(table, unverified=(*table.unverified, verification))
             if shrinks and table.has_named_shards is None:
                 table = replace(table, has_named_shards=False)  # These resizes must not pass for those of a user.
-            result = await _change_table(session, compiled, table)
+            result = await _change_table(session, compiled, _set_ready(table, index, is_ready=False))
+            await _enforce_and_search(session, compiled, table, index)
     except DuplicateKey:
         with trio.move_on_after(REGROW_WAIT_S):
             await wait_for_shrinking(session.services.cluster, table)
@@ -165,8 +162,35 @@ async def _add_and_verify(
     return result
 
 
-async def _change_table(session: Session, compiled: CompiledStatement, table: TableDefinition) -> Result:
-    step = CommandPlan(command=ChangeTable(definition=table), awaits_writes_to=table.uuid)
+async def _enforce_and_search(
+    session: Session, compiled: CompiledStatement, table: TableDefinition, index: SortedIndexDefinition
+) -> None:
+    """Check all writes against a new index, and then the rows. Raise VersionConflict if other statements interfere."""
+    for _ in range(limits.ROUTING_RETRIES_MAX):
+        current = session.services.cluster.state.current(table.uuid)
+        if current is None or not current.definition.has_constraint(index.constraint_id):
+            break
+        ready = _set_ready(current.definition, index, is_ready=True)
+        with contextlib.suppress(VersionConflict):
+            await _change_table(session, compiled, ready, searched_index=index.constraint_id)
+            return
+    raise VersionConflict(f"Relation '{table.name}' was changed by another statement at the same time")
+
+
+def _set_ready(table: TableDefinition, index: SortedIndexDefinition, *, is_ready: bool) -> TableDefinition:
+    indexes = (
+        replace(known, is_ready=is_ready) if known.constraint_id == index.constraint_id else known
+        for known in table.sorted_indexes
+    )
+    return replace(table, sorted_indexes=tuple(indexes))
+
+
+async def _change_table(
+    session: Session, compiled: CompiledStatement, table: TableDefinition, *, searched_index: str = ""
+) -> Result:
+    step = CommandPlan(
+        command=ChangeTable(definition=table), awaits_writes_to=table.uuid, searched_index=searched_index
+    )
     return await session.execute(replace(compiled, plan=step, may_recompile=False))
 
 

@@ -189,9 +189,17 @@ def list_unique_keys(layout: Layout) -> Sequence[UniqueKey]:
     """Return the keys that a write has to check."""
     found: Sequence[UniqueKey] | None = layout.index_specs.get(UniqueKey)
     if found is None:
+        found = layout.index_specs[UniqueKey] = tuple(key for key in list_hashed_keys(layout) if key.index.is_ready)
+    return found
+
+
+def list_hashed_keys(layout: Layout) -> Sequence[UniqueKey]:
+    """Return the keys whose hashes a segment stores, which include those that writes do not check yet."""
+    found: Sequence[UniqueKey] | None = layout.index_specs.get(list_hashed_keys)
+    if found is None:
         table = layout.definition
         indexes = (index for index in table.unique_indexes if not repeats_primary_key(table, index))
-        found = layout.index_specs[UniqueKey] = tuple(UniqueKey(index, layout) for index in indexes)
+        found = layout.index_specs[list_hashed_keys] = tuple(UniqueKey(index, layout) for index in indexes)
     return found
 
 

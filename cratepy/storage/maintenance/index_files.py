@@ -18,7 +18,7 @@ from cratepy.runtime.loop_priority import give_way
 from cratepy.storage.index.building import build_sections, estimate_build_bytes
 from cratepy.storage.index.index_file import encode_index
 from cratepy.storage.index.specs import IndexSpec, list_declared
-from cratepy.storage.index.unique_keys import list_unique_keys
+from cratepy.storage.index.unique_keys import list_hashed_keys
 from cratepy.storage.io.filesystem import FileSystem, is_disk_full
 from cratepy.storage.manifest import FileEntry, SegmentEntry
 from cratepy.storage.read.segment_indexes import stores_indexes
@@ -34,7 +34,7 @@ _ROW_BYTES: Final = 24
 
 def list_wanted(entry: SegmentEntry, layout: Layout) -> dict[str, IndexSpec]:
     """Return the indexes for which a segment should have a file, by their signatures."""
-    specs = (*list_declared(layout).values(), *list_unique_keys(layout)) if stores_indexes(entry.rows) else ()
+    specs = (*list_declared(layout).values(), *list_hashed_keys(layout)) if stores_indexes(entry.rows) else ()
     return {spec.signature: spec for spec in specs}
 
 

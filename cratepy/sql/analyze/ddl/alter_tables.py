@@ -60,7 +60,12 @@ from cratepy.sql.analyze.ddl.subcolumn_constraints import (
     walk_declarations,
     with_subcolumn_rules,
 )
-from cratepy.sql.analyze.ddl.unique_constraints import add_unique, add_unique_columns, list_column_uniques
+from cratepy.sql.analyze.ddl.unique_constraints import (
+    add_unique,
+    add_unique_columns,
+    list_column_uniques,
+    with_new_constraints,
+)
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
@@ -250,17 +255,20 @@ def _plan_add_columns(
     command = _add_columns(context, node, table)
     target = with_subcolumn_rules(context, rewrites.with_added_columns(table, command), node.columns)
     target = analyze_generated_columns(context, target, node.columns)
-    if list_column_uniques(node.columns):
+    key = tuple(path for path, written in walk_declarations(node.columns) if written.is_primary_key)
+    uniques = list_column_uniques(node.columns)
+    if uniques and (key or context.accepts_unenforced_unique):
         return add_unique_columns(context, node, target)
     target = with_foreign_keys(context, target, node.columns)
     checks = _new_column_checks(context, node, target)
     target = msgspec.structs.replace(target, checks=(*table.checks, *checks))
-    key = tuple(path for path, written in walk_declarations(node.columns) if written.is_primary_key)
     has_key_rules = bool(constrained_subcolumns(node.columns)) or any(check.array_path for check in checks)
     if has_key_rules:
         context.require("Adding a key with a default, a constraint or a generation expression")
     if key:
         return rewrites.add_key_columns(context, table, target, key)
+    if uniques:
+        return with_new_constraints(context, plan_new_keys(context, table, target), uniques)
     if has_key_rules:
         return plan_new_keys(context, table, target)
     # The master assigns the oids.

@@ -51,7 +51,7 @@ def like_definition(
         indexes=found.indexes if has_indexes else (),
         analyzers=found.analyzers if has_indexes else (),
         sorted_indexes=tuple(
-            replace(index, name="", comment=index.comment if "comments" in including else "")
+            replace(index, name="", comment=index.comment if "comments" in including else "", may_have_duplicates=False)
             for index in found.sorted_indexes
             if has_indexes and found.is_verified(index)
         ),

@@ -70,7 +70,7 @@ def plan_new_columns(context: Context, table: TableDefinition, command: AddColum
 
 
 def plan_new_keys(context: Context, table: TableDefinition, target: TableDefinition) -> RewritePlan:
-    """Return the plan of an ADD COLUMN with defaults or constraints for object keys, which rewrites the objects."""
+    """Return the plan of an ADD COLUMN that takes a rewrite: for UNIQUE, or for the rules of object keys."""
     new = target.columns[len(table.columns) :]
     values: list[Item] = []
     for column in new:

@@ -85,8 +85,12 @@ def _change(context: Context, node: ChangeIndexNode) -> Plan:
 
 
 def _reindex(context: Context, table: TableDefinition, indexes: tuple[SortedIndexDefinition, ...]) -> Plan:
-    """Adapt indexes to the columns that writers have widened. Immutable files never need repacking."""
+    """Adapt indexes to the columns that writers have widened. Immutable files never need repacking.
+
+    Those that may have duplicates become valid. The executor searches their rows before it makes that change.
+    """
     changed = analyze_indexes_again(context, table, indexes)
+    changed = changed.mark_duplicates([index.number for index in indexes], are_possible=False)
     if changed == table:
         return NoOperationPlan(notice="REINDEX does nothing: no index is out of date")
     return _plan_change(changed)

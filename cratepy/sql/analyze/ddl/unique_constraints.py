@@ -38,7 +38,7 @@ from cratepy.model.catalog.unique_placement import (
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.index_names import list_taken_names
 from cratepy.model.cluster.machines import DEFAULT_SHARDS_MIN, choose_default_shards
-from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan, ScriptPlan, UniquePlan
+from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan, RewritePlan, ScriptPlan, UniquePlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.index_definitions import define_index, with_index
 from cratepy.sql.analyze.ddl.subcolumn_constraints import walk_declarations
@@ -55,11 +55,11 @@ def with_unique_constraints(context: Context, table: TableDefinition, node: Crea
         is_implied = bool(key) and set(key) <= set(written.keys)
         with contextlib.suppress(CrateError) if is_implied else _tolerate_errors(context):
             table = with_index(table, _define(context, table, written))
-    return _place_new_table(context, table)
+    return _place_table(context, table)
 
 
-def _place_new_table(context: Context, table: TableDefinition) -> TableDefinition:
-    """Return a new table with one shard if its unique indexes need that and may have it."""
+def _place_table(context: Context, table: TableDefinition) -> TableDefinition:
+    """Return a new or rewritten table with one shard if its unique indexes need that and may have it."""
     for index in table.unique_indexes:
         if not _check_placement(context, table, index):
             table = with_index(table, replace(index, is_enforced=False))
@@ -93,8 +93,21 @@ def add_unique(
     return NoOperationPlan()
 
 
+def with_new_constraints(context: Context, plan: RewritePlan, constraints: Sequence[CreateIndexNode]) -> RewritePlan:
+    """Return the rewrite of an ADD COLUMN … UNIQUE, which brings the columns, constraints and single shard at once."""
+    target, numbers = plan.target, []
+    for written in _without_repetitions(constraints):
+        index = replace(_define(context, target, written), constraint_id=context.new_uuid())
+        target = with_index(target, index)
+        numbers.append(index.number)
+    return replace(plan, target=_place_table(context, target), new_indexes=tuple(numbers))
+
+
 def add_unique_columns(context: Context, node: AlterTableNode, target: TableDefinition) -> ScriptPlan:
-    """Plan ADD COLUMN … UNIQUE as statements that add the columns, which ``target`` has, and then each constraint."""
+    """Plan ADD COLUMN … UNIQUE as statements that add the columns, which ``target`` has, and then each constraint.
+
+    Unlike one rewrite, they can keep a column whose constraint is not enforced, or extend the primary key first.
+    """
     head, texts = f"ALTER TABLE {quoted_name(target.name.schema, target.name.name)}", [node.without_uniques]
     for written in _without_repetitions(list_column_uniques(node.columns)):
         with _tolerate_errors(context):
