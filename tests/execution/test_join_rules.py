@@ -39,6 +39,11 @@ _REWRITTEN: Final = (
     ("reduce_semi_join", f"{_COUNT} WHERE EXISTS (SELECT 1 {_HOT} AND b.token <> a.token)", 301),
     ("reduce_semi_join", f"{_COUNT} WHERE EXISTS (SELECT 1 {_HOT} AND b.n * 0 IS DISTINCT FROM a.n * 0)", 301),
     ("reduce_semi_join", f"{_COUNT} WHERE NOT EXISTS (SELECT 1 FROM t b WHERE b.state = a.state AND b.id > a.id)", 3),
+    (
+        "hash_null_matches",
+        "SELECT sum((SELECT count(*) FROM t b WHERE a.n = b.n OR a.n IS NULL AND b.n IS NULL)) FROM t a",
+        540 + 60 * 60,
+    ),
     ("hash_alternatives", f"{_COUNT} JOIN t b ON a.id = b.id OR (a.state = b.state AND b.id = 0)", 799),
     ("mark_subquery", f"{_COUNT} WHERE id * 2 >= ALL (SELECT id * 2 {_PEERS})", 3),
     ("mark_subquery", f"{_COUNT} WHERE (id >= ALL (SELECT n {_PEERS})) IS NULL", 3),

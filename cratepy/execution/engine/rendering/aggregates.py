@@ -640,11 +640,9 @@ def _render_evaluator_call(expression: Window, ctx: RenderContext) -> str:
     for bound in (frame.start, frame.end):
         if frame.zone and bound.offset is not None:
             _frame_distance(bound.offset, ctx)  # This refuses an invalid offset, which the first stage has not seen.
-    function, own = (
-        expression.function.removeprefix(EVALUATOR_PREFIX),
-        expression.arguments[: -count_measures(expression)],
-    )
-    call = msgspec.structs.replace(expression, function=function, arguments=own)
+    function = expression.function.removeprefix(EVALUATOR_PREFIX)
+    arguments = expression.arguments[: -count_measures(expression)]
+    call = msgspec.structs.replace(expression, function=function, arguments=arguments)
     offsets = (_row_offset(frame.start, ctx), _row_offset(frame.end, ctx)) if frame.unit == "rows" else None
     evaluate = partial(evaluate_measured, _make_frame_function(call, ctx), offsets)
     return _render_window_udf(call, evaluate, expression.arguments, ctx)

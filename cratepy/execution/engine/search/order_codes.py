@@ -30,9 +30,9 @@ class OrderCodes:
         self._nulls = null_mask(column)
         if pa.types.is_string_view(column.type) or pa.types.is_decimal(column.type):
             encoded = as_large_string(column).dictionary_encode()
-            order = to_numbers(pc.sort_indices(encoded.dictionary)).astype(np.int64)
+            order: np.ndarray = to_numbers(pc.sort_indices(encoded.dictionary)).astype(np.int64)
             self._distinct = _to_comparable(encoded.dictionary.take(order))
-            ranks = np.append(invert_order(order), 0).take(to_numbers(encoded.indices))
+            ranks: np.ndarray = np.append(invert_order(order), 0).take(to_numbers(encoded.indices))
         else:
             values = _to_comparable(column)
             if values.dtype.kind == "i" and len(values):
