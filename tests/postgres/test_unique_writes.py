@@ -51,7 +51,7 @@ INSERT INTO w VALUES (1, 1, 1, true)
 INSERT INTO w VALUES (1, 2, 0), (2, 1, 2) ON CONFLICT (id) DO UPDATE SET a = excluded.a RETURNING *
 INSERT INTO w VALUES (3, 1, 3), (4, 4, 2) ON CONFLICT (a) DO UPDATE SET b = excluded.b RETURNING *
 INSERT INTO w VALUES (5, 1, 3), (6, 6, 3) ON CONFLICT (a) DO UPDATE SET b = excluded.b
-CREATE UNIQUE INDEX one_main ON w ((1)) WHERE is_main
+CREATE UNIQUE INDEX one_main ON w ((true)) WHERE is_main
 CREATE UNIQUE INDEX one_other ON w ((1.5)) WHERE NOT is_main
 UPDATE w SET is_main = true WHERE id = 2
 INSERT INTO w SELECT n, n, n, n > 30 FROM generate_series(10, 50) AS g (n) ON CONFLICT DO NOTHING

@@ -100,7 +100,11 @@ def print_bare_expression(sql: str) -> tuple[str, str]:
     nodes = _parse(sql)
     while len(nodes) == 1 and nodes[0].text == "(":
         nodes = nodes[0].children[:-1]
-    is_named = [node.text for node in nodes[1:]] in ([], ["("]) and nodes[0].text.lower() != "not"
+    is_named = [node.text for node in nodes[1:]] in ([], ["("]) and nodes[0].text.lower() not in (
+        "not",
+        "true",
+        "false",
+    )
     name = nodes[0].name.replace('""', '"') if is_named else ""
     tokens = list(_walk(nodes))
     for node, after in itertools.zip_longest(tokens, tokens[1:]):
