@@ -190,6 +190,13 @@ def test_values_may_leave_out_the_last_columns_of_an_insert_without_a_column_lis
     session.execute("DROP TABLE short")
 
 
+def test_a_default_names_its_sequence_as_a_regclass_does(sessions):
+    session = sessions["postgres"]
+    session.execute("CREATE TABLE t (id serial)")
+    default = one(session, "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = 't'::regclass")
+    assert default == "nextval('t_id_seq'::regclass)"
+
+
 def test_only_catalog_spelling_changes_identities_defaults_and_a_regclass(sessions):
     session = sessions["postgres"]
     session.execute("CREATE TABLE t (a int GENERATED ALWAYS AS IDENTITY, b bool DEFAULT FALSE, c timestamp)")

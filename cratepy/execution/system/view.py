@@ -123,13 +123,14 @@ class SystemView:
     def show_default(self, table: TableDefinition, column: ColumnDefinition) -> str | None:
         """Return a column's default. With ``catalog_spelling = postgres``, a simple one is as in PostgreSQL.
 
-        Tools compare that text with their model, and the name of a sequence in it with the cast of a ``regclass``.
+        Tools compare that text with their model. With PostgreSQL's types too, a sequence is named as the cast of its
+        ``regclass`` names it, which is how tools recognize a serial column.
         """
         sql = shown_default(table, column)
-        if sql is None or not self.has_postgres_spelling or is_dumping(self.context):
+        if sql is None or not (self.has_postgres_types or self.has_postgres_spelling) or is_dumping(self.context):
             return sql
         if (call := _NEXTVAL.fullmatch(sql)) is None:
-            return _SPELLINGS.get(sql.lower(), sql)
+            return _SPELLINGS.get(sql.lower(), sql) if self.has_postgres_spelling else sql
         parts, path = split_qualified_name(call[1].replace("''", "'")), self.context.search_path
         if len(parts) > 1 and parts[0] in path:
             earlier = (schema for schema in path[: path.index(parts[0])] if schema != "pg_catalog")

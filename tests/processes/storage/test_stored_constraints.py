@@ -6,9 +6,11 @@ Commit 0aaca2a0 wrote the fixture with ``STATEMENTS``. It has each field of a co
 import tarfile
 from pathlib import Path
 
+import msgspec
 import psycopg
 import pytest
 
+from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from harness.processes import Cluster
 
 pytestmark = pytest.mark.processes
@@ -48,3 +50,11 @@ def test_constraints_keep_their_clauses_and_refuse_the_keys_of_old_rows(tmp_path
             with pytest.raises(psycopg.errors.FeatureNotSupported, match="has 4 shards"):
                 session.execute("CREATE UNIQUE INDEX ON spread (n)")
         cluster.discard()
+
+
+def test_an_unfinished_index_is_read_as_unfinished():
+    # These states pass too quickly for a data directory to capture them. The format is that of commit 02c717f3.
+    stored = b"\xde\x00\x05\xa4name\xa1u\xa4keys\x90\xa9is_unique\xc3\xa8is_ready\xc2\xb3may_have_duplicates\xc3"
+    index = msgspec.msgpack.decode(stored, type=SortedIndexDefinition)
+    assert (index.is_unique, index.is_ready, index.may_have_duplicates) == (True, False, True)
+    assert msgspec.msgpack.encode(index) == stored
