@@ -13,6 +13,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.parquet
@@ -35,15 +36,26 @@ for (table,) in duckdb.sql("SHOW TABLES").fetchall():
 print(json.dumps({f"Q{number}": text for number, text in duckdb.sql("FROM tpcds_queries()").fetchall()}))"""
 
 
+class Runs(NamedTuple):
+    """An engine's answers and times in milliseconds, by query."""
+
+    answers: dict[str, list[Any]]
+    first: dict[str, float]
+    repeated: dict[str, float]
+
+
 def run(sizes: tuple[int, ...] = (1, 3)) -> list[Claim]:
     queries, claims = generate(), []
+    # DuckDB goes first, so that it does not share the processors with a node's work in the background.
+    theirs = _time_queries(engines.duckdb(list_files()), queries)
     for size in sizes:
         with (
             tempfile.TemporaryDirectory(prefix="bench-") as directory,
             InstalledCluster(Path(directory), size=size) as cluster,
         ):
             load(cluster.nodes[0])
-            claims += _measure("TPC-DS" if size == 1 else f"TPC-DS on {size} nodes", cluster.nodes[0], queries)
+            ours = _time_queries(engines.cratepy(cluster.nodes[0]), queries)
+        claims += _compare("TPC-DS" if size == 1 else f"TPC-DS on {size} nodes", ours, theirs)
     return claims
 
 
@@ -71,21 +83,27 @@ def _name_type(kind: pa.DataType) -> str:
     return f"numeric({kind.precision}, {kind.scale})" if pa.types.is_decimal(kind) else _TYPES[str(kind)]
 
 
-def _measure(name: str, node: Node, queries: dict[str, str]) -> list[Claim]:
-    both = {"cratepy": engines.cratepy(node), "duckdb": engines.duckdb(list_files())}
-    first: dict[str, dict[str, float]] = {engine: {} for engine in both}
-    repeated: dict[str, dict[str, float]] = {engine: {} for engine in both}
+def _time_queries(ask: engines.Engine, queries: dict[str, str]) -> Runs:
+    runs = Runs({}, {}, {})
     for label, sql in queries.items():
-        answers = []
-        for engine, ask in both.items():
-            began = time.perf_counter()
-            answers.append(ask(sql))
-            first[engine][label] = (time.perf_counter() - began) * 1000
-            repeated[engine][label] = engines.milliseconds(ask, sql)
-        if problem := difference(*answers, is_ordered=False):
+        began = time.perf_counter()
+        runs.answers[label] = ask(sql)
+        runs.first[label] = (time.perf_counter() - began) * 1000
+        runs.repeated[label] = engines.milliseconds(ask, sql)
+    return runs
+
+
+def _compare(name: str, ours: Runs, theirs: Runs) -> list[Claim]:
+    both = {"cratepy": ours, "duckdb": theirs}
+    for label, wanted in theirs.answers.items():
+        if problem := difference(ours.answers[label], wanted, is_ordered=False):
             raise RuntimeError(f"{label}: {problem}")
-        times = (f"{engine} {first[engine][label]:7.1f}, then {repeated[engine][label]:7.1f}" for engine in both)
-        print(f"{label:4}", *times, sep="  ", flush=True)
+        times = (
+            f"{engine} {runs.first[label]:7.1f}, then {runs.repeated[label]:7.1f}" for engine, runs in both.items()
+        )
+        print(f"{label:4}", *times, sep="  ")
+    first = {engine: runs.first for engine, runs in both.items()}
+    repeated = {engine: runs.repeated for engine, runs in both.items()}
     return [
         *engines.totals(f"{name}, first", first, aim=AIM, worst_aim=WORST_AIM),
         *engines.totals(f"{name}, repeated", repeated, aim=AIM, worst_aim=WORST_AIM),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 import pyarrow as pa
 
@@ -161,7 +161,7 @@ class SystemTables:
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))
 
 
-def _list_values(rows: Sequence[Row], column: ScanColumn) -> Sequence[object]:
+def _list_values(rows: Sequence[Row], column: ScanColumn) -> list[Any]:
     """Return the values of a column. The plan decides between booleans and words, because a view has its own types."""
     values = [row.get(column.source) for row in rows]
     if column.source in YES_OR_NO_COLUMNS and column.type == TEXT:
