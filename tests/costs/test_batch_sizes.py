@@ -44,7 +44,18 @@ from cratepy.resources import machine
 from cratepy.server.net.slices import rows_per_slice
 from cratepy.statements.client_memory import ClientMemory, KeptMemory
 from cratepy.statements.session.cursors import Cursor
-from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, INTERVAL, TEXT, TIMESTAMP, TypeKind, array_of
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    DOUBLE,
+    INTEGER,
+    INTERVAL,
+    TEXT,
+    TIMESTAMP,
+    TypeKind,
+    array_of,
+    row_of,
+)
 from cratepy.types.memory_checks import batch_bytes_max
 from cratepy.types.value_sizes import has_variable_size
 from tests.costs.allocations import small_node
@@ -113,7 +124,9 @@ def vectorized_calls() -> Iterator[Call]:
             if types[0] == TEXT and set(types) <= {TEXT, INTEGER} and has_variable_size(result):
                 rest = [lit("b", TEXT) if data_type == TEXT else lit(TEXT_BYTES) for data_type in types[1:3]]
                 rest[-1:] = [lit(1)] if declaration.name in ("substring", "split_part") else rest[-1:]
-                if result.kind != TypeKind.NUMERIC:  # The strings spell no numbers.
+                if declaration.name == "_row":  # Its type comes from the analyzer, and not from its signature.
+                    yield Call("_row", (S, S), row_of([TEXT, TEXT]))
+                elif result.kind != TypeKind.NUMERIC:  # The strings spell no numbers.
                     yield Call(declaration.name, (S, *VALID_ARGUMENTS.get(declaration.name, rest)), result)
                 break
 

@@ -108,8 +108,10 @@ def test_the_node_with_small_batches_batches_the_windows_of_the_largest_tables(f
     session = fuzzer.servers.connect(SMALL_BATCHES, name="windows", schema="windows")
     session.do("SET closed_access_paths = 'few_rows, small_batches'")
     for rows, operator in ((ROWS_MAX, " WindowAgg:"), (7, " BoundedWindowAgg:")):
-        query = f"EXPLAIN ANALYZE SELECT rank() OVER (PARTITION BY n % 2 ORDER BY n) FROM generate_series(1, {rows}) n"
+        session.do(f"CREATE TABLE t{rows} AS SELECT n FROM generate_series(1, {rows}) n")
+        query = f"EXPLAIN ANALYZE SELECT rank() OVER (PARTITION BY n % 2 ORDER BY n) FROM t{rows}"
         assert operator in str(session.read(query))
+        session.do(f"DROP TABLE t{rows}")
 
 
 def test_half_of_the_small_tables_are_cold_in_two_of_three_sessions(fuzzer: Fuzzer) -> None:
