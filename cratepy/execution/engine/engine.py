@@ -98,12 +98,16 @@ def start_loop_thread() -> StreamLoop:
     return LoopThread()
 
 
-def _advance_mode(modes: list[ExecutionMode], error: BaseException) -> bool:
+def _advance_mode(modes: list[ExecutionMode], error: BaseException, status: FragmentStatus) -> bool:
     """Remove the execution mode that just failed from the front of ``modes``, and return True to retry.
 
     If a batch was too large, ``modes`` is replaced by the modes with shorter batches. Running out of memory allows a
     retry unless the failed mode already had short batches. Any other error does not, nor does an empty ``modes``.
+    The spilling mode stays for a second attempt if the first has held all rows, which the engine cannot spill.
     """
+    if modes[0] is ExecutionMode.SPILLING and status.holds_rows:
+        status.holds_rows = status.may_hold_rows = False
+        return failures.is_batch_too_large(error) or failures.is_out_of_memory(error)
     tried = modes.pop(0)
     if failures.is_batch_too_large(error):
         modes[:] = [mode for mode in NARROW_BATCH_ROWS if tried not in NARROW_BATCH_ROWS or mode.value > tried.value]
@@ -286,7 +290,7 @@ class Engine:
                 and failures.is_aggregation_out_of_memory(error)
             ):
                 raise failures.GroupsExhausted
-            return start if status.error is None and _advance_mode(modes, error) else None
+            return start if status.error is None and _advance_mode(modes, error, status) else None
 
         first_mode, is_heavy = modes[0], sum(source.row_count for source in inputs) > limits.HEAVY_FRAGMENT_ROWS
 
@@ -346,7 +350,7 @@ class Engine:
             except CrateError:
                 raise
             except BaseException as error:
-                if status.error is None and _advance_mode(modes, error):
+                if status.error is None and _advance_mode(modes, error, status):
                     continue
                 raise self._translate_error(error, status, context) from error.with_traceback(None)
 
@@ -436,7 +440,9 @@ class Engine:
         row_bytes = repeated_row_bytes(flat, inputs)
         is_narrow = mode in NARROW_BATCH_ROWS
         has_room = mode is ExecutionMode.PARALLEL or (
-            mode is ExecutionMode.SPILLING and (self._partitions == 1 or sum(input_rows) <= ONE_PARTITION_ROWS_MAX)
+            mode is ExecutionMode.SPILLING
+            and status.may_hold_rows
+            and (self._partitions == 1 or sum(input_rows) <= ONE_PARTITION_ROWS_MAX)
         )
         held = HeldRows(
             sizes=JoinSizes(inputs, memory_bytes, status),
@@ -445,7 +451,8 @@ class Engine:
             is_forced=is_forced(context),
         )
         if not is_narrow:
-            flat = batch_windows(list_groups(flat, held), held, context)
+            plain, flat = flat, batch_windows(list_groups(flat, held), held, context)
+            status.holds_rows = has_room and flat is not plain and flat != plain
         flat = with_frame_sizes(flat, has_wide_rows=row_bytes >= limits.LARGE_VALUE_BYTES, prefers_streaming=is_narrow)
         flat = split_windows(flat, context, prefers_streaming=is_narrow)
         evaluate = partial(self._evaluate_in_kernel, context)

@@ -43,7 +43,17 @@ _ROUNDING: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP)
 class FragmentStatus:
     """The state shared between a running fragment's kernels and its owner: the first error, and whether to stop."""
 
-    __slots__ = ("_fetches", "_is_abandoned", "_stop", "batch_rows", "error", "result_bytes", "rows_in_python")
+    __slots__ = (
+        "_fetches",
+        "_is_abandoned",
+        "_stop",
+        "batch_rows",
+        "error",
+        "holds_rows",
+        "may_hold_rows",
+        "result_bytes",
+        "rows_in_python",
+    )
 
     def __init__(self, is_abandoned: Callable[[], bool] = lambda: False) -> None:
         """``is_abandoned`` stops the fragment too, for an owner that cannot call ``stop`` while it waits."""
@@ -54,6 +64,8 @@ class FragmentStatus:
         self._fetches = PROFILED_FETCHES.get()
         #: The number of rows per batch in the current attempt to run the fragment.
         self.batch_rows = 0
+        #: Whether the current attempt has batched windows or listed groups, and whether the next may choose them.
+        self.holds_rows, self.may_hold_rows = False, True
         #: The size of the batches that the fragment has returned, if it streams a wide result. Otherwise None.
         self.result_bytes: int | None = None
         #: The number of rows evaluated one by one in Python, by function name.

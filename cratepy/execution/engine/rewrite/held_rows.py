@@ -6,11 +6,15 @@ from collections.abc import Callable
 from typing import Final
 
 from cratepy.execution.engine.rewrite.join_sizes import JoinSizes
-from cratepy.model.plan.relations import Aggregation, WindowCalculation, output_columns
+from cratepy.model.plan.expressions import Window
+from cratepy.model.plan.relations import Aggregation, Relation, WindowCalculation, output_columns
+from cratepy.model.plan.walk import column_ids
 from cratepy.support.records import dataclass
 
 #: With fewer rows, planning a kernel costs as much as it saves.
 HELD_ROWS_MIN: Final = 2_000
+#: With fewer rows, a sample of the keys costs more than a better choice saves.
+_SAMPLED_ROWS_MIN: Final = 20_000
 #: The memory of the positions, codes and totals that a kernel makes for one row.
 WORK_ROW_BYTES: Final = 160
 _VALUE_BYTES: Final = 16
@@ -36,3 +40,8 @@ class HeldRows:
             return False
         row_bytes = self.measure_row() + _VALUE_BYTES * len(output_columns(operator))
         return rows * (_ROW_COPIES * row_bytes + WORK_ROW_BYTES) < self.memory_bytes
+
+    def have_few_partitions(self, rows: Relation, call: Window) -> bool:
+        """Return True if a sample shows that the window divides the rows into a few large partitions."""
+        is_sampled = not self.is_forced and self.sizes.count_rows(rows) >= _SAMPLED_ROWS_MIN
+        return is_sampled and self.sizes.has_few_values(rows, column_ids(*call.partition_by))

@@ -43,6 +43,8 @@ SEARCHED_PAIRS_MIN: Final = 1_000_000
 _PAIRS_PER_ROW_MIN: Final = 32
 #: Keys are frequent if two random rows have the same one with at least this chance.
 _FREQUENT_SHARE_MIN: Final = 0.02
+#: Values are few if each has at least this many rows of a sample, on average.
+_FEW_VALUES_ROWS_MIN: Final = 16
 #: The rows that a set-returning call or a recursion is assumed to make of one.
 _SET_ROWS: Final = 1_000
 _NUMBER_BYTES, _STRING_BYTES = 8, 32
@@ -109,6 +111,19 @@ class JoinSizes:
                 return sum(counts)
         return max(counts, default=1)
 
+    def has_few_values(self, relation: Relation, ids: frozenset[int]) -> bool:
+        """Return True if a sample shows that these columns have few distinct values. They must come from one input."""
+        match relation:
+            case ExchangeInput() if isinstance(given := self._inputs[relation.phase], FragmentInput):
+                names = [f"c{c.id}" for c in output_columns(relation) if c.id in ids and is_searchable(c.type)]
+                counts = self._sample_counts(given, names) if len(names) == len(ids) else None
+                return counts is not None and len(counts) * _FEW_VALUES_ROWS_MIN <= int(counts.sum())
+            case Project(child, items) | Aggregation(child, items) if ids <= {item.id for item in items}:
+                return self.has_few_values(child, column_ids(*(item.expression for item in items if item.id in ids)))
+            case Filter() | Sort() | Limit() | WindowCalculation() | Join():
+                return any(ids <= output_ids(side) and self.has_few_values(side, ids) for side in children(relation))
+        return False
+
     def _count_peers(self, relation: Relation, keys: Sequence[Expression]) -> float:
         """Estimate how many rows have the keys of a random row. Keys that cannot be traced to an input are ignored."""
         columns = [column for column in map(strip_widening, keys) if isinstance(column, Column)]
@@ -135,10 +150,16 @@ class JoinSizes:
 
     def _sample_peers(self, given: FragmentInput, names: Sequence[str]) -> float:
         """Estimate how many rows have the values of a random row, from the equal pairs in a sample."""
+        if (counts := self._sample_counts(given, names)) is None:
+            return given.row_count
+        return 1 + given.row_count * int(counts @ (counts - 1)) / max(1, int(counts.sum())) ** 2
+
+    def _sample_counts(self, given: FragmentInput, names: Sequence[str]) -> np.ndarray | None:
+        """Return how often each combination of the columns' values occurs in a sample, or None if there is none."""
         batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
         parts = [*batches, *given.unread]
         if not names or not parts or given.is_streamed:
-            return given.row_count
+            return None
         samples = []
         # Rows at a fixed distance could hide keys that repeat in a cycle. The seed is fixed, so the choice is too.
         chance = np.random.default_rng(0)
@@ -150,5 +171,4 @@ class JoinSizes:
         for chunks in zip(*samples, strict=True):
             column = pa.concat_arrays(chunks)
             codes = codes * (len(column) | 1) + to_numbers(column.dictionary_encode("encode").indices)
-        counts = np.unique(codes, return_counts=True)[1]
-        return 1 + given.row_count * int(counts @ (counts - 1)) / max(1, len(codes)) ** 2
+        return np.asarray(np.unique(codes, return_counts=True)[1])

@@ -67,6 +67,10 @@ def batch_windows(relation: Relation, held: HeldRows, context: StatementContext)
             for calls in by_keys.values()
             if any(_is_quadratic(call) or (is_large and _is_slow(call)) for call in calls.values())
             and all(_can_batch(call, node.child, context) for call in calls.values())
+            and not (
+                all(map(_takes_one_step, calls.values()))
+                and held.have_few_partitions(node.child, next(iter(calls.values())))
+            )
             for column_id, call in calls.items()
         }
         if not batched:
@@ -119,6 +123,13 @@ def _is_slow(call: Window) -> bool:
     if spans_partition(call) and call.function in SHIFT_INVARIANT:
         return False  # The engine reads a large partition once, where the evaluator would merge it in many steps.
     return bool(call.partition_by or (call.order_by and window_of(call.function) is None))
+
+
+def _takes_one_step(call: Window) -> bool:
+    """Return True if the engine computes a whole partition at once. For large ones it is then faster than we are."""
+    if window_of(call.function) is not None:
+        return call.function in ("row_number", "lag", "lead") and not call.ignores_nulls
+    return spans_partition(call) and not call.exclusion and not collects_values(call)
 
 
 def _can_batch(call: Window, rows: Relation, context: StatementContext) -> bool:

@@ -178,3 +178,21 @@ def test_rows_are_batched_if_they_fit(
     engine = Engine(memory_bytes=memory_bytes, spill_path=tmp_path, partitions=1)
     assert compute(engine, [Window("row_number", (), INTEGER, (table[0],))], table) == [[1] * 9_000]
     assert batches == expected
+
+
+@pytest.mark.parametrize(("keys", "expected"), [([0, 1] * 10_000, []), ([0] * 10_000 + [*range(10_000)], [20_000])])
+def test_a_few_large_partitions_are_left_to_the_engine(
+    engine: Engine, batches: list[int], keys: list[int], expected: list[int]
+) -> None:
+    table = Table(1, 1, (BIGINT,), [(key,) for key in keys])
+    (found,) = compute(engine, [Window("max", (table[0],), BIGINT, (table[0],))], table)
+    assert (sorted(found), batches) == (sorted(keys), expected)
+
+
+def test_rows_that_turn_out_not_to_fit_are_streamed(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    def run_out_of_memory(*_: Any) -> None:
+        raise RuntimeError("Resources exhausted: Failed to allocate additional 4.4 MB")
+
+    monkeypatch.setattr(aggregates, "evaluate_batched", run_out_of_memory)
+    table = Table(1, 1, (BIGINT,), [(number,) for number in range(9_000)])
+    assert compute(engine, [Window("row_number", (), INTEGER, (table[0],))], table) == [[1] * 9_000]
