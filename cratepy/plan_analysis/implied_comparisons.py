@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence, Set
+from decimal import Decimal
+from fractions import Fraction
 from typing import Final, NamedTuple
 
 from cratepy.functions.scalar.comparison_keys import SORTED_BY
@@ -29,12 +31,25 @@ from cratepy.model.plan.expressions import (
 from cratepy.model.plan.walk import column_ids, conjunction, disjunction, replace_subexpressions
 from cratepy.plan_analysis.built_ranges import align_ends
 from cratepy.types import intervals
-from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, FLOAT_KINDS, INTEGER, INTERVAL, REAL, TEXT, TypeKind
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    DOUBLE,
+    FLOAT_KINDS,
+    INTEGER,
+    INTERVAL,
+    REAL,
+    TEXT,
+    TypeKind,
+    decimal_digits,
+)
 
 #: Each inequality, and the one that is true where it is false.
 INEQUALITIES: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
 #: A band that is computed with doubles is widened by this share of its operands, which exceeds all rounding errors.
 _MARGIN, _MARGIN_OF_REALS = 1e-14, 1e-6
+#: Doubles compute with decimals of so many digits to within a small part of their last digit.
+_DOUBLE_DIGITS_MAX: Final = 14
 _LAST_CHARACTER: Final = Literal("\U0010ffff", TEXT)
 
 
@@ -154,7 +169,9 @@ def _restate_inequality(value: Expression, function: str, limit: Expression, lef
 def _restate_band(value: Expression, function: str, limit: Expression, left: Set[int]) -> Restated | None:
     """Restate a limit on a difference or its magnitude, as in ``abs(extract(epoch FROM a.ts - b.ts)) / 60 < 5``."""
     difference, is_absolute, scale, roundings = value, False, 1.0, 0
+    is_decimal = True
     while True:
+        is_decimal = is_decimal and difference.type.kind == TypeKind.NUMERIC
         match difference:
             case Call("abs", (inner,)) if "<" in function:
                 is_absolute = True
@@ -176,6 +193,8 @@ def _restate_band(value: Expression, function: str, limit: Expression, left: Set
     if not (difference.type == INTERVAL if are_times else _is_number(first) and _is_number(second)):
         return None
     is_exact = (value.type.is_integer and not roundings) or _is_whole_ticks(limit, first)
+    if is_decimal and not roundings and (halfway := _move_between_decimals(limit, function, first, second)):
+        first, second, limit, is_exact = _to_double(first), _to_double(second), halfway, True
     slack = Literal(float(roundings if "<" in function else -roundings), DOUBLE)
     is_limit_left = column_ids(limit) <= left
     terms: list[Expression] = []
@@ -194,6 +213,22 @@ def _restate_band(value: Expression, function: str, limit: Expression, left: Set
             needs_finite = is_absolute and first.type.kind in FLOAT_KINDS and _is_finite_constant(limit)
             terms.append(within if needs_finite else disjunction([within, *not_finite]))
     return Restated(conjunction(terms), is_exact)
+
+
+def _move_between_decimals(limit: Expression, function: str, first: Expression, second: Expression) -> Literal | None:
+    """Return an equivalent limit on a difference of short decimals that no rounding of doubles can cross, or None.
+
+    Prices in cents differ by less than 1 exactly if they differ by less than 0.995.
+    """
+    sizes = [size for value in (first, second) if (size := decimal_digits(value.type))]
+    if len(sizes) < 2 or not isinstance(limit, Literal) or limit.value is None or not decimal_digits(limit.type):
+        return None
+    scale = max(0, *(places for _, places in sizes))
+    if max(digits - places for digits, places in sizes) + scale > _DOUBLE_DIGITS_MAX or not _is_finite_constant(limit):
+        return None
+    steps = Fraction(Decimal(limit.value)) * 10**scale
+    halfway = math.ceil(steps) - 0.5 if function in ("op_<", "op_>=") else math.floor(steps) + 0.5
+    return Literal(halfway / 10**scale, DOUBLE)
 
 
 def _compare_with_margin(

@@ -56,6 +56,7 @@ _REWRITTEN: Final = (
     ("join_aggregate_subquery", "SELECT sum((SELECT count(*) FROM t b WHERE b.id = ANY(a.ids))) FROM t a", 1_199),
     ("hash_null_matches", f"SELECT sum((SELECT count(*) FROM t b WHERE {_SAME_OR_NULL})) FROM t a", 540 + 60 * 60),
     ("hash_null_matches", f"{_COUNT} JOIN t b ON a.n::bigint IS NOT DISTINCT FROM b.n", 540 + 60 * 60),
+    ("hash_null_matches", f"{_COUNT} FULL JOIN t b ON a.n IS NOT DISTINCT FROM b.n AND a.id < b.id", 2 * 541 + 1_770),
     ("hash_alternatives", f"{_COUNT} JOIN t b ON a.id IN (b.id, b.n)", 600),
     ("hash_alternatives", f"{_COUNT} FULL JOIN t b ON a.n = b.id OR a.id = b.n", 660),
     ("hash_alternatives", f"{_COUNT} LEFT JOIN t b ON b.id = ANY(a.ids)", 1_199),

@@ -65,6 +65,11 @@ QUERIES = (
     "SELECT id, (SELECT count(DISTINCT b.v) FROM e b WHERE b.v >= a.v) FROM e a",
     "SELECT id FROM e a WHERE NOT EXISTS (SELECT 1 FROM e b WHERE b.t > a.t AND b.v > a.v)",
     "SELECT id FROM e a WHERE NOT EXISTS (SELECT 1 FROM e b WHERE b.k = a.k AND b.t <> a.t AND b.v <> a.v)",
+    "SELECT id FROM e a WHERE EXISTS (SELECT 1 FROM e b WHERE abs(a.n - b.n) < 2000 AND b.id > 300)",
+    *(
+        f"SELECT a.id, b.id FROM e a JOIN e b ON a.n - b.n {lower} AND abs(a.n - b.n) {upper}"
+        for lower, upper in (("> -10", "< 20"), (">= -10", "<= 19.999"), ("> 9.999", "< 20.001"))
+    ),
     "SELECT id, EXISTS (SELECT 1 FROM e b WHERE b.t > a.t AND b.v > a.v AND b.k <> a.k) FROM e a",
     "SELECT a.id, count(1), sum(b.v), sum(coalesce(b.t, 7)) FROM e a LEFT JOIN e b ON b.t < a.t GROUP BY a.id",
     "SELECT DISTINCT ON (a.id) a.id, b.id FROM e a JOIN e b ON b.t < a.t ORDER BY a.id, b.t DESC",

@@ -40,9 +40,13 @@ def hash_null_matches(join: Relation, context: RuleContext) -> Relation | None:
         return None
     kept: list[Expression] = []
     added: list[Expression] = []
+    # In a full join with further terms, the engine does not even hash plain columns.
+    hashes_columns = join.kind != "full" or len(conjuncts(join.condition)) == 1
     for term in conjuncts(join.condition):
         key = Sides(join).find_key(term) if isinstance(term, Call) and term.function != "op_=" else None
-        if key is None or (len(disjuncts(term)) == 1 and all(isinstance(value, Column) for value in key[:2])):
+        if key is None or (
+            hashes_columns and len(disjuncts(term)) == 1 and all(isinstance(value, Column) for value in key[:2])
+        ):
             kept.append(term)
         elif may_fail(term) and len(conjuncts(join.condition)) > 1:
             kept.append(term)  # Another term may guard it.
