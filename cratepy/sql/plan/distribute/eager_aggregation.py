@@ -36,6 +36,7 @@ from cratepy.model.plan.relations import (
     OutputColumn,
     Project,
     Relation,
+    Scan,
     children,
     output_columns,
     with_children,
@@ -46,6 +47,7 @@ from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality, estimate_key_values
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.aggregations import pass_through_keys, split_aggregates
+from cratepy.sql.plan.distribute.routing_columns import find_routing_columns
 from cratepy.sql.plan.join_keys import find_equi_join_keys, is_partitionable
 
 #: Eager aggregation groups the larger side of a join first only if it has at least this many rows.
@@ -168,14 +170,21 @@ def _max_groups(ids: Iterable[int], relation: Relation, bounds: Bounds, estimate
         if mine:
             rows = estimates.rows(member)
             different = math.prod(
-                min(
-                    bounds.get(column.id, math.inf),
-                    estimate_key_values(reference(column), member, estimates) or math.inf,
-                )
-                for column in mine
+                min(bounds.get(column.id, math.inf), _count_values(column, member, estimates)) for column in mine
             )
             groups *= max(1.0, min(different, math.inf if rows is None else rows))
     return groups
+
+
+def _count_values(column: OutputColumn, relation: Relation, estimates: Estimates) -> float:
+    """Estimate a column's distinct values from statistics, or return infinity.
+
+    Those of a routing column are not used. Its join may need no exchange, whereas its groups do if it has NULLs.
+    """
+    if isinstance(relation, Scan) and (table := estimates.tables.get(relation.table_uuid)) is not None:
+        if [routing.id for routing in find_routing_columns(relation, table.definition)] == [column.id]:
+            return math.inf
+    return estimate_key_values(reference(column), relation, estimates) or math.inf
 
 
 def _join_inputs(relation: Relation) -> list[Relation]:
