@@ -89,7 +89,7 @@ async def read(node: LocalNode, columns: str, condition: str = "true") -> list[t
 def test_every_kind_of_plan_has_an_event_or_is_known_to_need_none():
     others = {kind.__name__.removesuffix("Plan") for kind in get_args(plans.Plan) if kind not in EVENTS_BY_PLAN}
     assert others == {
-        *("Command", "Script", "Execute", "Prepare", "CopyStream"),  # Their commands or statements decide.
+        *("Command", "Script", "Execute", "Prepare", "CopyStream", "Routine"),  # Their commands or statements decide.
         *("Insert", "Update", "KeyUpdate", "Delete", "CopyFrom", "MultiStep", "RefreshView", "ChangeHistory"),
         *("Query", "Explain", "Declare", "Fetch", "Close", "SessionCalls", "ReadPublication", "VerifySnapshot"),
         *("Refresh", "Optimize", "Set", "Reset", "Show", "Transaction", "Deallocate", "NoOperation"),

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from harness.processes import Cluster, Node
+from harness.processes import Cluster, Node, polls
 
 #: The calendar has 100 periods of 200 days. The sales are in the periods 50 to 59, each of which is one block.
 _SETUP = (
@@ -48,7 +48,12 @@ def test_star_joins_are_estimated_and_read_by_the_calendar(node: Node) -> None:
 
     for statement in _SETUP:
         run(statement)
-    run("ANALYZE")
+    sizes = {"days": 20_000, "sales": 120_000, "shops": 50}
+    for table, rows in sizes.items():  # The planner learns them a moment later.
+        assert any(
+            f"(rows={rows})" in run(f"EXPLAIN (COSTS TRUE) SELECT {turn} FROM {table}")[0][0]
+            for turn, _ in enumerate(polls(60))
+        )
 
     for condition in ("period = 53", "period IN (53, 54) AND period = 53", "period = 53 AND period > 49"):
         assert 9_000 < estimate(f"SELECT id FROM {_SALES} WHERE {condition}") < 15_000, condition
