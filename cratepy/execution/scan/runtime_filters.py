@@ -66,7 +66,9 @@ async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Decli
         return Declined(reason)
     tests_rows = pays(steps.context, _should_test_rows(join, [number for _, number, _ in targets], steps))
     if not tests_rows:
-        targets = [target for target in targets if _is_clustered(steps.blocks(target[1]), target[2])]
+        # Many keys would reach every block, so running their side first would only delay the join.
+        has_few_keys = min(join.likely_rows or [0]) <= limits.LOOKUP_VALUES_MAX
+        targets = [target for target in targets if has_few_keys and _is_clustered(steps.blocks(target[1]), target[2])]
     if not targets:
         return Declined("the join finds the partners as fast as a filter would")
     if (batches := await steps.reduce_and_execute(sides[built])) is None:
@@ -101,8 +103,8 @@ def _should_test_rows(join: Join, targets: Sequence[int], steps: PreExecution) -
     """Return True if testing the key of each row is likely to save more than it costs.
 
     On a single key, the engine's join finds partners as fast as the test does. The test therefore helps only where rows
-    are grouped, or filtered by a text or a decimal, before the join; where they have to be decoded or copied, or are
-    hashed by several keys; or where the join checks for cancellation after every batch.
+    go through a costly operator before the join, have to be decoded or copied, or are hashed by several keys, or where
+    the join checks for cancellation after every batch.
     """
     equalities = sum(isinstance(part, Call) and part.function == "op_=" for part in conjuncts(join.condition))
     if not join.follows_key or equalities > 1:
@@ -114,11 +116,10 @@ def _should_test_rows(join: Join, targets: Sequence[int], steps: PreExecution) -
 
 
 def _is_costly(operator: Relation) -> bool:
+    """Return True for an aggregation, and for a filter with several tests of texts or decimals."""
     if isinstance(operator, Filter):
-        return any(
-            isinstance(part, Column) and part.type.kind in (TypeKind.TEXT, TypeKind.NUMERIC)
-            for part in subexpressions(operator.predicate)
-        )
+        kinds = [part.type.kind for part in subexpressions(operator.predicate) if isinstance(part, Column)]
+        return kinds.count(TypeKind.TEXT) + kinds.count(TypeKind.NUMERIC) > 1
     return isinstance(operator, Aggregation)
 
 
