@@ -19,7 +19,7 @@ from dataclasses import replace
 
 import msgspec
 
-from cratepy.model.plan.expressions import Aggregate, Expression, OuterColumn, SubqueryValue, conjuncts
+from cratepy.model.plan.expressions import Aggregate, Expression, OuterColumn, Parameter, SubqueryValue, conjuncts
 from cratepy.model.plan.plans import GUARD, MATERIALIZED, MATERIALIZED_FOR_STEPS, SHARED, QueryPlan, SubPlan
 from cratepy.model.plan.relations import Aggregation, Filter, Item, MaterializedScan, Project, Relation, output_columns
 from cratepy.model.plan.walk import (
@@ -234,7 +234,10 @@ def _drop_unwanted_rows(query: Relation, scans: Sequence[MaterializedScan]) -> R
         parts = [
             part
             for part in conjuncts(scan.filter)
-            if column_ids(part) <= values.keys() and _is_movable(part, set()) and not may_fail(part)
+            if column_ids(part) <= values.keys()
+            and _is_movable(part, set())
+            # Even a constant such as "10 / $1" may be guarded by a condition that stays with the reader.
+            and not may_fail(part, lambda constant: not isinstance(constant, Parameter))
         ]
         conditions.append(substitute(conjunction(parts), values) if parts else None)
     wanted = _combine_conditions(conditions)

@@ -80,3 +80,14 @@ def test_star_joins_are_estimated_and_read_by_the_calendar(node: Node) -> None:
     assert re.search(r"doc\.sales.*10002.*10003", plan(twice.format("sum(price)")))
     assert run(twice.format("sum(price)")) == [[120]]
     assert not re.search(r"doc\.sales.*10002", plan(twice.format("sum(random())")))
+
+
+def test_a_guarded_reader_does_not_make_its_with_query_fail(node: Node) -> None:
+    node.sql("CREATE TABLE numbers AS SELECT n FROM generate_series(1, 9) AS s (n)")
+    node.sql("REFRESH TABLE numbers")
+    query = (
+        "WITH w AS MATERIALIZED (SELECT n FROM numbers) SELECT (SELECT count(*) FROM w WHERE n = 1), "
+        "(SELECT count(*) FROM w WHERE n * 2 < $1::int AND n = 10 / $1::int)"
+    )
+    assert node.sql(query, args=[5])["rows"] == [[1, 1]]
+    assert node.sql(query, args=[0])["rows"] == [[1, 0]]
