@@ -554,6 +554,13 @@ def identity_items(columns: Iterable[OutputColumn]) -> tuple[Item, ...]:
     return tuple(map(pass_through, columns))
 
 
+def skip_pass_through(relation: Relation) -> Relation:
+    """Return the first operator below any projections that only select or reorder columns."""
+    while isinstance(relation, Project) and all(map(is_pass_through, relation.items)):
+        relation = relation.child
+    return relation
+
+
 def is_pass_through(item: Item) -> bool:
     """Return True if the item passes an input column through under the same id."""
     return isinstance(item.expression, Column) and item.expression.id == item.id

@@ -32,14 +32,13 @@ from cratepy.model.plan.relations import (
     Aggregation,
     ExternalScan,
     Limit,
-    Project,
     Relation,
     ScanColumn,
     Sort,
     children,
     with_children,
 )
-from cratepy.model.plan.walk import has_columns, is_pass_through
+from cratepy.model.plan.walk import has_columns, skip_pass_through
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.limits import max_input_rows
@@ -74,9 +73,9 @@ def push_down_to_foreign(relation: Relation) -> Relation:
     """Return the relation with the remote SQL of each foreign scan filled in, pushing down the operators
     that allow it.
     """
-    below = _skip_projections(relation.child) if isinstance(relation, Limit | Aggregation) else relation
+    below = skip_pass_through(relation.child) if isinstance(relation, Limit | Aggregation) else relation
     keys = below.keys if isinstance(below, Sort) and isinstance(relation, Limit) else ()
-    scan = _skip_projections(children(below)[0]) if keys else below
+    scan = skip_pass_through(children(below)[0]) if keys else below
     if isinstance(scan, ExternalScan) and isinstance(scan.origin, ForeignQuery):
         with contextlib.suppress(_NotPushable):  # On failure, the recursion below pushes down only the scan.
             query = _RemoteQuery(scan, scan.origin)
@@ -86,13 +85,6 @@ def push_down_to_foreign(relation: Relation) -> Relation:
                 query.push_limit(keys, max_input_rows(relation))
             return _with_leaf(relation, query.build_scan())
     return with_children(relation, [push_down_to_foreign(child) for child in children(relation)])
-
-
-def _skip_projections(relation: Relation) -> Relation:
-    """Return the first operator below any projections that only pass columns through."""
-    while isinstance(relation, Project) and all(map(is_pass_through, relation.items)):
-        relation = relation.child
-    return relation
 
 
 def _with_leaf(relation: Relation, leaf: Relation) -> Relation:

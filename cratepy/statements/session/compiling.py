@@ -57,7 +57,7 @@ _T = TypeVar("_T")
 
 
 class _Versions(NamedTuple):
-    """While these stay the same, no cached plan needs to be checked."""
+    """The versions of what plans depend on. While they stay the same, no cached plan needs to be checked."""
 
     state: int
     #: Without a master a plan reads from fewer nodes, although the state's version is the same.

@@ -201,7 +201,10 @@ async def _refresh(session: Session, table: TableDefinition) -> None:
 async def _query_duplicate(
     session: Session, table: TableDefinition, index: SortedIndexDefinition
 ) -> Sequence[Any] | None:
-    """Return the oldest key that several rows have, or None. It is their last ``_seq_no`` and the values as texts."""
+    """Find the key that has been duplicated for the longest time, or return None if all keys are unique.
+
+    The result has the highest ``_seq_no`` of the rows with that key, followed by the key's values as texts.
+    """
     name, printer = quoted_name(table.name.schema, table.name.name), IndexPrinter(session.settings.is_postgres)
     keys = {f"k{number}": printer.format_expression(key) for number, key in enumerate(index.keys)}
     condition = "true" if index.condition is None else printer.format_expression(index.condition)

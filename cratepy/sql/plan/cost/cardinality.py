@@ -177,7 +177,7 @@ def equi_join_selectivity(sides: Sequence[tuple[Expression, Relation]], estimate
 def _count_keys_in_use(
     side: tuple[Expression, Relation], distinct: float, other: tuple[Expression, Relation], estimates: Estimates
 ) -> float:
-    """Estimate among how many of its ``distinct`` keys the rows of a join's side are, given the other side's key.
+    """Estimate the number of keys from which a join side's filter selects: all, or those in the other side's range.
 
     A calendar may have 200 years, of which the sales use five. A query that selects one year surely means one of those,
     and so finds a fifth of the sales. One that selects more days than five years have, such as all Mondays, does not.

@@ -19,8 +19,14 @@ from itertools import islice
 from typing import Final
 
 from cratepy.model.plan.expressions import Call, Expression, conjuncts
-from cratepy.model.plan.relations import Join, Project, Relation, children, output_columns, with_children
-from cratepy.model.plan.walk import column_ids, is_pass_through, output_ids, subexpressions, with_output
+from cratepy.model.plan.relations import Join, Relation, children, output_columns, with_children
+from cratepy.model.plan.walk import (
+    column_ids,
+    output_ids,
+    skip_pass_through,
+    subexpressions,
+    with_output,
+)
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.cost.cardinality import (
@@ -103,9 +109,7 @@ def _push_semi_join_down(test: Join, estimates: Estimates) -> Relation:
     Return ``test`` unchanged if there is no such input, if that input has more estimated rows than the joins, or if the
     condition is volatile or may fail.
     """
-    joins = test.left
-    while isinstance(joins, Project) and all(map(is_pass_through, joins.items)):
-        joins = joins.child
+    joins = skip_pass_through(test.left)
     if not _is_inner(joins) or test.condition is None or may_fail(test.condition) or is_volatile(test.condition):
         return test
     members, named = list(_join_inputs(joins)), column_ids(test.condition) - output_ids(test.right)

@@ -13,8 +13,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.model.plan.relations import Join, Project, Relation, children, output_columns, with_children
-from cratepy.model.plan.walk import column_ids, is_pass_through, map_relations, output_ids, with_output
+from cratepy.model.plan.relations import Join, Relation, children, output_columns, with_children
+from cratepy.model.plan.walk import (
+    column_ids,
+    map_relations,
+    output_ids,
+    skip_pass_through,
+    with_output,
+)
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
@@ -32,9 +38,7 @@ def _swap_joins(inner: Relation, estimates: Estimates) -> Relation:
     if not isinstance(inner, Join) or inner.kind != "inner" or inner.condition is None:
         return inner
     for index, side in enumerate(children(inner)):
-        outer = side
-        while isinstance(outer, Project) and all(map(is_pass_through, outer.items)):
-            outer = outer.child
+        outer = skip_pass_through(side)
         if not isinstance(outer, Join) or outer.kind != "left" or outer.condition is None:
             continue
         if column_ids(inner.condition) & output_ids(outer.right) or output_ids(outer) & output_ids(
