@@ -71,10 +71,15 @@ class SegmentFormatSwitch:
         """Return True if every member reads the format, and no voter or holder of a shard copy is absent."""
         if number in self._awaited or any(_is_older(node, number) for node in state.nodes.values()):
             return False
-        needed = set(state.coordination.accepted_config)
-        for table in state.tables.values():
-            needed.update(copy.last_node_id for shard in table.routing for copy in shard.copies if copy.last_node_id)
-        return needed <= {*state.nodes, *state.coordination.retired}
+        return has_all_members(state)
+
+
+def has_all_members(state: ClusterState) -> bool:
+    """Return True if no voter or holder of a shard copy is absent."""
+    needed = set(state.coordination.accepted_config)
+    for table in state.tables.values():
+        needed.update(copy.last_node_id for shard in table.routing for copy in shard.copies if copy.last_node_id)
+    return needed <= {*state.nodes, *state.coordination.retired}
 
 
 def _is_older(node: NodeInfo, number: int) -> bool:

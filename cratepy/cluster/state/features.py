@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from cratepy.cluster.metadata.analyzer_versions import has_newest_analyzers
 from cratepy.cluster.metadata.segment_formats import has_format
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.functions.analysis.analyzers import has_log_words
@@ -188,6 +189,7 @@ FEATURES: Final = (
     StateFeature(Capability.SEGMENT_FORMAT_3, "segments of format 3", lambda state: has_format(state, 3)),
     StateFeature(Capability.SEGMENT_FORMAT_4, "segments of format 4", lambda state: has_format(state, 4)),
     StateFeature(Capability.LOG_WORDS, "the analyzer logs", _uses_log_words),
+    StateFeature(Capability.ANALYZER_VERSION_2, "full-text indexes with analyzers of version 2", has_newest_analyzers),
     StateFeature(Capability.SEGMENT_FORMAT_5, "segments of format 5", lambda state: has_format(state, 5)),
     StateFeature(
         Capability.COLD_PARTITIONS,

@@ -9,6 +9,8 @@ in the index (see :mod:`cratepy.functions.analysis.languages`) gets ``standard``
 
 from __future__ import annotations
 
+import contextlib
+import functools
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
@@ -25,10 +27,13 @@ from cratepy.functions.analysis.filters import (
 )
 from cratepy.functions.analysis.languages import ELISIONS, LANGUAGES, STEMMERS, STOP_LANGUAGES
 from cratepy.functions.analysis.tokenizers import COSTLY_TOKENIZERS, TOKENIZER_ALIASES, TOKENIZERS, Tokenizer
-from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, NEWEST_ANALYZER_VERSION, AnalyzerDefinition
 
 #: Filters of an analyzer that CREATE ANALYZER makes, of each kind.
 ANALYZER_FILTERS_MAX: Final = 64
+
+#: The custom analyzers whose definition for a version is remembered.
+_VERSIONED_CACHED_MAX: Final = 256
 
 DEFAULT_ANALYZER: Final = "standard"
 LOGS_ANALYZER: Final = "logs"
@@ -57,8 +62,8 @@ _STANDARD: Final = AnalyzerDefinition(name="standard", token_filters=(_LOWERCASE
 _ENGLISH_STOP: Final[tuple[str, _Settings]] = ("stop", (("stopwords", "_english_"),))
 _KEYWORD: Final = AnalyzerDefinition(name="keyword", tokenizer="keyword")
 
-#: The built-in analyzers by name. ``extend_builtin`` derives variants with parameters.
-BUILTIN_ANALYZERS: Final[Mapping[str, AnalyzerDefinition]] = {
+#: The built-in analyzers of the first version. Existing indexes depend on them, so they never change.
+_FIRST_ANALYZERS: Final[Mapping[str, AnalyzerDefinition]] = {
     "standard": _STANDARD,
     "default": msgspec.structs.replace(_STANDARD, name="default"),
     LOGS_ANALYZER: AnalyzerDefinition(name=LOGS_ANALYZER, tokenizer="logs", token_filters=(_LOWERCASE,)),
@@ -76,6 +81,15 @@ BUILTIN_ANALYZERS: Final[Mapping[str, AnalyzerDefinition]] = {
     ),
     **{name: _language_analyzer(name) for name in LANGUAGES},
 }
+#: The built-in analyzers of the newest version by name. ``extend_builtin`` derives variants with parameters.
+BUILTIN_ANALYZERS: Final[Mapping[str, AnalyzerDefinition]] = {
+    name: msgspec.structs.replace(definition, version=NEWEST_ANALYZER_VERSION)
+    for name, definition in _FIRST_ANALYZERS.items()
+}
+_BUILTIN_BY_VERSION: Final = {
+    FIRST_ANALYZER_VERSION: {**BUILTIN_ANALYZERS, **_FIRST_ANALYZERS},
+    NEWEST_ANALYZER_VERSION: BUILTIN_ANALYZERS,
+}
 
 #: The names that CREATE ANALYZER accepts.
 TOKENIZER_NAMES: Final = tuple(sorted(TOKENIZERS))
@@ -83,13 +97,46 @@ TOKEN_FILTER_NAMES: Final = tuple(sorted(TOKEN_FILTERS))
 CHAR_FILTER_NAMES: Final = tuple(sorted(CHAR_FILTERS))
 
 
-def find_analyzer(name: str | None, custom: Iterable[AnalyzerDefinition] = ()) -> AnalyzerDefinition | None:
-    """Return the custom or built-in analyzer with this name, or None if there is none. No name means ``standard``."""
+def find_analyzer(
+    name: str | None, custom: Iterable[AnalyzerDefinition] = (), version: int = NEWEST_ANALYZER_VERSION
+) -> AnalyzerDefinition | None:
+    """Return a version of the custom or built-in analyzer with this name, or None. No name means ``standard``.
+
+    Whatever is compared with the tokens of an index needs the ``analyzer_version`` of that index.
+    """
     name = DEFAULT_ANALYZER if name is None else name
     for definition in custom:
         if definition.name == name:
-            return definition
-    return BUILTIN_ANALYZERS.get(name)
+            return definition if definition.version == version else _with_version(definition, version)
+    return _BUILTIN_BY_VERSION[version].get(name)
+
+
+@functools.lru_cache(_VERSIONED_CACHED_MAX)
+def _with_version(custom: AnalyzerDefinition, version: int) -> AnalyzerDefinition:
+    """Return a later version of a custom analyzer. One that extends ``french`` gets that version's French filters."""
+    if base := _find_base(custom):
+        return extend_builtin(custom.name, base, dict(custom.settings), version)
+    return msgspec.structs.replace(custom, version=version)
+
+
+def _find_base(custom: AnalyzerDefinition) -> str:
+    """Return the built-in analyzer that a custom one extends, or "". Earlier releases kept only its components."""
+    if custom.base is not None:
+        return custom.base
+    for base in sorted(_FIRST_ANALYZERS, key=lambda name: name in ("snowball", "brazilian")):  # These have twins.
+        with contextlib.suppress(BadRequest):
+            if extend_builtin(custom.name, base, dict(custom.settings)) == msgspec.structs.replace(custom, base=base):
+                return base
+    return ""
+
+
+def is_builtin(definition: AnalyzerDefinition | None, *names: str) -> bool:
+    """Return True for any version of these built-in analyzers. A custom analyzer may be called ``logs`` too."""
+    return (
+        definition is not None
+        and definition.name in names
+        and msgspec.structs.replace(definition, base=None) == find_analyzer(definition.name, (), definition.version)
+    )
 
 
 def has_log_words(names: Iterable[str | None], custom: Collection[AnalyzerDefinition]) -> bool:
@@ -98,9 +145,11 @@ def has_log_words(names: Iterable[str | None], custom: Collection[AnalyzerDefini
     return any(analyzer is not None and tokenizer_kind(analyzer) == "logs" for analyzer in found)
 
 
-def extend_builtin(name: str, base: str, settings: Mapping[str, str]) -> AnalyzerDefinition:
+def extend_builtin(
+    name: str, base: str, settings: Mapping[str, str], version: int = FIRST_ANALYZER_VERSION
+) -> AnalyzerDefinition:
     """Build the analyzer for ``CREATE ANALYZER name EXTENDS base WITH (settings)``, where ``base`` is built in."""
-    found = BUILTIN_ANALYZERS[base]
+    found = _BUILTIN_BY_VERSION[version][base]
     kept = tuple(settings.items())
     tokenizer_settings: list[tuple[str, str]] = list(found.tokenizer_settings)
     filters = list(found.token_filters)
@@ -122,16 +171,16 @@ def extend_builtin(name: str, base: str, settings: Mapping[str, str]) -> Analyze
                 filters.insert(at, ("stop", ((option, value),)))
             case _:
                 raise BadRequest(f"analyzer '{base}' has no parameter '{option}'")
-    definition = AnalyzerDefinition(
+    return AnalyzerDefinition(
         name=name,
         tokenizer=found.tokenizer,
         tokenizer_settings=tuple(tokenizer_settings),
         token_filters=tuple(filters),
         char_filters=found.char_filters,
         settings=kept,
+        base=base,
+        version=version,
     )
-    check_analyzer(definition)
-    return definition
 
 
 def check_analyzer(definition: AnalyzerDefinition) -> None:

@@ -29,7 +29,7 @@ from cratepy.functions.analysis.analyzers import find_analyzer, may_be_costly
 from cratepy.functions.analysis.match_options import MatchOptions, match_options
 from cratepy.functions.scalar.text.patterns import find_matches
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, AnalyzerDefinition
 from cratepy.resources.work_budget import leave_event_loop
 from cratepy.support.decoders import make_json_decoder
 from cratepy.types.memory_checks import reserve
@@ -68,6 +68,7 @@ class Search(msgspec.Struct, frozen=True, omit_defaults=True):
     options: tuple[tuple[str, str], ...] = ()
     #: The names of the options whose values are arguments of the call.
     late_options: tuple[str, ...] = ()
+    version: int = FIRST_ANALYZER_VERSION
 
 
 class Searches(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -130,8 +131,8 @@ def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[tuple[_Quer
     for search in given.searches:
         text = next(remaining)
         options = match_options(search.kind, (*search.options, *zip(search.late_options, remaining, strict=False)))
-        indexing = find_analyzer(search.analyzer, given.analyzers)
-        searching = find_analyzer(options.analyzer or search.analyzer, given.analyzers)
+        indexing = find_analyzer(search.analyzer, given.analyzers, search.version)
+        searching = find_analyzer(options.analyzer or search.analyzer, given.analyzers, search.version)
         if indexing is None or searching is None:
             raise BadRequest(f"No analyzer found for [{options.analyzer or search.analyzer}]")
         analyzer = get_analyzer(searching)

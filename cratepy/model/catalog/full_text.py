@@ -9,9 +9,14 @@ or of a named index (``INDEX name USING fulltext (a, b)``), which has its own oi
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
+
+#: An index keeps the version of the analyzers with which it was created, because a search finds a row only if both were
+#: split into the same tokens. Any change of tokens needs a new version. Releases before 0.6.0 have only the first.
+FIRST_ANALYZER_VERSION: Final = 1
+NEWEST_ANALYZER_VERSION: Final = 2
 
 
 class IndexedSource(msgspec.Struct, frozen=True, cache_hash=True):
@@ -77,6 +82,7 @@ class IndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     #: ``fulltext`` or ``plain`` (one token: the whole text).
     method: str = "fulltext"
     analyzer: str | None = None
+    analyzer_version: int = FIRST_ANALYZER_VERSION
 
 
 class AnalyzerDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
@@ -94,6 +100,10 @@ class AnalyzerDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, om
     char_filters: tuple[tuple[str, tuple[tuple[str, str], ...]], ...] = ()
     #: The statement's own settings, for SHOW and information_schema.
     settings: tuple[tuple[str, str], ...] = ()
+    #: The built-in analyzer whose components it has, or "" if it lists its own. Earlier releases left it None.
+    base: str | None = None
+    #: The version of the tokenizer and the filters. It comes from the index, so only ``find_analyzer`` sets it.
+    version: int = FIRST_ANALYZER_VERSION
 
 
 def subcolumn_path(base: str, *keys: str) -> str:

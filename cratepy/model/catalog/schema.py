@@ -14,7 +14,7 @@ import msgspec
 from cratepy.errors import Obstacle, SQLParseError
 from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.catalog.expiry import Seal, TableExpiry
-from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
+from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.catalog.materialized_views import MaterializedView, ViewSource
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.names import AUDIT_LOG, RelationName
@@ -104,6 +104,7 @@ class ColumnDefinition(
     #: ``plain`` (default), ``off``, ``fulltext``, or for a geo_shape the requested kind of tree.
     index: str = "plain"
     analyzer: str | None = None
+    analyzer_version: int = FIRST_ANALYZER_VERSION
     #: The options of a geo_shape's tree, as SHOW CREATE TABLE prints them.
     index_options: tuple[tuple[str, str], ...] = ()
     has_columnstore: bool = True
@@ -296,6 +297,12 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     sorted_indexes: tuple[SortedIndexDefinition, ...] = ()
     #: True if a statement has named the number of shards. It is None for a table from a dump or an earlier release.
     has_named_shards: bool | None = None
+
+    @property
+    def text_indexes(self) -> tuple[ColumnDefinition | IndexDefinition, ...]:
+        """The columns that have a full-text index, and the named full-text indexes."""
+        columns = (column for column in self.columns if column.index == "fulltext")
+        return (*columns, *(index for index in self.indexes if index.method == "fulltext"))
 
     @property
     def unique_indexes(self) -> tuple[SortedIndexDefinition, ...]:

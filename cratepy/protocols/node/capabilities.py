@@ -118,6 +118,7 @@ class Capability(IntEnum):
     DECLARED_SCHEMAS = 27  # Keeps the foreign keys and written precisions of columns, and renames types as master.
     UNIQUE_CONSTRAINTS = 27  # Keeps unique indexes, and refuses their duplicates as a primary.
     STATEMENT_TOTALS = 27  # Answers ``statements/totals`` and ``statements/reset``.
+    ANALYZER_VERSION_2 = 28  # Keeps the version of the analyzer of an index, and has the second one.
 
 
 #: The protocol level of this node.

@@ -11,26 +11,25 @@ token, and gives no scores. Any other search has the buffer written as a segment
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
-from functools import partial
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
 from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS, LOGS_ANALYZER
-from cratepy.functions.analysis.index_analyzers import get_analyzer
+from cratepy.functions.analysis.analyzers import LOGS_ANALYZER, is_builtin
+from cratepy.functions.analysis.index_analyzers import Analyzer, get_analyzer
 from cratepy.functions.analysis.match_options import FORMULA, match_options
-from cratepy.model.catalog.full_text import Formula, MatchQuery, TextQuery
+from cratepy.model.catalog.full_text import AnalyzerDefinition, Formula, MatchQuery, TextQuery
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.buffer.buffered_segment import BufferedBlock
 from cratepy.storage.segment.word_filter_writing import holds_logs
-from cratepy.storage.text.fields import text_fields
+from cratepy.storage.text.fields import TextField, text_fields
 from cratepy.storage.text.queries import decode_formula
 from cratepy.types.data_types import TypeKind
 
-_LOGS: Final = BUILTIN_ANALYZERS[LOGS_ANALYZER]
 _BLANK, _LINE_END = b" \n"
 #: The patterns of ``search``: a part of a word, which may go on at either side.
 _PATTERN: Final = re.compile(r"(\.\*)?([0-9a-z\x80-\U0010ffff]+)(\.\*)?")
@@ -43,7 +42,7 @@ class WordTest(NamedTuple):
 
     operator: str
     operands: tuple[WordTest, ...] = ()
-    source: str = ""
+    field: TextField | None = None
     substring: bytes = b""
 
 
@@ -56,19 +55,24 @@ def has_searchable_lines(definition: TableDefinition) -> bool:
     if not holds_logs(definition):
         return False
     texts = {f"c{column.oid}" for column in definition.columns if column.type.kind == TypeKind.TEXT}
-    return all(field.analyzer == _LOGS and field.source in texts for field in text_fields(definition))
+    return all(is_builtin(field.analyzer, LOGS_ANALYZER) and field.source in texts for field in text_fields(definition))
 
 
 def plan_word_test(queries: Sequence[TextQuery], definition: TableDefinition) -> WordTest | None:
     """Return the test for the rows that match all queries, or None if one of them needs a text index."""
+    if not has_searchable_lines(definition):
+        return None
+    fields = {field.source: field for field in text_fields(definition)}
     try:
-        return WordTest("and", tuple(map(_plan_query, queries))) if has_searchable_lines(definition) else None
+        return WordTest("and", tuple(_plan_query(query, fields) for query in queries))
     except _NeedsIndex:
         return None
 
 
-def _plan_query(query: TextQuery) -> WordTest:
+def _plan_query(query: TextQuery, fields: Mapping[str, TextField]) -> WordTest:
     if not isinstance(query, MatchQuery) or any(name != "operator" for name, _ in query.options):
+        raise _NeedsIndex
+    if any(indexed.source not in fields for indexed in query.sources):
         raise _NeedsIndex
     options = match_options(query.kind, query.options)
     if options.kind == FORMULA:
@@ -79,36 +83,37 @@ def _plan_query(query: TextQuery) -> WordTest:
         plan = partial(_plan_words, query.text, "and" if options.is_and else "or")
     else:
         raise _NeedsIndex
-    return WordTest("or", tuple(plan(indexed.source) for indexed in query.sources))
+    return WordTest("or", tuple(plan(fields[indexed.source]) for indexed in query.sources))
 
 
-def _plan_words(text: str, operator: str, source: str) -> WordTest:
-    analyzer = get_analyzer(_LOGS)
+def _plan_words(text: str, operator: str, field: TextField) -> WordTest:
+    analyzer = get_analyzer(field.analyzer)
     words = analyzer.group_by_word(text, analyzer.tokens(text))
-    phrases = tuple(_plan_phrase([token.text for token in word], source) for word in words)
+    phrases = tuple(_plan_phrase([token.text for token in word], field) for word in words)
     return WordTest(operator if phrases else "or", phrases)
 
 
-def _plan_formula(formula: Formula, source: str) -> WordTest:
+def _plan_formula(formula: Formula, field: TextField) -> WordTest:
     if formula.operator == "phrase":
-        return _plan_phrase([token.text for token in get_analyzer(_LOGS).tokens(formula.text)], source)
+        return _plan_phrase([token.text for token in get_analyzer(field.analyzer).tokens(formula.text)], field)
     if formula.operator != "pattern":
-        return WordTest(formula.operator, tuple(_plan_formula(operand, source) for operand in formula.operands))
+        return WordTest(formula.operator, tuple(_plan_formula(operand, field) for operand in formula.operands))
     if (found := _PATTERN.fullmatch(formula.text)) is None:
         raise _NeedsIndex
     before, after = ("" if wildcard else " " for wildcard in (found[1], found[3]))
-    return WordTest("has", (), source, f"{before}{found[2]}{after}".encode())
+    return WordTest("has", (), field, f"{before}{found[2]}{after}".encode())
 
 
-def _plan_phrase(tokens: Sequence[str], source: str) -> WordTest:
+def _plan_phrase(tokens: Sequence[str], field: TextField) -> WordTest:
     """Return the test for adjacent tokens. No row has a phrase without any."""
-    return WordTest("has", (), source, f" {' '.join(tokens)} ".encode()) if tokens else WordTest("or")
+    return WordTest("has", (), field, f" {' '.join(tokens)} ".encode()) if tokens else WordTest("or")
 
 
 def find_rows(block: BufferedBlock, test: WordTest) -> np.ndarray:
     """Return a mask of the block's rows that pass the test, deleted ones included. It must not be changed."""
-    if test.operator == "has":
-        return block.cached((test.source, f"has {test.substring.decode()}"), partial(_find_substring, block, test))
+    if test.field is not None:
+        key = (test.field.source, f"has {test.substring.decode()}")
+        return block.cached(key, partial(_find_substring, block, test.field, test.substring))
     if test.operator == "not":
         return ~find_rows(block, test.operands[0])
     mask: np.ndarray = np.full(block.row_count, test.operator == "and")
@@ -117,11 +122,11 @@ def find_rows(block: BufferedBlock, test: WordTest) -> np.ndarray:
     return mask
 
 
-def _find_substring(block: BufferedBlock, test: WordTest) -> tuple[np.ndarray, int]:
+def _find_substring(block: BufferedBlock, field: TextField, substring: bytes) -> tuple[np.ndarray, int]:
     """Return a mask of the rows whose tokens have the substring, and its size in the cache."""
-    pieces = block.derive_pieces(test.source, _spell_tokens)
-    mask = np.concatenate([piece.find(test.substring) for piece in pieces] or [np.zeros(block.row_count, bool)])
-    return mask, mask.nbytes + len(test.substring) + limits.KIB
+    pieces = block.derive_pieces(field.source, _make_speller(field.analyzer))
+    mask = np.concatenate([piece.find(substring) for piece in pieces] or [np.zeros(block.row_count, bool)])
+    return mask, mask.nbytes + len(substring) + limits.KIB
 
 
 class _Tokens(NamedTuple):
@@ -148,9 +153,14 @@ class _Tokens(NamedTuple):
         return mask
 
 
-def _spell_tokens(texts: pa.Array) -> tuple[_Tokens, int]:
+@cache
+def _make_speller(definition: AnalyzerDefinition) -> Callable[[pa.Array], tuple[_Tokens, int]]:
+    """Return the same function for each version of ``logs``, because a block keeps its results under it."""
+    return partial(_spell_tokens, get_analyzer(definition))
+
+
+def _spell_tokens(analyzer: Analyzer, texts: pa.Array) -> tuple[_Tokens, int]:
     """Return the tokens of some texts, and their size."""
-    analyzer = get_analyzer(_LOGS)
     lines: list[str] = analyzer.column_values(texts.fill_null("") if texts.null_count else texts)  # type: ignore[assignment]
     if not (joined := " \n ".join(lines)).isascii():
         # Python and tantivy disagree about the lower case of some letters.

@@ -58,18 +58,18 @@ def text_fields(definition: TableDefinition) -> tuple[TextField, ...]:
     fields: dict[int, TextField] = {}
     for column in definition.columns:
         if column.index == "fulltext":
-            analyzer = _analyzer(definition, column.analyzer)
+            analyzer = _analyzer(definition, column.analyzer, column.analyzer_version)
             fields[column.oid] = TextField(f"c{column.oid}", (IndexedColumn(f"c{column.oid}"),), analyzer)
     for index in definition.indexes:
         name = "keyword" if index.method == "plain" and index.analyzer is None else index.analyzer
         columns = tuple(found for path in index.columns if (found := _indexed_column(definition, path)) is not None)
-        fields[index.oid] = TextField(f"c{index.oid}", columns, _analyzer(definition, name))
+        fields[index.oid] = TextField(f"c{index.oid}", columns, _analyzer(definition, name, index.analyzer_version))
     return tuple(fields[oid] for oid in sorted(fields))
 
 
-def _analyzer(definition: TableDefinition, name: str | None) -> AnalyzerDefinition:
+def _analyzer(definition: TableDefinition, name: str | None, version: int) -> AnalyzerDefinition:
     """Return the definition of the named built-in or custom analyzer of the table."""
-    found = find_analyzer(name, definition.analyzers)
+    found = find_analyzer(name, definition.analyzers, version)
     # Analyzer names were checked when the table was created, and custom analyzers are copied into its definition.
     assert found is not None, f"{definition.name} has an unknown analyzer {name}"
     return found

@@ -106,7 +106,7 @@ def test_every_builtin_analyzer_can_be_built() -> None:
 def test_an_analyzer_is_found_by_name_custom_ones_first() -> None:
     custom = AnalyzerDefinition(name="mine", tokenizer="whitespace")
     assert find_analyzer(None) == BUILTIN_ANALYZERS["standard"]
-    assert find_analyzer("mine", (custom,)) is custom
+    assert find_analyzer("mine", (custom,), 1) is custom
     assert find_analyzer("nosuch") is None
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import msgspec
 
 from cratepy.errors import OperationOnInaccessibleRelation
+from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS
@@ -92,6 +93,7 @@ def _copy_column(column: ColumnDefinition, including: frozenset[str]) -> ColumnD
         has_exact_times=column.has_exact_times and "generated" in including,
         index=column.index if has_indexes else "plain",
         analyzer=column.analyzer if has_indexes else None,
+        analyzer_version=FIRST_ANALYZER_VERSION,  # The master chooses that of a new index.
         index_options=column.index_options if has_indexes else (),
         has_columnstore=column.has_columnstore or "storage" not in including,
     )

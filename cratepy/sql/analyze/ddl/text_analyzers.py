@@ -81,6 +81,7 @@ def _build_definition(context: Context, node: statement_tree.CreateAnalyzerNode)
         token_filters=extended.token_filters if token_filters is None else token_filters,
         char_filters=extended.char_filters if char_filters is None else char_filters,
         settings=tuple({**dict(extended.settings), **dict(settings)}.items()),
+        base=extended.base if (tokenizer, token_filters, char_filters, settings) == (None, None, None, ()) else "",
     )
 
 

@@ -24,7 +24,7 @@ from cratepy.functions.analysis.match_options import check_option_names, describ
 from cratepy.functions.analysis.search_terms import analyze_term
 from cratepy.functions.analysis.similar_values import IS_SIMILAR
 from cratepy.functions.analysis.snippets import DEFAULT_LENGTH, HIGHLIGHT, Search, Searches
-from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, IndexedSource, subcolumn_path
+from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexedSource, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn, is_null_literal
 from cratepy.model.plan.relations import (
@@ -239,12 +239,8 @@ def find_index_analyzer(a: ExpressionAnalyzer, node: tree.Node) -> AnalyzerDefin
 
 def _find_target_analyzer(target: _Target) -> AnalyzerDefinition | None:
     definition = target.definition
-    indexed: list[ColumnDefinition | IndexDefinition] = [
-        column for column in definition.columns if column.index == "fulltext"
-    ]
-    indexed += [index for index in definition.indexes if index.method == "fulltext"]
-    found = next((candidate for candidate in indexed if f"c{candidate.oid}" == target.index), None)
-    return None if found is None else find_analyzer(found.analyzer, definition.analyzers)
+    found = next((candidate for candidate in definition.text_indexes if f"c{candidate.oid}" == target.index), None)
+    return None if found is None else find_analyzer(found.analyzer, definition.analyzers, found.analyzer_version)
 
 
 def spell_terms(a: ExpressionAnalyzer, spelling: Callable[..., str], *terms: Term) -> Expression:
@@ -312,14 +308,14 @@ def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
             f"highlight needs a column that a MATCH searches through a fulltext index, "
             f"and {format_syntax_node(node.arguments[0])} is not one"
         )
-    found = [(match, name) for match, name in found if match.name not in a.context.search_lookups]
+    found = [(match, analyzer) for match, analyzer in found if match.name not in a.context.search_lookups]
     values = [value for match, _ in found for value in (match.text, *(late for _, late in match.late_options))]
     if any(isinstance(part, Column | OuterColumn) for value in values for part in subexpressions(value)):
         raise UnsupportedFeature("highlight cannot be used with a MATCH whose query term is a subquery")
     searches = Searches(
         tuple(
-            Search(name, match.kind, match.options, tuple(option for option, _ in match.late_options))
-            for match, name in found
+            Search(name, match.kind, match.options, tuple(option for option, _ in match.late_options), version=version)
+            for match, (name, version) in found
         ),
         () if definition is None else definition.analyzers,
     )
@@ -359,15 +355,18 @@ def _find_scan_matches(
     return None
 
 
-def _find_index_analyzers(definition: TableDefinition, path: str) -> dict[str, str]:
-    """Return the name of the analyzer of each text index that covers a column or sub-column, by its physical name."""
+def _find_index_analyzers(definition: TableDefinition, path: str) -> dict[str, tuple[str, int]]:
+    """Return the analyzer and its version for each text index of a column or sub-column, by its physical name."""
     analyzers = {
-        f"c{index.oid}": index.analyzer or ("keyword" if index.method == "plain" else DEFAULT_ANALYZER)
+        f"c{index.oid}": (
+            index.analyzer or ("keyword" if index.method == "plain" else DEFAULT_ANALYZER),
+            index.analyzer_version,
+        )
         for index in definition.indexes
         if path in index.columns
     }
     if (column := definition.column(path)) is not None and column.index == "fulltext":
-        analyzers[f"c{column.oid}"] = column.analyzer or DEFAULT_ANALYZER
+        analyzers[f"c{column.oid}"] = (column.analyzer or DEFAULT_ANALYZER, column.analyzer_version)
     return analyzers
 
 

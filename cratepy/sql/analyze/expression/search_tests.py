@@ -18,7 +18,7 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.errors import CrateError, InvalidSearch
-from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS, LOGS_ANALYZER
+from cratepy.functions.analysis.analyzers import LOGS_ANALYZER, is_builtin
 from cratepy.functions.analysis.field_comparisons import COMPARE_FIELD, INTEGER, NUMBER
 from cratepy.functions.analysis.field_texts import AND_BELOW, FIELD_TEXT, INNER_SEPARATOR, SEPARATOR
 from cratepy.functions.analysis.search_terms import HAS_TERM, analyze_term
@@ -55,7 +55,7 @@ from cratepy.types.data_types import (
 
 _TRUE: Final = Literal(True, BOOLEAN)
 #: The analyzers whose indexes can find exactly the words of a search.
-PLAIN_ANALYZERS: Final = tuple(BUILTIN_ANALYZERS[name] for name in (LOGS_ANALYZER, "standard", "default"))
+PLAIN_ANALYZERS: Final = (LOGS_ANALYZER, "standard", "default")
 #: Comparing this with a network shows whether the network is valid.
 _ANY_ADDRESS: Final = tree.CastNode(tree.StringLiteral("127.0.0.1"), tree.TypeName("ip"))
 _LIKE_SYMBOLS: Final = str.maketrans({"*": "%", "%": r"\%", "_": r"\_", "\\": r"\\"})
@@ -206,7 +206,11 @@ class RowTests:
         if is_wanted:
             record_for_highlight(a, column, term)
         analyzer = None if term.has_wildcards else find_index_analyzer(a, column)
-        if analyzer is not None and analyzer not in PLAIN_ANALYZERS and _has_tokens(analyzer, self._words.read(term)):
+        if (
+            analyzer is not None
+            and not is_builtin(analyzer, *PLAIN_ANALYZERS)
+            and _has_tokens(analyzer, self._words.read(term))
+        ):
             # This analyzer was chosen to decide which words are alike, for example by their stems.
             phrase = tree.MatchNode(((column, None),), tree.StringLiteral(self._words.read(term)), "phrase")
             return self.keep_nulls(column, a.analyze(phrase), Literal(None, BOOLEAN))

@@ -14,6 +14,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import InvalidSearch, SQLParseError, UnsupportedFeature
+from cratepy.functions.analysis.analyzers import LOGS_ANALYZER, is_builtin
 from cratepy.functions.analysis.match_options import FORMULA
 from cratepy.functions.analysis.search_terms import SEARCH_RECORD, analyze_term
 from cratepy.model.catalog.full_text import Formula
@@ -154,9 +155,9 @@ class _Translator:
         """Return a MATCH that finds all rows of a condition or None, and whether it finds no others."""
         a = self._a
         analyzer = find_index_analyzer(a, column) if a.clause in ("WHERE", "ON") else None
-        if analyzer not in PLAIN_ANALYZERS or not a.context.target.has_match_formulas:
+        if not is_builtin(analyzer, *PLAIN_ANALYZERS) or not a.context.target.has_match_formulas:
             return None, False
-        is_for_logs = analyzer == PLAIN_ANALYZERS[0]
+        is_for_logs = is_builtin(analyzer, LOGS_ANALYZER)
         indexed, is_exact = self._find_indexed_part(conjunct, column, is_for_logs=is_for_logs)
         if indexed is None:
             return None, False
