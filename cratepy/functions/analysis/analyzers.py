@@ -17,15 +17,10 @@ from typing import Final
 import msgspec
 
 from cratepy.errors import BadRequest, UnsupportedFeature
-from cratepy.functions.analysis.filters import (
-    CHAR_FILTERS,
-    COSTLY_FILTERS,
-    FILTER_ALIASES,
-    TOKEN_FILTERS,
-    build_char_filter,
-    build_token_filter,
-)
+from cratepy.functions.analysis.char_filters import CHAR_FILTERS, build_char_filter
+from cratepy.functions.analysis.filters import COSTLY_FILTERS, FILTER_ALIASES, TOKEN_FILTERS, build_token_filter
 from cratepy.functions.analysis.languages import ELISIONS, LANGUAGES, STEMMERS, STOP_LANGUAGES
+from cratepy.functions.analysis.settings import with_version
 from cratepy.functions.analysis.tokenizers import COSTLY_TOKENIZERS, TOKENIZER_ALIASES, TOKENIZERS, Tokenizer
 from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, NEWEST_ANALYZER_VERSION, AnalyzerDefinition
 
@@ -192,14 +187,14 @@ def check_analyzer(definition: AnalyzerDefinition) -> None:
         if len(filters) > ANALYZER_FILTERS_MAX:
             raise BadRequest(f"an analyzer may have {ANALYZER_FILTERS_MAX} filters of a kind, not {len(filters)}")
     for name, settings in definition.token_filters:
-        build_token_filter(name, dict(settings))
+        build_token_filter(name, with_version(settings, definition.version))
     for name, settings in definition.char_filters:
-        build_char_filter(name, dict(settings))
+        build_char_filter(name, with_version(settings, definition.version))
 
 
 def build_tokenizer(definition: AnalyzerDefinition) -> Tokenizer:
     """Build the function that splits a string for an analyzer. Raise UnsupportedFeature for an unknown tokenizer."""
-    settings = dict(definition.tokenizer_settings)
+    settings = with_version(definition.tokenizer_settings, definition.version)
     name = tokenizer_kind(definition)
     make = TOKENIZERS.get(name)
     if make is None:

@@ -1,4 +1,4 @@
-"""Implements the token filters, which transform tokens, and the char filters, which transform the text before that.
+"""Implements the token filters, which transform tokens.
 
 A token filter is either a :class:`NativeFilter`, which the index applies itself and is fast, or a Python function over
 tokens. The names are CrateDB's and the behaviour is Lucene's. A CrateDB filter that is missing here is rejected,
@@ -7,47 +7,20 @@ because ignoring it would build a different index than the user asked for.
 
 from __future__ import annotations
 
-import itertools
 import re
-import unicodedata
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final, Literal
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final
 
 from cratepy.errors import BadRequest, UnsupportedFeature
-from cratepy.functions.analysis.budget import BoundedRegex, collect_within_budget
-from cratepy.functions.analysis.html_strip import strip_html
-from cratepy.functions.analysis.languages import STEMMERS, STOP_LANGUAGES, STOP_WORDS
-from cratepy.functions.analysis.tokenizers import (
-    Settings,
-    Token,
-    boolean_setting,
-    gram_sizes,
-    integer_setting,
-    parse_list_setting,
-)
-from cratepy.support.records import dataclass
-from cratepy.types.normal_forms import normalize
+from cratepy.functions.analysis.budget import collect_within_budget
+from cratepy.functions.analysis.char_filters import pattern_replace_filter
+from cratepy.functions.analysis.filter_kinds import WORDS_MAX, NativeFilter, PerTokenFilter, TokenFilter
+from cratepy.functions.analysis.language_filters import LANGUAGE_FILTERS
+from cratepy.functions.analysis.settings import Settings, boolean_setting, integer_setting, list_setting
+from cratepy.functions.analysis.tokenizers import Token, gram_sizes
 
-#: Distinct words of a synonym or stop filter.
-WORDS_MAX: Final = 10_000
 #: The total expansions of a synonym filter. A thousand mutual synonyms are a million expansions.
 _SYNONYMS_MAX: Final = 1_000_000
-
-
-@dataclass(frozen=True, slots=True)
-class NativeFilter:
-    """A filter that the index applies itself.
-
-    ``words`` are stop words, and ``language`` is for ``stop`` and ``stemmer``.
-    """
-
-    kind: Literal["lowercase", "ascii_fold", "stop", "stemmer"]
-    language: str = ""
-    words: tuple[str, ...] = ()
-
-
-TokenFilter = Callable[[list[Token]], list[Token]]
-CharFilter = Callable[[str], str]
 
 
 def build_token_filter(name: str, settings: Settings) -> NativeFilter | TokenFilter:
@@ -61,77 +34,6 @@ def build_token_filter(name: str, settings: Settings) -> NativeFilter | TokenFil
     if make is None:
         raise UnsupportedFeature(f"token filter '{name}' is not supported")
     return make(settings)
-
-
-def build_char_filter(name: str, settings: Settings) -> CharFilter:
-    """Build the character filter that the setting ``type`` names, or else the one called ``name``.
-
-    Raise UnsupportedFeature for an unknown filter.
-    """
-    name = settings.get("type", name)
-    make = CHAR_FILTERS.get(name)
-    if make is None:
-        raise UnsupportedFeature(f"char filter '{name}' is not supported")
-    return make(settings)
-
-
-@dataclass(frozen=True, slots=True)
-class PerTokenFilter:
-    """A token filter that transforms each token independently and drops those that become empty."""
-
-    change: Callable[[str], str]
-    #: True if the change never empties a token or puts a space into it.
-    keeps_words: bool = False
-
-    def __call__(self, tokens: list[Token]) -> list[Token]:
-        change = self.change
-        return [Token(text, token.position) for token in tokens if (text := change(token.text))]
-
-
-def _per_token(change: Callable[[str], str]) -> TokenFilter:
-    """Return a token filter that applies ``change`` to the text of each token."""
-    return PerTokenFilter(change)
-
-
-# --- filters of the index --------------------------------------------------------------------------------------------
-
-
-def stop_filter(settings: Settings, default: str = "_english_") -> NativeFilter:
-    """Build the filter that removes stop words, given as a list or as a language such as ``_english_``."""
-    language: list[str] = []
-    words: list[str] = []
-    for item in parse_list_setting(settings.get("stopwords", default)):
-        if item.startswith("_") and item.endswith("_"):
-            language.append(item.strip("_"))
-        else:
-            words.append(item)
-    if language == ["none"]:
-        return NativeFilter("stop")
-    for name in language:
-        if name in STOP_WORDS:
-            words.extend(STOP_WORDS[name])
-        elif name not in STOP_LANGUAGES:
-            raise BadRequest(f"no stop words for '{name}'")
-    if boolean_setting(settings, "ignore_case", False):
-        words.extend([word.lower() for word in words])
-    if len(words) > WORDS_MAX:
-        raise BadRequest(f"{len(words)} stop words are more than {WORDS_MAX}")
-    native = [name for name in language if name in STOP_LANGUAGES and name not in STOP_WORDS]
-    if len(native) > 1 or (native and words):
-        raise BadRequest("stopwords may name one language, or words")
-    return NativeFilter("stop", language=native[0] if native else "", words=tuple(dict.fromkeys(words)))
-
-
-def stemmer_filter(settings: Settings) -> NativeFilter:
-    """Build the stemming filter for the configured language, English by default."""
-    wanted = settings.get("language", settings.get("name", "english")).lower()
-    language = STEMMERS.get(wanted)
-    if language is None:
-        raise BadRequest(f"Invalid stemmer class specified: {wanted}")
-    return NativeFilter("stemmer", language=language)
-
-
-# --- filters over tokens ---------------------------------------------------------------------------------------------
 
 
 def _collect_tokens(tokens: Iterable[Token]) -> list[Token]:
@@ -149,7 +51,7 @@ def _length_filter(settings: Settings) -> TokenFilter:
 def _truncate_filter(settings: Settings) -> TokenFilter:
     """Build a filter that cuts each token to ``length`` characters."""
     length = integer_setting(settings, "length", 10, low=1, high=1 << 20)
-    return _per_token(lambda text: text[:length])
+    return PerTokenFilter(lambda text: text[:length])
 
 
 def _unique_filter(settings: Settings) -> TokenFilter:
@@ -177,7 +79,7 @@ def _limit_filter(settings: Settings) -> TokenFilter:
 
 def _keep_filter(settings: Settings) -> TokenFilter:
     """Build a filter that keeps only the tokens listed in ``keep_words``."""
-    words = set(parse_list_setting(settings.get("keep_words", "")))
+    words = set(list_setting(settings, "keep_words", ""))
     return lambda tokens: [token for token in tokens if token.text in words]
 
 
@@ -250,86 +152,14 @@ def _synonym_filter(settings: Settings) -> TokenFilter:
     return lambda tokens: _collect_tokens(replaced(tokens))
 
 
-def _pattern_replace_filter(settings: Settings) -> CharFilter:
-    """Build a char filter that replaces the matches of a regular expression."""
-    pattern = BoundedRegex(settings.get("pattern", ""), settings.get("flags", ""))
-    replacement = pattern.compile_replacement(settings.get("replacement", ""))
-    return lambda text: pattern.replace(text, replacement)
-
-
-def _elision_filter(settings: Settings) -> TokenFilter:
-    """Build a filter that strips elided articles, such as the ``l'`` of ``l'avion``."""
-    articles = parse_list_setting(settings.get("articles", "l,m,t,qu,n,s,j,d,c,jusqu,quoiqu,lorsqu,puisqu"))
-    return elide(articles)
-
-
-def elide(articles: Sequence[str]) -> TokenFilter:
-    """Build a filter that strips these articles and their apostrophe from the start of tokens, as in "l'avion"."""
-    known = {article.lower() for article in articles}
-
-    def change(text: str) -> str:
-        at = min((place for mark in "'\u2019" if (place := text.find(mark)) >= 0), default=-1)
-        return text[at + 1 :] if 0 < at < len(text) - 1 and text[:at].lower() in known else text
-
-    return PerTokenFilter(change, keeps_words=True)
-
-
-def _apostrophe(text: str) -> str:
-    """Remove the first apostrophe and everything after it."""
-    at = min((place for mark in "'\u2019" if (place := text.find(mark)) >= 0), default=-1)
-    return text[:at] if at >= 0 else text
-
-
-def _classic(text: str) -> str:
-    """Remove a trailing possessive ``'s``, or the dots of an acronym."""
-    if text.endswith(("'s", "'S")):
-        return text[:-2]
-    return text.replace(".", "") if re.fullmatch(r"(?:[^\W\d_]\.)+[^\W\d_]?", text) else text
-
-
-def _fold_digits(text: str) -> str:
-    """Replace the decimal digits of any script with ASCII digits."""
-    return "".join(str(unicodedata.digit(char)) if char.isdecimal() else char for char in text)
-
-
-def _fold_scandinavian(text: str) -> str:
-    """Replace å, ä and æ with a, and ö and ø with o, keeping the case."""
-    return text.translate(str.maketrans("åäæöøÅÄÆÖØ", "aaaooAAAOO"))
-
-
-def _normalize_german(text: str) -> str:
-    """Replace ß with ss, and reduce umlauts and their spellings ae, oe and ue to a, o and u."""
-    return re.sub("ae|oe|(?<![aeq])ue", lambda m: m.group()[0], text.replace("ß", "ss")).translate(
-        str.maketrans("äöü", "aou")
-    )
-
-
 #: The token filter factories by CrateDB's names.
 TOKEN_FILTERS: Final[Mapping[str, Callable[[Settings], NativeFilter | TokenFilter]]] = {
-    "standard": lambda settings: _per_token(str),
-    "lowercase": lambda settings: NativeFilter("lowercase"),
+    "standard": lambda settings: PerTokenFilter(str),
+    **LANGUAGE_FILTERS,
     "asciifolding": lambda settings: NativeFilter("ascii_fold"),
-    "stop": stop_filter,
-    "stemmer": stemmer_filter,
-    "snowball": stemmer_filter,
-    "porter_stem": lambda settings: NativeFilter("stemmer", language="english"),
-    "kstem": lambda settings: NativeFilter("stemmer", language="english"),
-    "arabic_stem": lambda settings: NativeFilter("stemmer", language="arabic"),
-    "dutch_stem": lambda settings: NativeFilter("stemmer", language="dutch"),
-    "french_stem": lambda settings: NativeFilter("stemmer", language="french"),
-    "german_stem": lambda settings: NativeFilter("stemmer", language="german"),
-    "russian_stem": lambda settings: NativeFilter("stemmer", language="russian"),
-    "uppercase": lambda settings: _per_token(str.upper),
-    "reverse": lambda settings: _per_token(lambda text: text[::-1]),
-    "trim": lambda settings: _per_token(str.strip),
-    "apostrophe": lambda settings: _per_token(_apostrophe),
-    "classic": lambda settings: _per_token(_classic),
-    "decimal_digit": lambda settings: _per_token(_fold_digits),
-    "scandinavian_folding": lambda settings: _per_token(_fold_scandinavian),
-    "german_normalization": lambda settings: _per_token(_normalize_german),
-    "cjk_width": lambda settings: _per_token(lambda text: normalize("NFKC", text)),
-    "pattern_replace": lambda settings: _per_token(_pattern_replace_filter(settings)),
-    "elision": _elision_filter,
+    "reverse": lambda settings: PerTokenFilter(lambda text: text[::-1]),
+    "trim": lambda settings: PerTokenFilter(str.strip),
+    "pattern_replace": lambda settings: PerTokenFilter(pattern_replace_filter(settings)),
     "length": _length_filter,
     "truncate": _truncate_filter,
     "unique": _unique_filter,
@@ -340,7 +170,6 @@ TOKEN_FILTERS: Final[Mapping[str, Callable[[Settings], NativeFilter | TokenFilte
     "edge_ngram": lambda settings: _ngram_filter(settings, is_edge=True),
     "shingle": _shingle_filter,
     "synonym": _synonym_filter,
-    "cjk_bigram": lambda settings: cjk_bigrams,
     "fingerprint": lambda settings: _fingerprint,
 }
 #: The filters that run user-supplied patterns or produce several tokens from one.
@@ -351,58 +180,7 @@ FILTER_ALIASES: Final[Mapping[str, str]] = {
 }  # fmt: skip
 
 
-def cjk_bigrams(tokens: list[Token]) -> list[Token]:
-    """Combine adjacent CJK characters into overlapping pairs. An isolated character stays as it is."""
-    result: list[Token] = []
-    run: list[Token] = []
-
-    def flush() -> None:
-        if len(run) == 1:
-            result.append(run[0])
-        result.extend(Token(first.text + two.text, first.position) for first, two in itertools.pairwise(run))
-        run.clear()
-
-    for token in tokens:
-        if len(token.text) == 1 and "\u2e80" <= token.text <= "\U0003ffff":
-            if run and token.position != run[-1].position + 1:
-                flush()
-            run.append(token)
-        else:
-            flush()
-            result.append(token)
-    flush()
-    return result
-
-
 def _fingerprint(tokens: list[Token]) -> list[Token]:
     """Return one token that holds the distinct tokens, sorted and joined by spaces, or no token for no input."""
     words = sorted({token.text for token in tokens})
     return [Token(" ".join(words), 0)] if words else []
-
-
-# --- char filters ----------------------------------------------------------------------------------------------------
-
-
-def _mapping_filter(settings: Settings) -> CharFilter:
-    """Build a char filter that replaces strings by the ``from=>to`` rules in ``mappings``."""
-    table: dict[str, str] = {}
-    for rule in parse_list_setting(settings.get("mappings", "")):
-        left, arrow, right = rule.partition("=>")
-        if not arrow or not left.strip():
-            raise BadRequest(f"Invalid Mapping Rule : [{rule}]")
-        table[left.strip()] = right.strip()
-    if not table:
-        raise BadRequest("mapping requires either `mappings` or `mappings_path` to be configured")
-    if len(table) > WORDS_MAX:
-        raise BadRequest(f"{len(table)} mappings are more than {WORDS_MAX}")
-    # The longest rule wins, as in Lucene.
-    pattern = BoundedRegex("|".join(re.escape(key) for key in sorted(table, key=len, reverse=True)))
-    return lambda text: pattern.replace(text, lambda found: (table[found.group()],))
-
-
-CHAR_FILTERS: Final[Mapping[str, Callable[[Settings], CharFilter]]] = {
-    "mapping": _mapping_filter,
-    "html_strip": lambda settings: strip_html,
-    "htmlStrip": lambda settings: strip_html,
-    "pattern_replace": _pattern_replace_filter,
-}

@@ -31,15 +31,11 @@ import tantivy
 
 from cratepy.functions.analysis.analyzers import build_tokenizer, may_be_costly, tokenizer_kind
 from cratepy.functions.analysis.budget import AnalysisTooCostly, bounded_analysis
+from cratepy.functions.analysis.char_filters import build_char_filter
 from cratepy.functions.analysis.column_tokenizer import LOGS, STANDARD, separate_column_words
-from cratepy.functions.analysis.filters import (
-    CharFilter,
-    NativeFilter,
-    PerTokenFilter,
-    TokenFilter,
-    build_char_filter,
-    build_token_filter,
-)
+from cratepy.functions.analysis.filter_kinds import CharFilter, NativeFilter, PerTokenFilter, TokenFilter
+from cratepy.functions.analysis.filters import build_token_filter
+from cratepy.functions.analysis.settings import with_version
 from cratepy.functions.analysis.tokenizers import Token, count_log_tokens
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 
@@ -84,8 +80,13 @@ class Analyzer:
 
     def __init__(self, definition: AnalyzerDefinition) -> None:
         self.split = build_tokenizer(definition)
-        self.char_filters: list[CharFilter] = [build_char_filter(n, dict(s)) for n, s in definition.char_filters]
-        filters = [build_token_filter(name, dict(settings)) for name, settings in definition.token_filters]
+        self.char_filters: list[CharFilter] = [
+            build_char_filter(n, with_version(s, definition.version)) for n, s in definition.char_filters
+        ]
+        filters = [
+            build_token_filter(name, with_version(settings, definition.version))
+            for name, settings in definition.token_filters
+        ]
         kind = tokenizer_kind(definition)
         #: Per-word changes (elision) that run before tantivy's filters.
         self._changes: list[Callable[[str], str]] = []
@@ -172,6 +173,14 @@ class Analyzer:
         """Return the tokens of a text as they appear in the index. Raises AnalysisTooCostly."""
         with bounded_analysis():
             return self._tokens(text)
+
+    def query_words(self, text: str) -> list[list[list[Token]]]:
+        """Return the readings of each word of a query. A reading with several positions is a phrase."""
+        return [[word] for word in self.group_by_word(text, self.tokens(text))]
+
+    def query_phrases(self, text: str) -> list[list[Token]]:
+        """Return the readings of a whole query as a phrase, or none if it has no tokens."""
+        return [tokens] if (tokens := self.tokens(text)) else []
 
     def group_by_word(self, text: str, tokens: Sequence[Token]) -> list[list[Token]]:
         """Group a query's tokens by the word that they were made of. Those at one position are alternatives."""

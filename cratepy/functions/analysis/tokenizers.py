@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.budget import BoundedRegex, collect_within_budget
+from cratepy.functions.analysis.settings import Settings, boolean_setting, integer_setting, list_setting
 from cratepy.resources.work_budget import leave_event_loop
 
 #: Lucene's default ``max_token_length`` in characters.
@@ -34,7 +35,6 @@ class Token(NamedTuple):
     position: int
 
 
-Settings = Mapping[str, str]
 #: A function that splits a string into tokens.
 Tokenizer = Callable[[str], list[str]]
 
@@ -206,7 +206,7 @@ def _char_group_tokenizer(settings: Settings) -> Tokenizer:
         "punctuation": r"[^\w\s]",
         "symbol": r"[^\w\s]",
     }
-    wanted = parse_list_setting(settings.get("tokenize_on_chars", ""))
+    wanted = list_setting(settings, "tokenize_on_chars", "")
     splitters = [classes.get(item) or re.escape(item) for item in wanted]
     if not splitters:
         return _keyword_tokenizer(settings)
@@ -241,7 +241,7 @@ def _path_hierarchy_tokenizer(settings: Settings) -> Tokenizer:
 def _ngram_tokenizer(name: str, settings: Settings) -> Tokenizer:
     """Build the ``ngram`` or ``edge_ngram`` tokenizer, as ``name`` says."""
     low, high = gram_sizes(settings, _GRAM_DEFAULTS[name])
-    wanted = parse_list_setting(settings.get("token_chars", ""))
+    wanted = list_setting(settings, "token_chars", "")
     classes = {
         "letter": str.isalpha,
         "digit": str.isdigit,
@@ -303,40 +303,6 @@ COSTLY_TOKENIZERS: Final = frozenset(
 TOKENIZER_ALIASES: Final[Mapping[str, str]] = {
     "nGram": "ngram", "edgeNGram": "edge_ngram", "PathHierarchy": "path_hierarchy", "plain": "keyword",
 }  # fmt: skip
-
-
-# --- settings --------------------------------------------------------------------------------------------------------
-
-
-def integer_setting(settings: Settings, name: str, default: int, *, low: int, high: int) -> int:
-    """Return an integer setting or its default. Raise BadRequest if it is not a number from ``low`` to ``high``."""
-    text = settings.get(name)
-    if text is None:
-        return default
-    try:
-        value = int(float(text))
-    except (ValueError, OverflowError):
-        raise BadRequest(f"Failed to parse value [{text}] for setting [{name}]") from None
-    if not low <= value <= high:
-        raise BadRequest(f"{name} must be between {low} and {high}, not {text}")
-    return value
-
-
-def boolean_setting(settings: Settings, name: str, default: bool) -> bool:
-    text = settings.get(name)
-    if text is None:
-        return default
-    if text.lower() not in ("true", "false"):
-        raise BadRequest(f"Failed to parse value [{text}] as only [true] or [false] are allowed for setting [{name}]")
-    return text.lower() == "true"
-
-
-def parse_list_setting(text: str) -> list[str]:
-    """Parse a list setting, written as ``[a, b]`` or ``a,b``, dropping empty items."""
-    text = text.strip()
-    if text.startswith("[") and text.endswith("]"):
-        text = text[1:-1]
-    return [item.strip().strip("\"'") for item in text.split(",") if item.strip()]
 
 
 def gram_sizes(settings: Settings, default: tuple[int, int]) -> tuple[int, int]:

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from cratepy.functions.analysis.analyzers import tokenizer_kind
 from cratepy.functions.analysis.budget import bounded_analysis
-from cratepy.functions.analysis.filters import CharFilter
+from cratepy.functions.analysis.filter_kinds import CharFilter
 from cratepy.functions.analysis.html_strip import strip_html
 from cratepy.functions.analysis.index_analyzers import get_analyzer
 from cratepy.model.catalog.full_text import AnalyzerDefinition

@@ -11,7 +11,9 @@ from cratepy.functions.analysis.analyzers import (
     extend_builtin,
     find_analyzer,
 )
-from cratepy.functions.analysis.filters import NativeFilter, build_char_filter, build_token_filter
+from cratepy.functions.analysis.char_filters import build_char_filter
+from cratepy.functions.analysis.filter_kinds import NativeFilter
+from cratepy.functions.analysis.filters import build_token_filter
 from cratepy.functions.analysis.tokenizers import TOKENIZERS, Token, split_standard
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 

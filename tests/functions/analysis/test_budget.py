@@ -7,7 +7,8 @@ import pytest
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS, check_analyzer, may_be_costly
 from cratepy.functions.analysis.budget import AnalysisTooCostly, BoundedRegex, bounded_analysis
-from cratepy.functions.analysis.filters import build_char_filter, build_token_filter
+from cratepy.functions.analysis.char_filters import build_char_filter
+from cratepy.functions.analysis.filters import build_token_filter
 from cratepy.functions.analysis.tokenizers import TOKENIZERS, Token
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from tests.named_limits import limits

@@ -1,0 +1,89 @@
+"""Parses the settings of tokenizers and filters, which an analyzer's definition stores as strings."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import msgspec
+
+from cratepy.errors import BadRequest
+from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION
+from cratepy.support.decoders import make_json_decoder
+
+Settings = Mapping[str, str]
+
+#: The key under which a component finds the version of its analyzer. A user's settings have lower-case names.
+VERSION: Final = "Version"
+_ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|[\\ntrbf])")
+_ESCAPED: Final = {"\\": "\\", "n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
+#: An element of an array that is itself a list, as in ``['the, a']``. Neither ``,`` nor ``1,000`` is one.
+_INNER_LIST: Final = re.compile(r"[^\d,],[^,]|[^,],[^\d,]")
+
+
+def with_version(settings: Iterable[tuple[str, str]], version: int) -> Settings:
+    """Return what the factory of a component receives: its settings, and the version of its analyzer."""
+    return {**dict(settings), VERSION: str(version)}
+
+
+def is_first_version(settings: Settings) -> bool:
+    """Return True if the component must make the tokens that indexes of the first version hold."""
+    return int(settings.get(VERSION, FIRST_ANALYZER_VERSION)) == FIRST_ANALYZER_VERSION
+
+
+def integer_setting(settings: Settings, name: str, default: int, *, low: int, high: int) -> int:
+    """Return an integer setting or its default. Raise BadRequest if it is not a number from ``low`` to ``high``."""
+    text = settings.get(name)
+    if text is None:
+        return default
+    try:
+        value = int(float(text))
+    except (ValueError, OverflowError):
+        raise BadRequest(f"Failed to parse value [{text}] for setting [{name}]") from None
+    if not low <= value <= high:
+        raise BadRequest(f"{name} must be between {low} and {high}, not {text}")
+    return value
+
+
+def boolean_setting(settings: Settings, name: str, default: bool) -> bool:
+    text = settings.get(name)
+    if text is None:
+        return default
+    if text.lower() not in ("true", "false"):
+        raise BadRequest(f"Failed to parse value [{text}] as only [true] or [false] are allowed for setting [{name}]")
+    return text.lower() == "true"
+
+
+def list_setting(settings: Settings, name: str, default: str) -> list[str]:
+    """Return the words or characters of a setting that was given as an array, or as a string with commas."""
+    text = settings.get(name, default)
+    if is_first_version(settings):
+        return split_list(text)
+    if (elements := parse_array(text)) is None:
+        items = [text] if len(text) == 1 else split_list(text)
+    else:
+        items = [item for part in elements for item in (split_list(part) if _INNER_LIST.search(part) else [part])]
+    return [unescape(item) for item in items if item]
+
+
+def parse_array(text: str) -> list[str] | None:
+    """Return the elements of a setting that was given as an array, or None if it was not."""
+    try:
+        return make_json_decoder(list[str]).decode(text)
+    except msgspec.DecodeError:
+        return None
+
+
+def split_list(text: str) -> list[str]:
+    """Split ``[a, "b"]`` or ``a,b`` at every comma, dropping quotes and empty items."""
+    text = text.strip()
+    if text.startswith("[") and text.endswith("]"):
+        text = text[1:-1]
+    return [item.strip().strip("\"'") for item in text.split(",") if item.strip()]
+
+
+def unescape(text: str) -> str:
+    r"""Replace Java's escapes, such as ``\t`` and ``\u0020``. Any other backslash stands for itself."""
+    replaced = _ESCAPE.sub(lambda found: _ESCAPED.get(found[1]) or chr(int(found[1][1:], 16)), text)
+    return replaced.encode("utf-16", "surrogatepass").decode("utf-16", "replace")  # This joins pairs of surrogates.
