@@ -14,7 +14,8 @@ from packaging.utils import canonicalize_name
 
 from harness.processes import Cluster
 from tests.packages.test_image import CONSTRAINTS, list_requirements, read_pins
-from tests.processes.examples import check_page, find_examples
+from tests.processes.examples import find_examples
+from tests.processes.readme import check_readme
 from tests.processes.web import request
 
 ROOT = Path(__file__).parents[2]
@@ -50,9 +51,9 @@ def test_an_installed_node_serves_everything(programs, source, tmp_path, monkeyp
         assert b"5000050000" in subprocess.check_output(
             [programs / "cratepy", "shell", "--url", node.url, "-c", script]
         )
-        check_page((ROOT / "README.md").read_text(), node, tmp_path)
         if source == "wheel":
             check_python_interface(programs, node)
+    check_readme(programs.parent, tmp_path)
     assert b"memory.limit" in subprocess.check_output([programs / "cratepy", "config"])
 
 

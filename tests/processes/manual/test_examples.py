@@ -3,6 +3,8 @@
 import json
 import re
 import shutil
+import sys
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -17,9 +19,9 @@ from cratepy.functions.analysis.analyzers import (
 from harness.processes import Cluster
 from tests.fuzz.servers import postgres_dsn
 from tests.processes.examples import ROOT, check_page, text_rows
+from tests.processes.readme import check_readme
 
 PAGES = [
-    "README.md",
     "docs/start/getting-started.md",
     "docs/guides/clients.md",
     "docs/guides/http.md",
@@ -70,6 +72,12 @@ def test_the_examples_print_what_the_page_shows(node, page, tmp_path):
     if "\ncurl " in text and not shutil.which("curl"):
         pytest.skip("needs curl")
     check_page(text, node, tmp_path)
+
+
+def test_the_readme_grows_a_cluster_and_loses_a_node(tmp_path):
+    if not shutil.which("curl"):
+        pytest.skip("needs curl")
+    check_readme(Path(sys.prefix), tmp_path)
 
 
 @pytest.mark.parametrize(
