@@ -5,6 +5,7 @@ Those packages can hide a missing dependency, and libraries behave differently w
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -31,7 +32,7 @@ class InstalledCluster(Cluster):
 
     node_class = InstalledNode
 
-    #: The version to run. The default is the working tree.
+    #: The version to run. The default is the commit in ``BENCH_VERSION``, or else the working tree.
     commit: str | None = None
     #: The name of optional dependencies that are installed too.
     extra: str | None = None
@@ -39,4 +40,4 @@ class InstalledCluster(Cluster):
     def __post_init__(self) -> None:
         super().__post_init__()
         for node in self.nodes:
-            node.python = install(self.commit, self.extra)
+            node.python = install(self.commit or os.environ.get("BENCH_VERSION") or None, self.extra)
