@@ -277,7 +277,7 @@ layers: $(STAMP)  ## import-linter: packages import only downwards
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --target $@ py-spy
 
 bench: $(if $(filter tpcds,$(or $(ARGS),tpcds)),.drivers/tpcds)
-bench: $(if $(filter-out tpcds month shop,$(or $(ARGS),all)),.drivers/peers/.installed)
+bench: $(if $(filter-out tpcds month shop search,$(or $(ARGS),all)),.drivers/peers/.installed)
 bench: $(if $(filter month,$(or $(ARGS),month)),$(if $(shell command -v victoria-metrics || command -v victoria-metrics-prod),,.drivers/victoria-metrics))
 bench: $(COMPILED) .drivers/py-spy $(if $(filter logs,$(or $(ARGS),logs)),.drivers/victoria-logs) $(if $(filter traces,$(or $(ARGS),traces)),.drivers/jaeger)  ## benchmarks against PostgreSQL and DuckDB in the same run (needs Debian's postgresql)
 	@$(BIN)/python -m benchmarks $(ARGS)

@@ -55,6 +55,7 @@ from benchmarks.month import report as month
 from benchmarks.promql import report as promql
 from benchmarks.requests import report as requests
 from benchmarks.scale import report as scale
+from benchmarks.search import report as search
 from benchmarks.series import report as series
 from benchmarks.shop import report as shop
 from benchmarks.size import report as size
@@ -81,6 +82,7 @@ BENCHMARKS = {
     "bulk_insert": bulk_insert.run,
     "copy_csv": copy_csv.run,
     "files": files.run,
+    "search": search.run,
     "vectors": vectors.run,
     "tpch": tpch.run,
     "tpcds": tpcds.run,
