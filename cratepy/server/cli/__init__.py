@@ -332,7 +332,7 @@ def _run_node(
         machine.divide_among(assignment.sharing)
         os.environ.setdefault("OMP_NUM_THREADS", str(machine.compute_threads()))  # The size of Arrow's thread pool.
     portability.limit_malloc_arenas(max(MALLOC_ARENAS_MIN, machine.compute_threads()))
-    # Nothing here multiplies matrices. NumPy's BLAS threads would compete with the imports and use memory.
+    # Only small matrices are multiplied. NumPy's BLAS threads would compete with the imports and use memory.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     if machine.memory_bytes(limit=config.memory_limit) <= TIGHT_MEMORY_BYTES:
         os.environ.setdefault(

@@ -8,7 +8,7 @@
                  only if the bounds of the key columns cannot find rows
   directory      from format 4 on, the series of a sorted segment and where their rows are, if its rows form series
   filters        from format 4 on, the blocks in which each value of a column may be, if a column has such a filter
-  vectors-<col>  the usearch index of a vector column, if there is one
+  vectors-<col>  the index of a vector column, if there is one
   index-<s>-<n>  the sorted index with the signature s. Such files may be added and removed while the segment lives.
   deletes-<gen>  roaring bitmap of deleted rows; written by a flush, and only the newest is valid
 
@@ -168,6 +168,7 @@ class Segment:
         "runs",
         "source",
         "starts",
+        "vector_efforts",
         "vector_files",
     )
 
@@ -187,6 +188,8 @@ class Segment:
         self.is_mapped = opened[COLUMNS].mapped is not None
         #: The file of each vector index, by source.
         self.vector_files: dict[str, SegmentFile] = {}
+        #: The effort that searches have measured for the graphs of an earlier version, by source.
+        self.vector_efforts: dict[str, int] = {}
         self.open_vector_files()
         #: The file of each sorted index, by its signature. The dictionary is replaced, and never changed.
         self.index_files: dict[str, StoredIndex] = {}

@@ -1,0 +1,61 @@
+"""Measures how many candidates the searches of a graph need, by comparing some of them with exact searches.
+
+No fixed number suits all data: embeddings of sentences need about a hundred, and random vectors need thousands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import numpy as np
+
+from cratepy.storage.vectors.graphs import CANDIDATES_MIN, Graph
+from cratepy.storage.vectors.matrices import normalize
+from cratepy.types.vector_measures import Measure
+
+#: The number of rows whose neighbours are searched.
+PROBES: Final = 64
+_NEIGHBOURS: Final = 10
+#: This is above the 0.95 that users should see, because the probes are only a sample.
+_RECALL_MIN: Final = 0.975
+_EFFORTS: Final = (1, 2, 4, 8, 16)
+#: Distances within this fraction of each other count as equal, because a graph computes with single precision.
+_TOLERANCE: Final = 1e-5
+
+
+def measure_effort(graphs: Sequence[Graph], probes: np.ndarray, matrices: Iterable[np.ndarray]) -> int:
+    """Return the least effort with which the graphs find the neighbours of the probes, or 0 if there is none.
+
+    ``matrices`` together have the vectors of the graphs, among which are the probes.
+    """
+    measure = graphs[0].measure
+    probes = normalize(probes) if measure is Measure.DOT_PRODUCT else probes
+    limits = _find_limits(probes, matrices, measure)
+    for effort in _EFFORTS:
+        missed = 0
+        for probe, limit in zip(probes, limits, strict=True):
+            found = [graph.search(probe, _NEIGHBOURS, effort * CANDIDATES_MIN, _allow_all) for graph in graphs]
+            if np.isfinite(limit):
+                missed += max(_NEIGHBOURS - sum(int((near.distances <= limit).sum()) for near in found), 0)
+        if missed <= (1 - _RECALL_MIN) * _NEIGHBOURS * len(probes):
+            return effort
+    return 0
+
+
+def _allow_all(rows: np.ndarray) -> np.ndarray:
+    return np.ones(len(rows), bool)
+
+
+def _find_limits(probes: np.ndarray, matrices: Iterable[np.ndarray], measure: Measure) -> np.ndarray:
+    """Return the distance within which each probe has its true neighbours, or infinity if there are too few rows."""
+    probes = probes.astype(np.float64)
+    squares = (probes * probes).sum(axis=1)
+    best = np.full((len(probes), _NEIGHBOURS), np.inf)
+    for matrix in matrices:
+        doubles = matrix.astype(np.float64)
+        distances = -(probes @ doubles.T)
+        if measure is not Measure.DOT_PRODUCT:
+            distances = np.abs(2 * distances + squares[:, None] + (doubles * doubles).sum(axis=1))
+        best = np.partition(np.hstack([best, distances]), _NEIGHBOURS - 1)[:, :_NEIGHBOURS]
+    return best[:, -1] + _TOLERANCE * np.abs(best[:, -1])

@@ -1,0 +1,133 @@
+"""Defines a graph of a vector index, its file, and its search.
+
+A graph is usearch's HNSW (Malkov and Yashunin, 2016), keyed by row numbers, together with the vectors that are kept out
+of it (see :mod:`cratepy.storage.vectors.grouping`). docs/architecture/formats/segment.md describes the file.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from cratepy.storage.vectors.matrices import compute_distances, find_smallest
+from cratepy.types.vector_measures import Measure
+
+#: The least number of candidates that a search keeps while walking a graph. More improve recall but take longer.
+CANDIDATES_MIN: Final = 128
+#: The number of candidates while adding a vector. Doubling it doubles the build time and barely improves searches.
+_BUILD_CANDIDATES: Final = 64
+#: A search misses many rows that belong among its last candidates, so only this fraction of them is trusted.
+_TRUSTED_FRACTION: Final = 0.7
+#: The effort, the scale, the number of unlinked rows and the number of groups.
+_HEADER: Final = struct.Struct("<qdqq")
+#: A leader's row, the range of its followers among the unlinked rows, and its Euclidean distance from the farthest.
+GROUP: Final = np.dtype([("leader", "<i8"), ("start", "<i8"), ("size", "<i8"), ("radius", "<f8")])
+
+#: Returns a mask of the row numbers that a search may return.
+RowTest = Callable[[np.ndarray], np.ndarray]
+
+
+class Found(NamedTuple):
+    """The nearest rows of a graph, in no particular order."""
+
+    rows: np.ndarray
+    distances: np.ndarray
+    #: The search may well have missed rows beyond this distance.
+    horizon: float
+
+
+class Graph(NamedTuple):
+    """The index of some rows of a segment. For the cosine, its vectors have length 1."""
+
+    measure: Measure
+    #: The index of usearch.
+    linked: Any
+    #: The numbers and vectors of the unlinked rows: first those that every search compares, then the followers.
+    rows: np.ndarray
+    vectors: np.ndarray
+    #: Records of the type ``GROUP``, sorted by leader.
+    groups: np.ndarray
+    #: The linked vectors are divided by this. usearch computes 1 - product, in which small products would be lost.
+    scale: float = 1
+    #: The factor by which a search must multiply its candidates, or 0 if none gives a good recall.
+    effort: int = 1
+    #: Keeps the bytes alive of which ``linked`` is a view.
+    data: memoryview | None = None
+
+    def search(self, target: np.ndarray, count: int, candidates: int, is_allowed: RowTest) -> Found:
+        """Return up to ``count`` allowed rows near ``target``, which has length 1 unless the measure is Euclidean."""
+        rows, distances, horizon = self._walk(target, candidates)
+        compared = np.arange(self.groups["start"][0] if len(self.groups) else len(self.rows))
+        rows = np.concatenate([rows, self.rows[compared]])
+        distances = np.concatenate([distances, compute_distances(self.vectors, compared, target, self.measure)])
+        kept = np.flatnonzero(is_allowed(rows))
+        kept = kept[find_smallest(distances[kept], count)]
+        if not len(self.groups):
+            return Found(rows[kept], distances[kept], horizon)
+        farthest = distances[kept].max() if len(kept) == count else np.inf
+        followers = self._list_followers(rows, distances, farthest, count, is_allowed)
+        rows = np.concatenate([rows[kept], self.rows[followers]])
+        distances = np.concatenate([distances[kept], compute_distances(self.vectors, followers, target, self.measure)])
+        kept = find_smallest(distances, count)
+        return Found(rows[kept], distances[kept], horizon)
+
+    def _walk(self, target: np.ndarray, candidates: int) -> Found:
+        near = self.linked.search(target, candidates, threads=1)
+        distances = near.distances.astype(np.float64)
+        if self.measure is Measure.DOT_PRODUCT:
+            distances = (distances - 1) * self.scale
+        is_complete = len(distances) == len(self.linked)
+        horizon = np.inf if is_complete else distances[int(_TRUSTED_FRACTION * len(distances))]
+        return Found(near.keys.astype(np.int64), distances, horizon)
+
+    def _list_followers(
+        self, rows: np.ndarray, distances: np.ndarray, farthest: float, count: int, is_allowed: RowTest
+    ) -> np.ndarray:
+        """Return the positions of the allowed followers of ``rows`` that may be within the distance ``farthest``."""
+        groups = self.groups[self.groups["leader"][:-1].searchsorted(rows)]
+        if self.measure is Measure.DOT_PRODUCT:
+            closest = distances - groups["radius"]
+        else:
+            closest = np.maximum(np.sqrt(distances) - groups["radius"], 0) ** 2
+        groups = groups[(groups["leader"] == rows) & (closest <= farthest)]
+        if not len(groups):
+            return rows[:0]
+        sizes = groups["size"]
+        owners = np.repeat(np.arange(len(groups)), sizes)
+        positions = np.arange(len(owners)) + (groups["start"] + sizes - sizes.cumsum())[owners]
+        is_kept = is_allowed(self.rows[positions])
+        positions, owners = positions[is_kept], owners[is_kept]
+        # Of exact duplicates, the first are as good as any.
+        ranks = np.arange(len(owners)) - owners.searchsorted(np.arange(len(groups)))[owners]
+        return positions[(ranks < count) | (groups["radius"] > 0)[owners]]
+
+
+def create_links(length: int, measure: Measure) -> Any:
+    """Create an empty index of usearch for vectors of ``length`` dimensions."""
+    from usearch.index import Index
+
+    metric = "ip" if measure is Measure.DOT_PRODUCT else "l2sq"
+    return Index(ndim=length, metric=metric, dtype="f32", expansion_add=_BUILD_CANDIDATES, enable_key_lookups=False)
+
+
+def encode_graph(graph: Graph) -> Iterator[bytes]:
+    """Yield the contents of a graph's file."""
+    yield _HEADER.pack(graph.effort, graph.scale, len(graph.rows), len(graph.groups))
+    for array in (graph.groups, graph.rows, graph.vectors):
+        yield array.tobytes()
+    yield graph.linked.save()
+
+
+def view_graph(data: memoryview, length: int, measure: Measure, *, is_bare: bool) -> Graph:
+    """Return a graph that is a view of its file. A *bare* file, of an earlier version, has only usearch's index."""
+    effort, scale, row_count, group_count = (1, 1, 0, 0) if is_bare else _HEADER.unpack_from(data)
+    data = data[0 if is_bare else _HEADER.size :]
+    groups = np.frombuffer(data, GROUP, group_count)
+    rows = np.frombuffer(data, "<i8", row_count, groups.nbytes)
+    vectors = np.frombuffer(data, "<f4", row_count * length, groups.nbytes + rows.nbytes).reshape(-1, length)
+    linked = create_links(length, measure)
+    linked.view(data[groups.nbytes + rows.nbytes + vectors.nbytes :])
+    return Graph(measure, linked, rows, vectors, groups, scale, effort, data)
