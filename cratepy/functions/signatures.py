@@ -120,6 +120,8 @@ class Declaration:
     row_of: RowMaker | None = None
     sql: str | TemplateChooser | None = None
     arrow: ArrowMaker | None = None
+    #: The kernel also takes an array of one row for a constant, so a large one is not copied for every row.
+    takes_constants_once: bool = False
     takes_null: bool = False
     takes_context: bool = False
     #: The function needs the catalog in its statement context.

@@ -40,6 +40,7 @@ from cratepy.model.settings.cluster_settings import (
 from cratepy.model.settings.session_settings import ROLE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.support.records import dataclass
+from cratepy.types.data_types import TypeKind
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,6 +260,16 @@ FEATURES: Final = (
         "unique constraints",
         lambda state: any(
             index.is_unique for table in state.tables.values() for index in table.definition.sorted_indexes
+        ),
+    ),
+    StateFeature(
+        Capability.VECTOR_MEASURES,
+        "vectors that are searched by the cosine or the dot product",
+        lambda state: any(
+            column.index_options and column.type.kind == TypeKind.FLOAT_VECTOR
+            for table in state.tables.values()
+            if table.definition.partition is None
+            for column in table.definition.columns
         ),
     ),
     StateFeature(Capability.RETENTION_BY_SIZE, "retention by size", _limits_sizes),

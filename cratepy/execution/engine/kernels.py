@@ -292,6 +292,20 @@ def fallback_kernel(fast: Callable[..., Any], slow: Callable[..., Any], result: 
     return kernel
 
 
+def bind_constants(
+    kernel: Callable[..., Any], constants: dict[int, pa.Array], *, repeats: bool = False
+) -> Callable[..., Any]:
+    """Give a kernel some of its arguments, by position. Each has one row, or with ``repeats`` as many as the others."""
+
+    def bound(*arrays: Any) -> Any:
+        arguments = list(arrays)
+        for at, constant in sorted(constants.items()):
+            arguments.insert(at, take(constant, np.zeros(len(arrays[0]), np.int64)) if repeats else constant)
+        return kernel(*arguments)
+
+    return bound
+
+
 def replace_rows(values: pa.Array, rows: np.ndarray, replacements: pa.Array) -> pa.Array:
     """Return an array in execution representation with other values at the indexes ``rows``."""
     indexes = np.arange(len(values))

@@ -173,8 +173,8 @@ def storage_clauses(column: ColumnDefinition) -> str:
         text += " INDEX OFF"
     elif column.index == "fulltext":
         text += f" INDEX USING FULLTEXT WITH (\n      analyzer = {quote_literal(str(column.analyzer))}\n   )"
-    elif column.type.kind == TypeKind.GEO_SHAPE and column.index != "plain":
-        text += f" INDEX USING {column.index.upper()}"
+    elif column.index_options or (column.type.kind == TypeKind.GEO_SHAPE and column.index != "plain"):
+        text += f" INDEX USING {'HNSW' if column.type.kind == TypeKind.FLOAT_VECTOR else column.index.upper()}"
         if column.index_options:
             options = ",\n".join(
                 f"      {_setting_name(name)} = {_setting_text(value)}" for name, value in column.index_options

@@ -119,6 +119,7 @@ class Capability(IntEnum):
     UNIQUE_CONSTRAINTS = 27  # Keeps unique indexes, and refuses their duplicates as a primary.
     STATEMENT_TOTALS = 27  # Answers ``statements/totals`` and ``statements/reset``.
     ANALYZER_VERSION_2 = 28  # Keeps the version of the analyzer of an index, and has the second one.
+    VECTOR_MEASURES = 28  # Searches vectors by the cosine and the dot product, and takes 4,096 dimensions.
 
 
 #: The protocol level of this node.

@@ -34,6 +34,7 @@ from cratepy.execution.engine.kernels import (
     FragmentStatus,
     arrow_types,
     as_udf,
+    bind_constants,
     choose_by_repetition,
     encode_values,
     fallback_kernel,
@@ -502,6 +503,9 @@ def _render_call(expression: Call, ctx: RenderContext) -> str:
     declaration = declaration_of(expression.function)
     types = tuple(argument.type for argument in expression.arguments)
     result = expression.type
+    if declaration.takes_constants_once and (constants := _compute_constant_arguments(expression, ctx)):
+        varying = [render(argument, ctx) for at, argument in enumerate(expression.arguments) if at not in constants]
+        return render_kernel_call(expression.function, types, result, varying, ctx, constants=constants)
     template = declaration.sql if isinstance(declaration.sql, str | None) else declaration.sql(types, result)
     if template is not None and not _can_use_template(template, expression.arguments, ctx):
         template = None
@@ -529,6 +533,17 @@ def _render_call(expression: Call, ctx: RenderContext) -> str:
     if template is not None:
         return template.format(*arguments, args=", ".join(arguments))
     return render_kernel_call(expression.function, types, result, arguments, ctx)
+
+
+def _compute_constant_arguments(call: Call, ctx: RenderContext) -> dict[int, Any]:
+    """Return the values of a call's constant arguments by position, unless it has no others."""
+    constants = {at: argument for at, argument in enumerate(call.arguments) if is_constant(argument)}
+    if len(constants) == len(call.arguments):
+        return {}
+    try:
+        return {at: evaluate_expression(argument, NO_COLUMNS, ctx.context) for at, argument in constants.items()}
+    except CrateError:
+        return {}  # The error belongs to the rows that reach the call.
 
 
 def _comparison_operands(call: Call) -> Sequence[Expression]:
@@ -828,9 +843,18 @@ def _constant_bytes(constant: Expression, ctx: RenderContext) -> int:
 
 
 def render_kernel_call(
-    name: str, types: tuple[DataType, ...], result: DataType, arguments: list[str], ctx: RenderContext
+    name: str,
+    types: tuple[DataType, ...],
+    result: DataType,
+    arguments: list[str],
+    ctx: RenderContext,
+    *,
+    constants: dict[int, Any] | None = None,
 ) -> str:
-    """Render a call of one of our own functions as a kernel, using its Arrow implementation if it has one."""
+    """Render a call of one of our own functions as a kernel, using its Arrow implementation if it has one.
+
+    ``constants`` has the values, by position, of the arguments that the kernel keeps and ``arguments`` leaves out.
+    """
     declaration = declaration_of(name)
     fast = declaration.arrow(types, result) if declaration.arrow is not None else None
 
@@ -849,6 +873,9 @@ def render_kernel_call(
         )
         if fast is None:
             return shortened(slow)
+        if constants:
+            arrays = {at: encode_values([value], types[at]) for at, value in constants.items()}
+            return fallback_kernel(bind_constants(fast, arrays), bind_constants(slow, arrays, repeats=True), result)
         if declaration.is_costly:
             return shortened(fallback_kernel(fast, slow, result))
         kernel = fallback_kernel(fast, shortened(slow), result)
@@ -856,9 +883,14 @@ def render_kernel_call(
 
     is_changing = declaration.volatility is Volatility.VOLATILE
     is_light = fast is not None and not declaration.is_costly
-    inputs = arrow_types(types) if types else [pa.float64()]
+    inputs = arrow_types([kind for at, kind in enumerate(types) if at not in (constants or ())]) or [pa.float64()]
     kernel_name = ctx.add_kernel(
-        (name, types, result), make, inputs, arrow_type(result), is_volatile=is_changing, is_light=is_light
+        (name, types, result, repr(constants)),
+        make,
+        inputs,
+        arrow_type(result),
+        is_volatile=is_changing,
+        is_light=is_light,
     )
     return f"{kernel_name}({', '.join(arguments) if types else _ROW_COUNTER})"
 

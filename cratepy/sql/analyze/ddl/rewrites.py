@@ -314,7 +314,7 @@ def _with_type(context: Context, column: ColumnDefinition, new: DataType) -> Col
         type=new,
         identity=None if column.identity is None else _retype_identity(column.identity, new),
         index=column.index if keeps_index else "plain",
-        index_options=(),
+        index_options=column.index_options if new.kind == column.type.kind == TypeKind.FLOAT_VECTOR else (),
         is_inferred=False,
         inferred_keys=(),
         large_integers=(),
