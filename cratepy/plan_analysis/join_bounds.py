@@ -20,6 +20,7 @@ from cratepy.model.plan.walk import column_ids, conjunction, count_nodes, disjun
 from cratepy.plan_analysis.built_ranges import spell_out_ranges
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.implied_comparisons import INEQUALITIES, is_mixed, orient, restate, to_sort_value
+from cratepy.plan_analysis.place_tests import JoinedPlaces, find_joined_places
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_type
@@ -59,6 +60,8 @@ class JoinTerms:
     #: What ``pair_tests`` imply, and those of them that say more than that.
     bounds: list[Bound] = field(default_factory=list)
     residual: list[Expression] = field(default_factory=list)
+    #: A test of two points or shapes, which is searched in place of any bounds.
+    places: JoinedPlaces | None = None
 
 
 def classify_terms(condition: Expression | None, left: Set[int]) -> JoinTerms:
@@ -77,6 +80,12 @@ def classify_terms(condition: Expression | None, left: Set[int]) -> JoinTerms:
             if not is_exact or len(terms.bounds) > JOIN_BOUNDS_MAX:
                 terms.residual.append(term)
     del terms.bounds[JOIN_BOUNDS_MAX:]
+    # A single bound, such as `a.id < b.id`, leaves half of the pairs. Two may be a narrow band.
+    for term in terms.pair_tests if len(terms.bounds) < 2 else ():
+        if (places := find_joined_places(term, left)) is not None:
+            terms.places, terms.bounds = places, []
+            terms.residual = [other for other in terms.pair_tests if other is not term]
+            break
     return terms
 
 

@@ -42,6 +42,7 @@ class CacheName(StrEnum):
     UNPACKED_CHUNKS = auto()
     TEXT_QUERIES = auto()
     PATTERNS = auto()
+    SHAPES = auto()
     TABLE_LAYOUTS = auto()
     ARROW_SCHEMAS = auto()
     ID_POOLS = auto()
@@ -58,7 +59,7 @@ class CacheName(StrEnum):
         """What the size of such a cache counts."""
         of_columns = CacheName.COLUMNS, CacheName.COLUMN_INDEXES, CacheName.UNPACKED_CHUNKS
         of_promql = CacheName.PROMQL_QUERIES, CacheName.PROMQL_LABELS, CacheName.PROMQL_SELECTIONS
-        others = CacheName.OBJECTS, CacheName.PATTERNS, CacheName.SERIES
+        others = CacheName.OBJECTS, CacheName.PATTERNS, CacheName.SERIES, CacheName.SHAPES
         return "bytes" if self in (*of_columns, *of_promql, *others) else "entries"
 
 

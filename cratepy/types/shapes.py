@@ -3,12 +3,15 @@
 A shape is a dict such as ``{"coordinates": …, "type": …}``. The structure and range of coordinates are checked, but not
 the topology of polygons. Sources: RFC 7946, OGC's WKT and CrateDB's GeoJSONUtils.
 
+A position may have a height and a measure after its longitude and latitude. They are kept, but no function uses them.
+
 Shapely's parser is not used: casts run on the event loop, which must not wait for its import, and it accepts other
 texts than this one.
 """
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterator
 from typing import Any, Final
@@ -28,6 +31,7 @@ _TYPES: Final = {
 }
 _DEPTHS: Final[dict[str, int]] = dict(_TYPES.values())
 _RING_POINTS_MIN: Final = 4
+_POSITION_NUMBERS_MAX: Final = 4
 _TOKEN: Final = re.compile(r"\s*([A-Za-z]+|[(),]|[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)")
 
 
@@ -70,11 +74,13 @@ def _check_coordinates(shape: dict[str, Any], name: str) -> dict[str, Any]:
     """Return the shape, or raise Unparsable if a polygon ring is not closed or a coordinate is out of range."""
     polygons = {"Polygon": [shape["coordinates"]], "MultiPolygon": shape["coordinates"]}.get(name, [])
     for ring in (ring for polygon in polygons for ring in polygon):
-        if len(ring) < _RING_POINTS_MIN or ring[0] != ring[-1]:
+        if len(ring) < _RING_POINTS_MIN or ring[0][:2] != ring[-1][:2]:
             raise Unparsable("a ring must be closed")
-    for longitude, latitude in _flatten_points(shape["coordinates"]):
-        if not -180 <= longitude <= 180 or not -90 <= latitude <= 90:
+    for point in _flatten_points(shape["coordinates"]):
+        if not -180 <= point[0] <= 180 or not -90 <= point[1] <= 90:
             raise Unparsable("a point must be on the earth")
+        if len(point) > 2 and not all(map(math.isfinite, point)):
+            raise Unparsable("a height must be finite")
     return shape
 
 
@@ -86,14 +92,17 @@ def _flatten_points(coordinates: Any) -> list[list[float]]:
 
 
 def _to_float_coordinates(value: Any, depth: int) -> Any:
-    """Convert coordinate pairs nested ``depth`` lists deep to floats. Raise Unparsable for any other structure."""
+    """Convert positions nested ``depth`` lists deep to floats. Raise Unparsable for any other structure."""
     if not isinstance(value, list):
         raise Unparsable(str(value))
     if depth:
         return [_to_float_coordinates(item, depth - 1) for item in value]
-    if len(value) != 2 or not all(isinstance(part, int | float) and not isinstance(part, bool) for part in value):
+    if not 2 <= len(value) <= _POSITION_NUMBERS_MAX:
         raise Unparsable(str(value))
-    return [float(part) for part in value]
+    for part in value:
+        if type(part) is not float and (not isinstance(part, int | float) or isinstance(part, bool)):
+            raise Unparsable(str(value))
+    return list(map(float, value))
 
 
 def _tokenize(text: str) -> list[str]:
@@ -112,6 +121,8 @@ def _parse_shape(tokens: list[str], position: int, text: str, collections: int) 
     """Parse one shape, and return it as GeoJSON with the index of the next token."""
     _check_depth(collections)
     word = tokens[position].upper() if position < len(tokens) else ""
+    if position + 1 < len(tokens) and tokens[position + 1].upper() in ("Z", "ZM"):
+        position += 1  # M alone is refused, because GeoJSON would take its measures for heights.
     if word == "GEOMETRYCOLLECTION":
         return _parse_collection(tokens, position + 1, text, collections + 1)
     if word not in _TYPES:
@@ -159,9 +170,12 @@ def _parse_coordinate_list(tokens: list[str], position: int, depth: int, text: s
 
 
 def _parse_point(tokens: list[str], position: int, text: str) -> tuple[list[float], int]:
-    """Parse two coordinates, and return the point with the index of the next token."""
+    """Parse two to four coordinates, and return the point with the index of the next token."""
+    end = position + 2
     try:
-        return [float(tokens[position]), float(tokens[position + 1])], position + 2
+        while end < position + _POSITION_NUMBERS_MAX and tokens[end] not in ",)":
+            end += 1
+        return list(map(float, tokens[position:end])), end
     except (ValueError, IndexError) as error:
         raise Unparsable(text) from error
 
@@ -174,13 +188,21 @@ def _expect(tokens: list[str], position: int, wanted: str, text: str) -> int:
 
 
 def simple_shapes(shape: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Yield (kind, coordinates) for each point, linestring and polygon in a GeoJSON shape."""
+    """Yield (kind, coordinates) for each point, linestring and polygon in a GeoJSON shape, without heights."""
     kind = shape["type"].lower()
     if kind == "geometrycollection":
         for part in shape["geometries"]:
             yield from simple_shapes(part)
     elif kind.startswith("multi"):
         for part in shape["coordinates"]:
-            yield kind.removeprefix("multi"), part
+            yield kind.removeprefix("multi"), _drop_heights(kind, part)
     else:
-        yield kind, shape["coordinates"]
+        yield kind, _drop_heights(kind, shape["coordinates"])
+
+
+def _drop_heights(kind: str, coordinates: list[Any]) -> list[Any]:
+    if kind.endswith("point"):
+        return coordinates[:2]
+    if kind.endswith("polygon"):
+        return [_drop_heights("linestring", ring) for ring in coordinates]
+    return coordinates if sum(map(len, coordinates)) == 2 * len(coordinates) else [point[:2] for point in coordinates]

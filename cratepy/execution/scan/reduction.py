@@ -22,6 +22,7 @@ from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.execution.scan.block_scan import BlockScan, ask_engine_indexes
 from cratepy.execution.scan.late_materialization import reduce_to_top_k
 from cratepy.execution.scan.leading_rows import select_leading_rows
+from cratepy.execution.scan.nearest_points import keep_nearest_points
 from cratepy.execution.scan.pre_execution import PreExecution, TopKPeers, list_inputs
 from cratepy.execution.scan.runtime_filters import filter_probe_side
 from cratepy.execution.scan.undeclared_keys import mark_key_joins
@@ -118,7 +119,7 @@ def choose_blocks(scan: BlockScan) -> Sequence[BlockRows]:
 def _choose_blocks(scan: BlockScan) -> Sequence[BlockRows]:
     # This comes first because it does not even list the blocks of most shards.
     keep_leading_rows(scan)
-    return scan.ask_indexes()
+    return keep_nearest_points(scan, scan.ask_indexes())
 
 
 def keep_leading_rows(scan: BlockScan) -> Sequence[BlockRows] | None:

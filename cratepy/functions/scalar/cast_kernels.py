@@ -13,12 +13,13 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.functions.kernel_utils import PartialResult, as_large_string, leave_nulls, to_mask
+from cratepy.functions.scalar.geo.points import cast_to_points
 from cratepy.functions.scalar.list_elements import Elements, build_lists
 from cratepy.functions.scalar.time.interval_texts import format_intervals, parse_intervals
 from cratepy.functions.sliced_kernels import in_slices
 from cratepy.types import lazy_compute as pc
 from cratepy.types.array_casts import Kernel
-from cratepy.types.data_types import BOOLEAN, INTERVAL, JSON_TEXT_KINDS, JSONB, OBJECT, TEXT, DataType, TypeKind
+from cratepy.types.data_types import BOOLEAN, DOUBLE, INTERVAL, JSON_TEXT_KINDS, JSONB, OBJECT, TEXT, DataType, TypeKind
 from cratepy.types.json_columns import AS_JSONB, AS_OBJECT, rewrite
 from cratepy.types.json_members import parse_jsonb_column, to_jsonb
 from cratepy.types.parsing import BOOLEANS
@@ -56,6 +57,8 @@ def find_column_cast(source: DataType, target: DataType) -> Kernel | None:
     if source.kind == target.kind == TypeKind.ARRAY and source.element and target.element:
         inner = find_column_cast(source.element, target.element)
         return inner and partial(cast_elements, inner)
+    if source.element == DOUBLE and target.kind == TypeKind.GEO_POINT:
+        return cast_to_points
     if source == JSONB and (target.is_numeric or target == BOOLEAN):
         inner = find_column_cast(TEXT, target)
         unusual = "^[^tf]" if target == BOOLEAN else r"^-0[.0]*$|[^-.0-9]"

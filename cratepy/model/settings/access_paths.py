@@ -149,6 +149,11 @@ class AccessPath(StrEnum):
         "Testing the terms of a search in dictionaries and in the stored parts of objects",
         "The engine tests them in whole values.",
     )
+    BOUNDING_BOXES = (
+        "bounding_boxes", _READS, "execution.scan.indexes.bounding_boxes, execution.scan.nearest_points",
+        "A radius, `within` and `intersects` with a constant, and ORDER BY `distance` with LIMIT",
+        "The function is computed for every row.",
+    )
     TIME_SLICES = (
         "time_slices", _READS, "execution.scan.indexes.time_slices, storage.read.time_slices",
         "Aggregations of all series over a part of the time of a sorted run",

@@ -55,6 +55,9 @@ class SortedJoinRenderer:
         self._rows = CollectedRows(search, self._values, resources)
         of_bounds = (value for bound in search.bounds for value in (*bound.left, bound.left_open))
         read = column_ids(search.guard, search.residual, search.written, *of_bounds)
+        if search.places is not None:
+            test = search.places.test
+            read |= column_ids(*(place.value for place in test.places), *([test.radius] if test.radius else []))
         self._probed = [column for column in output_columns(join.left) if column.id in read]
         #: The columns that the SELECT returns.
         self.columns = (*output_columns(join.left), *(self._results or self._values))

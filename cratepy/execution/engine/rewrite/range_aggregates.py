@@ -96,7 +96,9 @@ def _count_distinct(
     # All rows of a group must have the same matches, and equal values must not be told apart.
     if not grouped or not of_left | column_ids(*terms.pair_tests) <= grouped | {value.id}:
         return None
-    if has_several_forms(value.type) and (terms.residual or any(bound.right != (value,) for bound in terms.bounds)):
+    if has_several_forms(value.type) and (
+        terms.residual or terms.places or any(bound.right != (value,) for bound in terms.bounds)
+    ):
         return None
     keys = [Item(next(ids), "", key.arguments[1]) for key in terms.keys]
     equalities = [

@@ -130,7 +130,7 @@ class _Rewriter:
         self, join: Join, order: tuple[SortKey, ...], limit: int, *, is_part: bool = False
     ) -> Relation | None:
         searched = SearchedJoin(join, self._ids)
-        if not all(is_sortable(key.expression, searched) for key in order):
+        if (order and searched.terms.places) or not all(is_sortable(key.expression, searched) for key in order):
             return None
         is_quick = is_part or not order or is_searched_order(order[0].expression, searched)
         is_chosen = is_quick and self._can_index(searched) and searched.can_find_matches and self._pays(join)
@@ -221,9 +221,9 @@ class _Rewriter:
         if join.follows_key or join.kind == ASOF:
             return False
         terms = classify_terms(join.condition, output_ids(join.left))
-        if not terms.bounds or not may_try(AccessPath.RANGE_JOINS, self._context):
+        if not (terms.bounds or terms.places) or not may_try(AccessPath.RANGE_JOINS, self._context):
             return False
-        if not pays(self._context, self._sizes.has_many_pairs(join, terms.keys)):
+        if not pays(self._context, self._sizes.has_many_pairs(join, terms.keys, has_places=terms.places is not None)):
             note_path(AccessPath.RANGE_JOINS, self._context, "the rows have few pairs")
             return False
         return True
@@ -236,7 +236,7 @@ class _Rewriter:
                 yield searched
 
     def _can_index(self, searched: SearchedJoin) -> bool:
-        return searched.is_possible and self._sizes.can_index_right(searched.join, searched.terms.bounds)
+        return searched.is_possible and self._sizes.can_index_right(searched.join, searched.terms)
 
     def _list_directions(self, join: Join) -> list[Join]:
         """Return the ways to write the join as no right join, the one with the smaller left side first."""

@@ -84,7 +84,7 @@ class SearchedJoin:
         """True if there are bounds, the right rows can be indexed, and no left key can equal two right ones."""
         keys = [key.arguments for key in self.terms.keys]
         return (
-            bool(self.terms.bounds)
+            bool(self.terms.bounds or self.terms.places)
             and all(can_collect(column.type) for column in output_columns(self.join.right))
             and all(arrow_type(a.type) == arrow_type(b.type) and a.type.element is None for a, b in keys)
             and not any(map(is_volatile, self.terms.keys))
@@ -134,6 +134,8 @@ class SearchedJoin:
 
     def _has_exact_runs(self) -> bool:
         """Return True if every candidate is within the bounds, whatever the rows are."""
+        if self.terms.places is not None:
+            return False
         first, *others = bounds = self.terms.bounds
         values = [value for b in bounds for value in (*b.left, *b.right, b.left_open, b.right_open)]
         are_plain = all(b.right == first.right[:1] and b.left_open == b.right_open == FALSE for b in bounds)
@@ -157,6 +159,7 @@ class SearchedJoin:
         search = replace(
             wanted,
             bounds=tuple(map(self._prepare_bound, terms.bounds)),
+            places=terms.places,
             guard=self._precompute(conjunction(terms.left_filters)),
             residual=self._precompute(_in_turn(_safe_first(terms.residual))) if finds_matches else TRUE,
             written=_in_turn(_safe_first(terms.pair_tests)) if finds_matches else TRUE,

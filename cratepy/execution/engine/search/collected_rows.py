@@ -24,6 +24,8 @@ JOIN_INDEX_BYTES_MAX: Final = 2**31 - 1
 VALUE_COPIES: Final = 2
 #: The numbers that are kept for each row and each compared or aggregated value.
 _BYTES_PER_CODE: Final = 40
+#: The box of a point or a shape, and its keys.
+_BYTES_PER_PLACE: Final = 100
 #: A compared string is also kept as a Python object.
 _BYTES_PER_STRING: Final = 64
 
@@ -34,7 +36,8 @@ def estimate_row_bytes(search: Search) -> int:
     compared += [key.expression for key in search.order if key.expression not in compared]
     compared += search.unequal[1:]
     strings = sum(is_text(value.type) for value in compared)
-    return _BYTES_PER_CODE * (len(compared) + len(search.aggregates)) + _BYTES_PER_STRING * strings
+    places = _BYTES_PER_PLACE if search.places else 0
+    return places + _BYTES_PER_CODE * (len(compared) + len(search.aggregates)) + _BYTES_PER_STRING * strings
 
 
 class IndexResources:

@@ -8,6 +8,7 @@ written condition decides.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 import numpy as np
@@ -19,11 +20,15 @@ from cratepy.execution.engine.search.order_codes import OrderCodes
 from cratepy.execution.engine.search.run_aggregates import RunAggregate
 from cratepy.execution.engine.search.runs import TESTED_PAIRS_MAX, Runs, join_pairs
 from cratepy.execution.engine.search.sorted_join import Search
+from cratepy.execution.engine.search.sorted_places import SidePlaces, SortedPlaces
 from cratepy.execution.engine.search.sorted_rows import BoundCodes, SortedRows, limit_span
 from cratepy.execution.engine.search.unequal_rows import UnequalRows
 from cratepy.functions.kernel_utils import to_mask, to_numbers
+from cratepy.functions.scalar.geo.boxes import WORLD, bound_circles
+from cratepy.functions.scalar.geo.shape_kernels import read_places
 from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Column, Expression
 from cratepy.model.plan.walk import column_ids
+from cratepy.plan_analysis.place_tests import JoinedPlaces
 from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_type
@@ -38,10 +43,11 @@ _ROUND_GROWTH: Final = 2
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Probe:
-    """A batch of left rows with their candidates, which are matches if they reach the thresholds and pass the test."""
+    """A batch of left rows with their candidates, which are matches if they are within the bounds and pass the test."""
 
     columns: Columns
-    thresholds: list[np.ndarray]
+    #: Returns a mask of the pairs of rows and positions that are within the bounds, or pass the test of places.
+    test_bounds: Callable[[np.ndarray, np.ndarray], np.ndarray]
     test: Expression
     runs: Runs
     is_exact: bool
@@ -66,7 +72,11 @@ class JoinIndex:
             )
             for key in search.order
         ]
-        self._sorted = SortedRows(sizes, self._bounds, keys)
+        self._sorted: SortedRows | SortedPlaces
+        if (places := search.places) is None:
+            self._sorted = SortedRows(sizes, self._bounds, keys)
+        else:
+            self._sorted = SortedPlaces(sizes, places, self._try_places(places, 1 - places.left_side, given, count))
         self._rows: np.ndarray = np.append(self._sorted.rows, count)
         self._null_position = len(self._sorted.rows)
         self._unequal = None
@@ -142,10 +152,17 @@ class JoinIndex:
         is_asked = to_mask(groups.is_valid())
         if search.guard != TRUE:
             is_asked = is_asked & to_mask(self._compute(search.guard, columns, count))
-        runs = self._sorted.find_runs(is_asked.nonzero()[0], to_numbers(groups), thresholds)
+        if isinstance(self._sorted, SortedRows):
+            runs = self._sorted.find_runs(is_asked.nonzero()[0], to_numbers(groups), thresholds)
+            test_bounds = partial(self._sorted.test_bounds, thresholds=thresholds)
+        else:
+            left = self._try_places(self._sorted.joined, self._sorted.joined.left_side, columns, count)
+            runs = self._sorted.find_runs(is_asked.nonzero()[0], to_numbers(groups), left)
+            test_bounds = partial(self._sorted.test_pairs, left=left)
+            has_all_bounds = left.places is not None and self._sorted.right.places is not None
         test = search.residual if has_all_bounds else search.written
         is_exact = self._sorted.is_exact and test == TRUE
-        return _Probe(columns=columns, thresholds=thresholds, test=test, runs=runs, is_exact=is_exact)
+        return _Probe(columns=columns, test_bounds=test_bounds, test=test, runs=runs, is_exact=is_exact)
 
     def _cut_runs(self, probe: _Probe, wanted: int) -> Runs:
         """Return the runs that have a match, each from its first match to at least its ``wanted``-th."""
@@ -186,7 +203,7 @@ class JoinIndex:
         ids = column_ids(probe.test)
         for indexes, positions in runs.list_pairs():
             rows = runs.rows.take(indexes)
-            (kept,) = self._sorted.test_bounds(rows, positions, probe.thresholds).nonzero()
+            (kept,) = probe.test_bounds(rows, positions).nonzero()
             if probe.test != TRUE:
                 left = {n: take(probe.columns[n], rows[kept]) for n in ids if n in probe.columns}
                 right = {n: self.fetch(n, positions[kept]) for n in ids if n not in probe.columns}
@@ -207,6 +224,19 @@ class JoinIndex:
             return [self._compute(value, columns, count) for value in values], opened
         except CrateError:
             return None
+
+    def _try_places(self, joined: JoinedPlaces, side: int, columns: Columns, count: int) -> SidePlaces:
+        """Compute one side's places and their boxes. If that fails for some row, any row may be anywhere."""
+        test, place = joined.test, joined.test.places[side]
+        try:
+            places = read_places(self._compute(place.value, columns, count), is_split=place.is_split)
+            if test.radius is None or side != joined.radius_side:
+                return SidePlaces(places, places.boxes)
+            radii = self._compute(test.radius, columns, count)
+        except CrateError:
+            return SidePlaces(None, np.tile(WORLD, (count, 1)).T)
+        boxes = bound_circles(places.boxes[:2], to_numbers(radii) * test.unit_m)
+        return SidePlaces(places, np.where(to_mask(radii.is_valid()), boxes, np.nan), to_numbers(radii))
 
     def _compute(self, expression: Expression, columns: Columns, count: int) -> pa.Array:
         if isinstance(expression, Column):

@@ -10,6 +10,7 @@ from cratepy.model.plan.expressions import TRUE, Expression, SortKey
 from cratepy.model.plan.relations import ASOF, Item, Join, Relation
 from cratepy.model.plan.walk import conjunction
 from cratepy.plan_analysis.join_bounds import Bound
+from cratepy.plan_analysis.place_tests import JoinedPlaces
 
 
 class Search(msgspec.Struct, frozen=True, kw_only=True):
@@ -20,6 +21,8 @@ class Search(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     bounds: tuple[Bound, ...] = ()
+    #: A test of two points or shapes. With one, there are no bounds and no order.
+    places: JoinedPlaces | None = None
     #: The left rows for which this is not true have no match.
     guard: Expression = TRUE
     #: What a match has to satisfy besides the bounds.

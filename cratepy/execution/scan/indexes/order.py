@@ -10,6 +10,7 @@ import msgspec
 from cratepy.execution.scan.indexes import (
     block_bounds,
     block_filters,
+    bounding_boxes,
     comparisons,
     dictionary_filters,
     series_directories,
@@ -39,10 +40,13 @@ INDEXES: Final[Sequence[Index]] = (
     ShardIndex(AccessPath.TIME_SLICES, time_slices.replace_sorted_runs),
     # An adaptive index is built only for what the others leave.
     ShardIndex(AccessPath.ADAPTIVE_INDEXES, sorted_indexes.search_adaptive),
+    ShardIndex(AccessPath.BOUNDING_BOXES, bounding_boxes.choose_points),
     # A MATCH is not tested again, so the text index comes before any index that stops at a LIMIT.
     ScanIndex(AccessPath.TEXT_INDEX, text_index.choose_matches),
     ScanIndex(AccessPath.COMPARISONS, comparisons.compare_values),
     ScanIndex(AccessPath.TERM_TESTS, term_tests.decide_terms),
+    # The box of a shape costs its parsing, which the rows that the others drop are spared.
+    ScanIndex(AccessPath.BOUNDING_BOXES, bounding_boxes.choose_shapes),
     EngineIndex(AccessPath.TERM_TESTS, term_tests.decide_many_terms),
     EngineIndex(AccessPath.DICTIONARY_FILTERS, dictionary_filters.decide_in_engine),
 )

@@ -1,13 +1,13 @@
 """Implements latitude, longitude, distance, geohash, within, intersects, area and vector_similarity.
 
-A point is ``[longitude, latitude]`` and a shape is GeoJSON. The functions follow CrateDB's. ``distance`` uses the
-haversine formula on a sphere with the earth's mean radius.
+A point is ``[longitude, latitude]`` and a shape is GeoJSON. The functions follow CrateDB's.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
@@ -15,47 +15,16 @@ import pyarrow as pa
 
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.geo.area import area
-from cratepy.functions.scalar.geo.outlines import SPLIT_AT_DATE_LINE, split_at_date_line
-from cratepy.functions.scalar.geo.shape_kernels import points_within
-from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.scalar.geo.date_line import SPLIT_AT_DATE_LINE, split_at_date_line
+from cratepy.functions.scalar.geo.points import coordinate_kernel, distance, distance_kernel, geohash, geohash_kernel
+from cratepy.functions.scalar.geo.shape_kernels import area_kernel, relation_kernel, split_kernel
+from cratepy.functions.signatures import ArrowMaker, Declaration, signatures
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import DataType
 from cratepy.types.values import float32
 
 if TYPE_CHECKING:
     from cratepy.functions.scalar.geo.shape_relations import Planar
-
-#: Lucene's SloppyMath uses the mean radius of WGS 84.
-_EARTH_RADIUS_M: Final = 6_371_008.7714
-_GEOHASH_DIGITS: Final = "0123456789bcdefghjkmnpqrstuvwxyz"
-_GEOHASH_LENGTH: Final = 12
-
-
-def _distance(left: list[float], right: list[float]) -> float:
-    """Return the great-circle distance between two points in metres."""
-    (longitude1, latitude1), (longitude2, latitude2) = left, right
-    phi1, phi2 = math.radians(latitude1), math.radians(latitude2)
-    half_chord = (
-        math.sin((phi2 - phi1) / 2) ** 2
-        + math.cos(phi1) * math.cos(phi2) * math.sin(math.radians(longitude2 - longitude1) / 2) ** 2
-    )
-    return 2 * _EARTH_RADIUS_M * math.asin(min(1.0, math.sqrt(half_chord)))
-
-
-def _geohash(point: list[float]) -> str:
-    """Return the geohash of a ``[longitude, latitude]`` point."""
-    bounds = [[-180.0, 180.0], [-90.0, 90.0]]
-    digits, value = "", 0
-    for bit in range(5 * _GEOHASH_LENGTH):
-        axis = bit % 2
-        low, high = bounds[axis]
-        middle = (low + high) / 2
-        is_upper = point[axis] >= middle
-        bounds[axis][0 if is_upper else 1] = middle
-        value = value * 2 + is_upper
-        if bit % 5 == 4:
-            digits, value = digits + _GEOHASH_DIGITS[value], 0
-    return digits
 
 
 def _make_cached_preparer() -> Callable[[Any], Planar]:
@@ -77,9 +46,8 @@ def _make_cached_preparer() -> Callable[[Any], Planar]:
     return prepare
 
 
-def _within_arrow(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
-    """Return the Arrow kernel of ``within`` if the first argument is a point, and None otherwise."""
-    return points_within if arguments[0].kind == TypeKind.GEO_POINT else None
+def _for_all_types(kernel: Callable[..., Any], *leading: object) -> ArrowMaker:
+    return lambda _arguments, _result: partial(kernel, *leading)
 
 
 def _within_row(_arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
@@ -118,12 +86,23 @@ def _vector_similarities(left: pa.Array, right: pa.Array) -> pa.Array:
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    Declaration(name="latitude", signatures=signatures("geo_point -> double"), row=lambda point: float(point[1])),
-    Declaration(name="longitude", signatures=signatures("geo_point -> double"), row=lambda point: float(point[0])),
+    Declaration(
+        name="latitude",
+        signatures=signatures("geo_point -> double"),
+        row=lambda point: float(point[1]),
+        arrow=_for_all_types(coordinate_kernel, 1),
+    ),
+    Declaration(
+        name="longitude",
+        signatures=signatures("geo_point -> double"),
+        row=lambda point: float(point[0]),
+        arrow=_for_all_types(coordinate_kernel, 0),
+    ),
     Declaration(
         name="distance",
         signatures=signatures("geo_point,geo_point -> double"),
-        row=_distance,
+        row=distance,
+        arrow=_for_all_types(distance_kernel),
     ),
     Declaration(
         name="vector_similarity",
@@ -135,7 +114,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="within",
         signatures=signatures("geo_shape,geo_shape -> boolean", "geo_point,geo_shape -> boolean"),
         row_of=_within_row,
-        arrow=_within_arrow,
+        arrow=_for_all_types(relation_kernel, "within"),
         is_costly=True,
         library="shapely",
     ),
@@ -143,6 +122,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="intersects",
         signatures=signatures("geo_shape,geo_shape -> boolean"),
         row_of=_intersects_row,
+        arrow=_for_all_types(relation_kernel, "intersects"),
         is_costly=True,
         library="shapely",
     ),
@@ -150,7 +130,10 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="area",
         signatures=signatures("geo_shape -> double"),
         row=area,
+        arrow=_for_all_types(area_kernel),
     ),
-    Declaration(name=SPLIT_AT_DATE_LINE, signatures=(), row=split_at_date_line),
-    Declaration(name="geohash", signatures=signatures("geo_point -> text"), row=_geohash),
+    Declaration(name=SPLIT_AT_DATE_LINE, signatures=(), row=split_at_date_line, arrow=_for_all_types(split_kernel)),
+    Declaration(
+        name="geohash", signatures=signatures("geo_point -> text"), row=geohash, arrow=_for_all_types(geohash_kernel)
+    ),
 )

@@ -1,6 +1,6 @@
-"""Examines the outlines of polygons: splits a rectangle at the date line, and finds edges that cross each other.
+"""Finds the edges of a polygon that cross each other.
 
-Both may run on the event loop, which must not wait for the import of shapely.
+This may run on the event loop, which must not wait for the import of shapely.
 """
 
 from __future__ import annotations
@@ -8,10 +8,10 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Any, Final
 
+from cratepy.functions.scalar.geo.date_line import split_at_date_line
 from cratepy.resources.work_budget import spend_work
 from cratepy.types.shapes import simple_shapes
 
-SPLIT_AT_DATE_LINE: Final = "_split_at_date_line"
 CROSSING_WARNING: Final = "A polygon crosses itself. The parts that it encloses twice count as outside of it"
 #: The other edges that an edge is compared with, which keeps the search linear. A meridian rarely meets as many.
 OPEN_EDGES_MAX: Final = 64
@@ -21,33 +21,9 @@ _EDGE_NS: Final = 5_000
 _Edge = list[list[float]]
 
 
-def split_at_date_line(shape: dict[str, Any]) -> dict[str, Any]:
-    """Return the two halves of a rectangle that is wider than 180°, which CrateDB takes to cross the date line.
-
-    Any other shape is returned unchanged. So is a rectangle that ends on that line, such as the whole world.
-    """
-    if shape["type"].lower() != "polygon" or list(map(len, shape["coordinates"])) != [5]:
-        return shape
-    (ring,) = shape["coordinates"]
-    (west, south), (east, north) = min(ring), max(ring)
-    if east - west <= 180 or west == -180 or east == 180:
-        return shape
-    if (
-        len(set(map(tuple, ring))) != 4
-        or south == north
-        or any(a[0] != b[0] and a[1] != b[1] for a, b in pairwise(ring))
-    ):
-        return shape
-    halves = [
-        [[[left, south], [right, south], [right, north], [left, north], [left, south]]]
-        for left, right in ((east, 180.0), (-180.0, west))
-    ]
-    return {"coordinates": halves, "type": "MultiPolygon"}
-
-
 def crosses_itself(shape: dict[str, Any]) -> bool:
     """Return True if two edges of one polygon are found to cross. Edges that only touch do not count."""
-    for rings in (rings for kind, rings in simple_shapes(shape) if kind == "polygon"):
+    for rings in (rings for kind, rings in simple_shapes(split_at_date_line(shape)) if kind == "polygon"):
         spend_work(_EDGE_NS * sum(map(len, rings)))
         open_edges: list[_Edge] = []
         for edge in sorted(sorted(ends) for ring in rings for ends in pairwise(ring)):  # From west to east.

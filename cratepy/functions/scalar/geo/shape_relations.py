@@ -14,12 +14,16 @@ from __future__ import annotations
 import functools
 import itertools
 import threading
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, Final
 
 import numpy
 import shapely
 
 from cratepy.errors import SQLParseError
+from cratepy.functions.scalar.geo.boxes import overlap
+from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.types.shapes import simple_shapes
 
 #: Pairs of edges that may cross in one comparison of shapes: about a second, and far more than two countries need.
@@ -38,8 +42,8 @@ class Planar:
         polygons = [rings for kind, rings in parts if kind == "polygon"]
         # GEOS cannot handle lines and rings that stay in one place, so they become points.
         self._points += (path[0] for path in itertools.chain(lines, *polygons) if not _has_length(path))
-        self._lines = list(filter(_has_length, lines))
-        self._polygons = [kept for rings in polygons if (kept := list(filter(_has_length, rings)))]
+        self._lines = _to_arrays(lines)
+        self._polygons = [kept for rings in polygons if (kept := _to_arrays(rings))]
         self._paths = [*self._lines, *(ring for rings in self._polygons for ring in rings)]
         self.edge_count = sum(len(path) - 1 for path in self._paths)
         #: GEOS builds the indexes of a prepared geometry during its first uses, which is not thread-safe.
@@ -51,6 +55,10 @@ class Planar:
         found = [shapely.Polygon(shell, holes) for shell, *holes in self._polygons]
         found += map(shapely.linestrings, self._lines)
         return [*found, shapely.multipoints(self._points)] if self._points else found
+
+    @functools.cached_property
+    def _part_boxes(self) -> Any:
+        return shapely.bounds(self._parts).T
 
     @functools.cached_property
     def _valid_parts(self) -> Any:
@@ -87,6 +95,10 @@ class Planar:
         small, large = sorted((self, other), key=lambda shape: shape.edge_count)
         if not small._parts:
             return False
+        if len(small._parts) == 1:
+            with _locking([small, large]):
+                shapely.prepare(large._parts)
+                return bool(shapely.intersects(large._parts, small._parts[0]).any())
         index, step = shapely.STRtree(small._parts), max(_PAIRS_PER_QUERY // len(small._parts), 1)
         with large._lock:
             shapely.prepare(large._parts)
@@ -113,11 +125,46 @@ class Planar:
     def covered_points(self, xs: Any, ys: Any) -> Any:
         """Return a mask of the points, given as arrays of degrees, that belong to the shape."""
         found: Any = numpy.zeros(len(xs), dtype=bool)
+        if not len(xs) or not self._parts:
+            return found
         with self._lock:
-            for part in self._parts:
-                shapely.prepare(part)
-                found |= shapely.intersects_xy(part, xs, ys)
+            for index in overlap(self._part_boxes, (xs.min(), ys.min(), xs.max(), ys.max())).nonzero()[0]:
+                end_if_abandoned()
+                (near,) = overlap(self._part_boxes[:, index], (xs, ys, xs, ys)).nonzero()
+                shapely.prepare(self._parts[index])
+                found[near] |= shapely.intersects_xy(self._parts[index], xs[near], ys[near])
         return found
+
+
+def cover_points(shapes: Sequence[Planar], codes: Any, points: Any) -> Any:
+    """Return a mask of the points that belong to their shape, which is the one at their code."""
+    # All shapes of one part are tested in one call, in which None covers nothing.
+    parts = numpy.fromiter((shape._parts[0] if len(shape._parts) == 1 else None for shape in shapes), object)
+    with _locking(shapes):
+        shapely.prepare(parts)
+        found = shapely.intersects_xy(parts.take(codes), *points)
+    for code in shapely.is_missing(parts).nonzero()[0].tolist():
+        (rows,) = (codes == code).nonzero()
+        found[rows] = shapes[code].covered_points(*points.take(rows, axis=1))
+    return found
+
+
+@contextmanager
+def _locking(shapes: Sequence[Planar]) -> Iterator[None]:
+    """Hold the locks of the shapes. All threads take them in the same order, so none waits for another forever."""
+    locks = sorted({shape._lock for shape in shapes}, key=id)
+    for lock in locks:
+        lock.acquire()
+    try:
+        yield
+    finally:
+        for lock in locks:
+            lock.release()
+
+
+def _to_arrays(paths: list[list[list[float]]]) -> list[Any]:
+    """Return the paths that have a length as arrays, which take an eighth of the memory."""
+    return [numpy.array(path) for path in paths if _has_length(path)]
 
 
 def _has_length(path: list[list[float]]) -> bool:

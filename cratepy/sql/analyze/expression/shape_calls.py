@@ -5,12 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from cratepy.functions.scalar.geo.outlines import (
-    CROSSING_WARNING,
-    SPLIT_AT_DATE_LINE,
-    crosses_itself,
-    split_at_date_line,
-)
+from cratepy.functions.scalar.geo.date_line import SPLIT_AT_DATE_LINE, split_at_date_line
+from cratepy.functions.scalar.geo.outlines import CROSSING_WARNING, crosses_itself
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.plan.expressions import Call, Cast, Expression, InList, Literal
 from cratepy.sql.analyze.context import Context, Stored
@@ -24,7 +20,7 @@ SHAPE_FUNCTIONS: Final = frozenset({"within", "intersects", "area"})
 
 
 def prepare_shape(context: Context, value: Expression) -> Expression:
-    """Let a wide rectangle cross the date line, and warn of a constant polygon that crosses itself."""
+    """Let a shape cross the date line, and warn of a constant polygon that crosses itself."""
     if value.type != GEO_SHAPE:
         return value
     constant = value.argument if isinstance(value, Cast) else value

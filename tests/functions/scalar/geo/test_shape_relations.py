@@ -14,7 +14,7 @@ import pytest
 
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.geo.area import area
-from cratepy.functions.scalar.geo.shape_kernels import points_within
+from cratepy.functions.scalar.geo.shape_kernels import relation_kernel
 from cratepy.functions.scalar.geo.shape_relations import Planar
 from cratepy.types.shapes import parse_wkt
 from tests.named_limits import limits
@@ -190,14 +190,16 @@ def test_the_vectorized_point_test_matches_the_exact_one() -> None:
         assert at_once.tolist() == [is_covered_exactly(ring, point) for point in points]
 
 
-def test_the_within_kernel_falls_back_unless_the_shape_is_constant() -> None:
+def test_the_within_kernel_takes_constant_and_varying_shapes() -> None:
     points = pa.array([[1.0, 1.0], None, [9.0, 9.0]], pa.list_(pa.float64()))
     square = '{"coordinates":[[[0.0,0.0],[4.0,0.0],[4.0,4.0],[0.0,4.0],[0.0,0.0]]],"type":"Polygon"}'
-    assert points_within(points, pa.array([square] * 3)).to_pylist() == [True, None, False]
-    assert points_within(points, pa.array([square, square, square.replace("4.0", "3.0")])) is None
-    assert points_within(points, pa.array(['{"coordinates":[1.0,1.0],"type":"Point"}'] * 3)).to_pylist() == [
-        True,
-        None,
-        False,
-    ]
-    assert points_within(pa.array([], pa.list_(pa.float64())), pa.array([], pa.string())) is None
+    point = '{"coordinates":[1.0,1.0],"type":"Point"}'
+    for shapes, wanted in (
+        ([square] * 3, [True, None, False]),
+        ([point] * 3, [True, None, False]),
+        ([None, square, square.replace("4.0", "9.0")], [None, None, True]),
+        ([], []),
+    ):
+        assert (
+            relation_kernel("within", points[: len(shapes)], pa.array(shapes, pa.string_view())).to_pylist() == wanted
+        )

@@ -1,0 +1,90 @@
+"""Sorts the points or shapes of a join's right side, so that those near a left row are a few runs.
+
+The boxes are cut into strips from south to north, and each strip is sorted by group and from west to east. One large
+box would lengthen all runs of its strip, so boxes of very different sizes have separate strips.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from cratepy.execution.engine.search.runs import Runs
+from cratepy.functions.scalar.geo.points import measure_distances
+from cratepy.functions.scalar.geo.shape_kernels import Places, relate
+from cratepy.plan_analysis.place_tests import JoinedPlaces
+
+#: The strips for boxes of one size. A left row has at most one run in each.
+PLACE_STRIPS_MAX: Final = 128
+#: The sizes in degrees that separate the boxes.
+_SIZE_EDGES: Final = np.array([0.01, 0.1, 1, 10, 100])
+#: A longitude is searched as a number of this many bits, whose step is about ten metres.
+_LONGITUDE_BITS: Final = 22
+
+
+class SidePlaces(msgspec.Struct, frozen=True):
+    """The places of some rows of one side."""
+
+    #: None if they could not be computed. Each box is then the whole world.
+    places: Places | None
+    #: The boxes, which include the radii if this side has those.
+    boxes: np.ndarray
+    radii: np.ndarray | None = None
+
+
+class SortedPlaces:
+    """The order of the right rows. It is never changed, so any thread may search it."""
+
+    is_exact = False
+
+    def __init__(self, sizes: np.ndarray, joined: JoinedPlaces, right: SidePlaces) -> None:
+        self.joined, self.right, self._group_count = joined, right, len(sizes)
+        (rows,) = (~np.isnan(right.boxes).any(axis=0)).nonzero()
+        west, south, east, north = right.boxes.take(rows, axis=1)
+        layers = _SIZE_EDGES.searchsorted(np.maximum(east - west, north - south))
+        strips: np.ndarray = np.zeros(len(rows), np.int64)
+        spans: list[tuple[float, float]] = []
+        for layer in np.bincount(layers).nonzero()[0]:
+            (members,) = (layers == layer).nonzero()
+            count = min(math.isqrt(len(members)) // 2 + 1, PLACE_STRIPS_MAX)
+            for strip in np.array_split(members.take(south.take(members).argsort()), count):
+                strips[strip] = len(spans)
+                spans.append((south[strip[0]], north.take(strip).max()))
+        self._souths, self._norths = np.array(spans).reshape(-1, 2).T.copy()
+        groups = np.arange(len(sizes)).repeat(sizes).take(rows)
+        wests = self._make_keys(strips, groups, west)
+        order = wests.argsort()
+        #: The row at each position.
+        self.rows: np.ndarray = rows.take(order)
+        self._wests = wests.take(order)
+        self._easts = np.maximum.accumulate(self._make_keys(strips, groups, east).take(order))
+
+    def find_runs(self, rows: np.ndarray, groups: np.ndarray, left: SidePlaces) -> Runs:
+        """Return the candidates of some rows of a batch, given the group and the place of all its rows."""
+        west, south, east, north = left.boxes.take(rows, axis=1)
+        found, strips = ((south[:, None] <= self._norths) & (north[:, None] >= self._souths)).nonzero()
+        rows = rows.take(found)
+        groups = groups.take(rows)
+        starts = self._easts.searchsorted(self._make_keys(strips, groups, west.take(found)))
+        ends = self._wests.searchsorted(self._make_keys(strips, groups, east.take(found)), side="right")
+        return Runs(rows, starts, ends).drop_empty()
+
+    def test_pairs(self, rows: np.ndarray, positions: np.ndarray, left: SidePlaces) -> np.ndarray:
+        """Return a mask of the candidates that pass the test. All do if the places of a side are unknown."""
+        test, left_side = self.joined.test, self.joined.left_side
+        right, others = self.right, self.rows.take(positions)
+        if left.places is None or right.places is None:
+            return np.ones(len(rows), bool)
+        places = left.places.take(rows), right.places.take(others)
+        for radii, chosen in ((left.radii, rows), (right.radii, others)):
+            if radii is not None:
+                return test.is_near(measure_distances(places[0].boxes, places[1].boxes), radii.take(chosen))
+        return relate(test.function, places[left_side], places[1 - left_side])
+
+    def _make_keys(self, strips: np.ndarray, groups: np.ndarray, longitudes: np.ndarray) -> np.ndarray:
+        steps = ((longitudes.clip(-180, 180) + 180) * ((2**_LONGITUDE_BITS - 1) / 360)).astype(np.int64)
+        keys: np.ndarray = (strips * self._group_count + groups) << _LONGITUDE_BITS | steps
+        return keys

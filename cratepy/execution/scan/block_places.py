@@ -1,0 +1,116 @@
+"""Finds the rows of a block whose point or shape touches a box, from arrays that the column cache keeps.
+
+The arrays include deleted rows, so they outlast updates. They have single precision, which halves what a search reads.
+That loses no row, because the searched box is rounded in the same way, and rounding keeps the order of numbers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from cratepy.execution.scan.block_rows import BlockRows
+from cratepy.execution.scan.programs import ScanProgram
+from cratepy.functions.scalar.geo.boxes import NOWHERE, Boxes, bound_shape, overlap
+from cratepy.functions.scalar.geo.points import read_coordinates
+from cratepy.model.plan.expressions import Column, Expression, OuterColumn
+from cratepy.model.plan.walk import subexpressions
+from cratepy.plan_analysis.place_tests import Place
+from cratepy.resources.work_budget import leave_event_loop, spend_work
+from cratepy.runtime.abandonment import end_if_abandoned
+
+#: Rough times in nanoseconds: for searching any block, and for each point that is picked from it and tested.
+_BLOCK_NS, _POINT_NS = 40_000, 100
+_ENTRY_BYTES: Final = 512
+
+
+class _Points(msgspec.Struct, frozen=True):
+    exact: np.ndarray
+    rounded: np.ndarray
+    box: Boxes
+
+
+def find_stored_place(program: ScanProgram, places: Sequence[Place]) -> tuple[int, str] | None:
+    """Return which of two places is a stored column, and its source, if the other is a constant."""
+    for side, place in enumerate(places):
+        if isinstance(place.value, Column) and is_constant(places[1 - side].value):
+            for column in program.plan.columns:
+                if column.id == place.value.id and not column.source.startswith("_"):
+                    return side, column.source
+    return None
+
+
+def is_constant(value: Expression) -> bool:
+    return not any(isinstance(part, Column | OuterColumn) for part in subexpressions(value))
+
+
+def find_points(rows: BlockRows, source: str, box: Boxes) -> BlockRows | None:
+    """Return those of the rows whose point may lie in a box, or None if there are none."""
+    points = _load_points(rows, source)
+    if not overlap(points.box, box):
+        return None
+    (xs, ys), (west, south, east, north) = points.rounded, np.array(box, np.float32)
+    spend_work(_BLOCK_NS + len(xs) // 2)
+    (stored,) = ((ys >= south) & (ys <= north)).nonzero()
+    xs = xs.take(stored)
+    return _keep_stored(rows, stored[(xs >= west) & (xs <= east)])
+
+
+def read_points(rows: BlockRows, source: str) -> np.ndarray:
+    """Return the longitudes and the latitudes of some rows, and announce the work of testing them."""
+    assert rows.positions is not None
+    spend_work(_POINT_NS * rows.row_count)
+    return _load_points(rows, source).exact.take(rows.block.stored_positions(rows.positions), axis=1)
+
+
+def find_shapes(rows: BlockRows, source: str, box: Boxes, *, is_split: bool) -> BlockRows | None:
+    """Return those of the rows whose shape may touch a box, or None if there are none.
+
+    A shape is parsed when a scan first asks for its row. Threads that do so at once write the same numbers.
+    """
+    leave_event_loop()
+    block = rows.block.with_deleted
+
+    def make() -> tuple[tuple[np.ndarray, np.ndarray], int]:
+        arrays = np.full((4, block.row_count), np.nan, np.float32), np.ones(block.row_count, bool)
+        return arrays, sum(array.nbytes for array in arrays) + _ENTRY_BYTES
+
+    boxes, is_missing = block.compute_cached(source, ("boxes", is_split), make)
+    if (missing := _keep_stored(rows, is_missing.copy().nonzero()[0])) is not None:
+        assert missing.positions is not None
+        found = []
+        for text in missing.column(source):
+            end_if_abandoned()
+            found.append(
+                bound_shape(msgspec.json.decode(text.as_py()), is_split=is_split) if text.is_valid else NOWHERE
+            )
+        stored = rows.block.stored_positions(missing.positions)
+        boxes[:, stored] = np.array(found).T
+        is_missing[stored] = False
+    return _keep_stored(rows, overlap(boxes, np.array(box, np.float32)).nonzero()[0])
+
+
+def _load_points(rows: BlockRows, source: str) -> _Points:
+    def make() -> tuple[_Points, int]:
+        exact = read_coordinates(block.column_once(source)).copy()
+        box = *np.fmin.reduce(exact, axis=1).tolist(), *np.fmax.reduce(exact, axis=1).tolist()
+        return _Points(exact, exact.astype(np.float32), box), exact.nbytes * 3 // 2 + _ENTRY_BYTES
+
+    end_if_abandoned()
+    block = rows.block.with_deleted
+    return block.compute_cached(source, "points", make)
+
+
+def _keep_stored(rows: BlockRows, stored: np.ndarray) -> BlockRows | None:
+    """Return those of the rows that are at some ascending stored positions, or None if there are none."""
+    if not len(stored) or not rows.row_count:
+        return None
+    selection = rows.block.selection
+    # With another type than the selection's, the search would copy all of that.
+    positions = rows.block.live_positions(stored if selection is None else stored.astype(selection.dtype))
+    if rows.positions is not None:
+        positions = positions[rows.positions.take(rows.positions.searchsorted(positions), mode="clip") == positions]
+    return rows.with_positions(positions) if len(positions) else None

@@ -1,0 +1,93 @@
+"""Recognizes the conditions that can hold only for two places near each other, so that their boxes must overlap."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Set
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from cratepy.functions.scalar.geo.date_line import SPLIT_AT_DATE_LINE
+from cratepy.model.plan.expressions import Call, Expression, Literal
+from cratepy.model.plan.walk import column_ids
+from cratepy.plan_analysis.volatility import is_volatile
+from cratepy.types.data_types import DOUBLE
+
+_MIRRORED: Final = {"op_>": "op_<", "op_>=": "op_<="}
+
+
+class Place(msgspec.Struct, frozen=True):
+    """A point or a shape."""
+
+    value: Expression
+    #: True if the value is split at the date line before it is tested.
+    is_split: bool = False
+
+
+class PlaceTest(msgspec.Struct, frozen=True):
+    """``within`` or ``intersects`` of two places, or ``op_<`` or ``op_<=`` of their distance and a radius."""
+
+    function: str
+    places: tuple[Place, ...]
+    radius: Expression | None = None
+    #: The metres in a unit of the radius, which are 1000 in ``distance(a, b) / 1000 < 5``.
+    unit_m: float = 1.0
+
+    def is_near(self, metres: np.ndarray, radius: np.ndarray | float) -> np.ndarray:
+        """Return a mask of the distances that pass. As in SQL, all are below a radius of NaN."""
+        distances = metres / self.unit_m
+        return ~(distances >= radius if self.function == "op_<" else distances > radius)
+
+
+class JoinedPlaces(msgspec.Struct, frozen=True):
+    """A test between the sides of a join."""
+
+    test: PlaceTest
+    #: The index of the test's place on the left side, and of the one whose side also gives the radius.
+    left_side: int
+    radius_side: int
+
+
+def find_joined_places(condition: Expression, left: Set[int]) -> JoinedPlaces | None:
+    """Return the condition as a test between the sides of a join. ``left`` has the ids of the left side's columns."""
+    if (test := find_place_test(condition)) is None:
+        return None
+    of_radius = frozenset() if test.radius is None else column_ids(test.radius)
+    for side in (0, 1):
+        of_left, of_right = column_ids(test.places[side].value), column_ids(test.places[1 - side].value)
+        if of_left and of_right and of_left <= left and of_right.isdisjoint(left):
+            if of_radius <= left or of_radius.isdisjoint(left):
+                return JoinedPlaces(test, side, side if of_radius <= left else 1 - side)
+    return None
+
+
+def find_place_test(condition: Expression) -> PlaceTest | None:
+    """Return the test that is true exactly when the condition is, if there is one."""
+    match condition:
+        case Call("within" | "intersects" as function, arguments) if not is_volatile(condition):
+            return PlaceTest(function, tuple(map(_read_place, arguments)))
+        case Call("op_<" | "op_<=" as name, (value, radius)) | Call("op_>" | "op_>=" as name, (radius, value)):
+            if (found := find_distance(value)) and radius.type == DOUBLE and not is_volatile(radius):
+                return PlaceTest(_MIRRORED.get(name, name), found[0], radius, found[1])
+        case Call("op_=", (Call() as inner, Literal(True))) | Call("op_is_true", (inner,)):
+            return find_place_test(inner)
+    return None
+
+
+def find_distance(value: Expression) -> tuple[tuple[Place, ...], float] | None:
+    """Return the two points whose distance the value is, and the metres in its unit."""
+    unit_m = 1.0
+    match value:
+        case Call("op_/", (metres, Literal(float(divisor)))) if 1 <= divisor < math.inf:
+            value, unit_m = metres, divisor
+    if isinstance(value, Call) and value.function == "distance" and not is_volatile(value):
+        return tuple(map(Place, value.arguments)), unit_m
+    return None
+
+
+def _read_place(value: Expression) -> Place:
+    if isinstance(value, Call) and value.function == SPLIT_AT_DATE_LINE:
+        return Place(value.arguments[0], is_split=True)
+    return Place(value)
