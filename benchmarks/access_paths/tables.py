@@ -131,6 +131,11 @@ def generate_vectors(count: int, *, seed: int) -> np.ndarray:
     return (np.random.default_rng(seed).normal(size=(count, 16)) @ basis).astype(np.float32)
 
 
+def _generate_shops() -> pa.Table:
+    places = np.random.default_rng(0).uniform((0, 40), (20, 55), (200_000, 2))
+    return pa.table({"id": np.arange(len(places)), "place": places.tolist()})
+
+
 def _generate_embeddings() -> pa.Table:
     vectors = pa.FixedSizeListArray.from_arrays(generate_vectors(VECTOR_ROWS, seed=0).ravel(), VECTOR_LENGTH)
     return pa.table({"id": np.arange(VECTOR_ROWS), "embedding": vectors.cast(pa.list_(pa.float32()))})
@@ -172,6 +177,7 @@ LOGS: Final = Table(
     CLUSTERED INTO 1 SHARDS""",
     _generate_logs,
 )
+SHOPS: Final = Table("shops", "(id bigint, place geo_point) CLUSTERED INTO 1 SHARDS", _generate_shops)
 EMBEDDINGS: Final = Table(
     "embeddings", f"(id bigint, embedding FLOAT_VECTOR({VECTOR_LENGTH})) CLUSTERED INTO 1 SHARDS", _generate_embeddings
 )

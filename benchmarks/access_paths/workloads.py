@@ -21,6 +21,7 @@ from benchmarks.access_paths.tables import (
     METRICS,
     READINGS,
     SAMPLES,
+    SHOPS,
     STAFF,
     TICKS,
     USERS,
@@ -196,6 +197,11 @@ WORKLOADS: Final[Mapping[AccessPath, Workload]] = {
         "A search for a frequent word in all fields of 300,000 logs",
         [LOGS],
         _prepared("SELECT count(*) FROM logs WHERE search_record(body, 'service7')"),
+    ),
+    AccessPath.BOUNDING_BOXES: Workload(
+        "The points within 10 km, of 200,000",
+        [SHOPS],
+        _prepared("SELECT id FROM shops WHERE distance(place, [10, 47]) < 10000"),
     ),
     AccessPath.TIME_SLICES: Workload(
         "Fifteen minutes of an hour of 5,000 series, by minute",

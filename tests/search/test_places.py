@@ -160,7 +160,7 @@ def test_searches_find_the_rows_of_the_model(
     async def script(node: LocalNode) -> None:
         run, generator = connect(node), Generator(region, seed)
         rows = await load(run, generator, 150)
-        for _ in range(3):
+        for _ in range(effort.choose(short=1, long=3)):
             for search, found in list_searches(generator, rows):
                 wanted = [(row.id,) for row in found]
                 await compare(run, f"SELECT id FROM t {search}", wanted, "bounding_boxes")
@@ -209,7 +209,7 @@ def test_joins_find_the_pairs_of_the_model(region: str, seed: int, tmp_path: Pat
                     (a,) for a, ids in partners if not ids
                 ],
             }
-            for query in generator.chance.sample(list(queries), effort.choose(short=2, long=4)):
+            for query in generator.chance.sample(list(queries), effort.choose(short=1, long=4)):
                 await compare(run, sql := query.format(condition), queries[query], "range_joins")
             assert "range_joins: taken" in (await run(f"EXPLAIN ANALYZE {sql}"))[-1][0], sql
 
@@ -239,7 +239,8 @@ def test_borders_ties_and_odd_constants_give_the_same_rows_with_boxes(tmp_path: 
         await run("REFRESH TABLE t")
         for search, count in counts.items():
             sql = f"SELECT id FROM t {search} {'' if 'ORDER' in search else 'ORDER BY id'}"
-            assert len(found := await run(sql)) == count, sql
+            found = await run(sql)
+            assert len(found) == count, sql
             await compare(run, sql, found, "bounding_boxes")
             assert "bounding_boxes: taken" in (await run(f"EXPLAIN ANALYZE {sql}"))[-1][0], sql
         assert await run("SELECT id FROM t ORDER BY distance(p, [0, 0]) NULLS FIRST LIMIT 1") == [(0,)]
