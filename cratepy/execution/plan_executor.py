@@ -283,7 +283,9 @@ class PlanExecutor:
                 result = await self._run_command(plan)
                 await self._duplicates.verify_new_index(table, plan.searched_index)
                 return result
-            case CommandPlan(command=ChangeTable(definition=table)) if _changes_indexes(state, table):
+            case CommandPlan(command=ChangeTable(definition=table)) if plan.awaits_indexes or _changes_indexes(
+                state, table
+            ):
                 await self._duplicates.verify_reindexed(state, table)
                 with _conflict_if_stale(compiled):
                     result = await self._run_command(plan)

@@ -1117,16 +1117,16 @@ class Shard:
             raise self._core.health.fail_with(error) from error
 
     def update_indexes(self) -> None:
-        """Build the sorted indexes that segments lack, remove those that were dropped, and flush.
+        """Build the indexes that segments lack or have in another version, remove dropped ones, and flush.
 
         Writes and scans go on meanwhile. Raises DiskFull and SegmentBuildFailed. Call on a worker thread.
         """
         core, was_idle = self._core, self.is_idle
         is_committed = all(has_wanted_files(entry, core.layout) for entry in core.manifest.segments)
-        if core.cold is not None or (was_idle and is_committed):
+        if core.cold is not None or (is_committed and not core.is_wake_due and self.is_idle):
             return
         try:
-            self._merger.update_indexes()
+            self._merger.update_indexes(flush=self._maintainer.flush)
         except DiskFull:
             self._maintainer.flush()  # This frees the space of the dropped indexes.
             raise

@@ -23,6 +23,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster.allocation import allocation
+from cratepy.cluster.metadata.analyzer_versions import version_new_indexes
 from cratepy.cluster.metadata.materialized_views import notify_broken_views
 from cratepy.cluster.metadata.table_commands import check_shard_limit, drop_tables, extend_ordinals, with_definitions
 from cratepy.errors import OperationOnInaccessibleRelation, RelationUnknown, VersionConflict
@@ -168,6 +169,7 @@ def begin_rewrite(state: ClusterState, command: BeginRewrite, avoided: Collectio
     check_shard_limit(state, sum(entry.shards for entry in entries if not entry.partitioned_by), are_hidden=True)
     if not all(map(table.definition.is_verified, table.definition.unique_indexes)):
         raise VersionConflict(f"Another statement is adding a unique constraint to '{target.name}'")
+    target = version_new_indexes(state, target, table.definition)
     check_enforceable(target)
     retention_policy(target)
     refuse_broken_views(state, table.definition, target)

@@ -16,13 +16,14 @@ from collections.abc import Iterator
 import msgspec
 
 from cratepy.errors import RestoreIncompatible
+from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION
 from cratepy.model.catalog.inferred_types import is_inferred_at, is_widening, may_reference
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.catalog.unique_placement import is_implied_by_key
 from cratepy.model.cluster.routing import clustered_position, routing_column
-from cratepy.storage.text.fields import text_fields
+from cratepy.storage.text.fields import TextField, text_fields
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType, TypeKind
 
@@ -157,15 +158,20 @@ def _describe_routing(definition: TableDefinition) -> tuple[str | None, int | No
 def _find_index_differences(saved: TableDefinition, existing: TableDefinition) -> Iterator[str]:
     """Yield a reason if the snapshot's full-text indexes are not those that the existing table needs for its rows."""
     sources = {f"c{column.oid}" for column in saved.columns}
-    built = set(text_fields(saved))
+    built = set(_list_fields(saved))
     # An index of new columns alone has no entry for any of the rows.
     needed = {
         field
-        for field in text_fields(existing)
+        for field in _list_fields(existing)
         if int(field.source[1:]) < saved.next_column_oid or any(column.source in sources for column in field.columns)
     }
     if built != needed:
         yield "it has other full-text indexes or analyzers"
+
+
+def _list_fields(table: TableDefinition) -> tuple[TextField, ...]:
+    """Return the table's text fields in one version, because a restored shard adopts that of its table by itself."""
+    return text_fields(table.with_analyzer_version([index.oid for index in table.text_indexes], FIRST_ANALYZER_VERSION))
 
 
 def _can_read_as(current: DataType, saved: DataType, column: ColumnDefinition, keys: Keys) -> bool:

@@ -20,6 +20,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster.allocation import allocation
+from cratepy.cluster.metadata.analyzer_versions import limit_versions
 from cratepy.cluster.metadata.expiry import follow_publisher
 from cratepy.cluster.metadata.replacements import (
     can_follow,
@@ -244,6 +245,7 @@ def _sync_mirror(
 
     Without ``may_stage``, a resized table is copied again in place, and a rewritten one raises SubscriptionRefused.
     """
+    remote = limit_versions(state, remote)
     source = _build_mirror_source(subscription, remote)
     if known is not None and may_stage:
         state, known = follow_publisher(state, known, remote, remotes)

@@ -15,7 +15,7 @@ import msgspec
 from cratepy import limits
 from cratepy.cluster.allocation import allocation
 from cratepy.cluster.metadata import roles
-from cratepy.cluster.metadata.analyzer_versions import choose_analyzer_version
+from cratepy.cluster.metadata.analyzer_versions import version_new_indexes
 from cratepy.errors import (
     BadRequest,
     ColumnValidation,
@@ -92,9 +92,10 @@ def create_table(state: ClusterState, command: CreateTable, avoided: Collection[
     _check_settings(definition)
     if not definition.partitioned_by:
         check_shard_limit(state, definition.shards)
-    columns, next_oid = _register(state, definition.columns, max(definition.next_column_oid, 1))
-    indexes, next_oid = _register(state, definition.indexes, next_oid)
+    columns, next_oid = _assign_oids(definition.columns, max(definition.next_column_oid, 1))
+    indexes, next_oid = _assign_oids(definition.indexes, next_oid)
     definition = replace(definition, oid=state.next_oid, columns=columns, indexes=indexes, next_column_oid=next_oid)
+    definition = version_new_indexes(state, definition, None)
     (table,) = allocation.allocate_new_tables(state, (definition,), avoided)
     return replace(state, tables={**state.tables, definition.uuid: table}, next_oid=state.next_oid + 1)
 
@@ -136,11 +137,8 @@ def check_shard_limit(state: ClusterState, added: int, *, are_hidden: bool = Fal
         )
 
 
-def _register(state: ClusterState, columns: tuple[Numbered, ...], next_oid: int) -> tuple[tuple[Numbered, ...], int]:
-    """Give new columns or indexes their oids and the version of their analyzers. Return them and the next free oid."""
-    if any(column.analyzer for column in columns):
-        version = choose_analyzer_version(state)
-        columns = tuple(replace(column, analyzer_version=version) if column.analyzer else column for column in columns)
+def _assign_oids(columns: tuple[Numbered, ...], next_oid: int) -> tuple[tuple[Numbered, ...], int]:
+    """Number the columns or indexes with consecutive oids from ``next_oid``. Return them and the next free oid."""
     result = tuple(replace(column, oid=next_oid + index) for index, column in enumerate(columns))
     return result, next_oid + len(columns)
 
@@ -207,9 +205,9 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
             raise ColumnValidation(f"Validation failed for {column.name}: the object column does not exist")
         columns[known] = _extend_column(definition, columns[known], column.type, command)
     first_oid = definition.next_column_oid or max((column.oid for column in columns), default=0) + 1
-    with_oids, next_oid = _register(state, tuple(added), first_oid)
+    with_oids, next_oid = _assign_oids(tuple(added), first_oid)
     known_indexes = {index.name for index in definition.indexes}
-    indexes, next_oid = _register(state, tuple(i for i in command.indexes if i.name not in known_indexes), next_oid)
+    indexes, next_oid = _assign_oids(tuple(i for i in command.indexes if i.name not in known_indexes), next_oid)
     all_columns = (*columns, *with_oids)
     known_checks = {check.name for check in definition.checks}
     checks = tuple(check for check in command.checks if check.name not in known_checks)
@@ -224,6 +222,7 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
         analyzers=(*definition.analyzers, *(a for a in command.analyzers if a.name not in known_analyzers)),
         checks=(*definition.checks, *checks),
     )
+    definition = version_new_indexes(state, definition, table.definition)
     definition = extend_ordinals(table.definition, definition)
     check_total_columns(definition)
     return _with_definition(state, definition)

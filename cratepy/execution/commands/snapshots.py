@@ -230,6 +230,9 @@ class SnapshotStatements:
         has_unique = any(index.is_unique for table in command.tables for index in table.definition.sorted_indexes)
         if has_unique and lowest_protocol_level(self._cluster) < Capability.UNIQUE_CONSTRAINTS:
             raise upgrade_needed("The unique constraints of the snapshot's tables")
+        has_analyzers = any(table.definition.has_newest_analyzers for table in command.tables)
+        if has_analyzers and lowest_protocol_level(self._cluster) < Capability.ANALYZER_VERSION_2:
+            raise upgrade_needed("The full-text indexes of the snapshot's tables")
         if lowest_protocol_level(self._cluster) < FORMAT_CAPABILITIES.get(contents.segment_format, 0):
             raise upgrade_needed("The format of the snapshot's segments")
         disk = await self._snapshots.fetcher.measure_disk() if command.settings else None

@@ -25,6 +25,7 @@ from cratepy.execution.system.cold_checks import list_damaged_tables, list_waiti
 from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.invalid_settings import find_invalid_settings
 from cratepy.execution.system.large_targets import list_large_targets
+from cratepy.execution.system.old_text_indexes import list_reindex_statements
 from cratepy.execution.system.placement_checks import list_blocked_shards
 from cratepy.execution.system.rules import list_failing_receivers, list_failing_rules
 from cratepy.execution.system.shown_names import ShownNames
@@ -397,6 +398,18 @@ def _check_rollup_values(view: SystemView) -> Iterator[Check]:
         yield _report(123, MEDIUM, rule, names)
 
 
+def _check_text_indexes(view: SystemView) -> Iterator[Check]:
+    """Yield a check if a table that the user may see has outdated analyzers. Tables of logs alone do not fail it."""
+    needed, optional = list_reindex_statements(view.state)
+    text = "Full-text indexes should have the newest version of their analyzers, because older ones miss some words."
+    if needed:
+        text += f" Run: {_list_names(needed)}."
+    if optional:
+        text += f" Logs need it only if MATCH is to find words beyond ASCII: {_list_names(optional)}."
+    if needed or optional:
+        yield Check(128, LOW, text, passed=not needed)
+
+
 def _check_segment_builds(view: SystemView) -> Iterator[Check]:
     """Yield a failed check if a shard copy of a table that the user may see cannot build segments.
 
@@ -491,6 +504,7 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     background = background_checks(view.whole_state, view.state, view.context.now_ms, view.context.user)
     by_access = (*_check_stored_settings(view), *_check_segment_builds(view), *_check_retention_losses(view))
     others = (*_check_audit_log(view), *_check_rules(view), *_check_rollup_values(view), *_check_new_shards(view))
+    others += tuple(_check_text_indexes(view))
     for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *others, *_check_clocks(view)):
         yield {
             "id": check.id,

@@ -6,7 +6,7 @@ SHOW CREATE TABLE prints that text, and it stays valid when the expression class
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Container, Iterable
 from typing import Final
 
 import msgspec
@@ -14,7 +14,13 @@ import msgspec
 from cratepy.errors import Obstacle, SQLParseError
 from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.catalog.expiry import Seal, TableExpiry
-from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, AnalyzerDefinition, IndexDefinition, subcolumn_path
+from cratepy.model.catalog.full_text import (
+    FIRST_ANALYZER_VERSION,
+    NEWEST_ANALYZER_VERSION,
+    AnalyzerDefinition,
+    IndexDefinition,
+    subcolumn_path,
+)
 from cratepy.model.catalog.materialized_views import MaterializedView, ViewSource
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.names import AUDIT_LOG, RelationName
@@ -303,6 +309,17 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         """The columns that have a full-text index, and the named full-text indexes."""
         columns = (column for column in self.columns if column.index == "fulltext")
         return (*columns, *(index for index in self.indexes if index.method == "fulltext"))
+
+    @property
+    def has_newest_analyzers(self) -> bool:
+        return any(index.analyzer_version == NEWEST_ANALYZER_VERSION for index in self.text_indexes)
+
+    def with_analyzer_version(self, oids: Collection[int], version: int) -> TableDefinition:
+        """Return the definition in which the full-text indexes with these oids have this version of their analyzers."""
+        replace = msgspec.structs.replace
+        columns = (replace(old, analyzer_version=version) if old.oid in oids else old for old in self.columns)
+        indexes = (replace(old, analyzer_version=version) if old.oid in oids else old for old in self.indexes)
+        return replace(self, columns=tuple(columns), indexes=tuple(indexes))
 
     @property
     def unique_indexes(self) -> tuple[SortedIndexDefinition, ...]:

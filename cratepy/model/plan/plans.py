@@ -464,6 +464,8 @@ class CommandPlan(msgspec.Struct, frozen=True, tag_field="$", tag="command", kw_
     awaits_writes_to: str = ""
     #: The ``constraint_id`` of a new unique index, whose rows are then searched for duplicates.
     searched_index: str = ""
+    #: True if the statement waits until all shard copies have the indexes of the table that it changes.
+    awaits_indexes: bool = False
     #: The class name and message of the error if the table to which the command adds columns has rows.
     error_if_rows: tuple[str, str] | None = None
 

@@ -48,6 +48,7 @@ from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.sources import SegmentSource
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.summary.summary_file import CopySummary
+from cratepy.storage.text.fields import may_need_reindexing
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.tombstones import Tombstones
 from cratepy.storage.translog.shard_log import ShardLog
@@ -345,7 +346,10 @@ class ShardCore:
                 before, self.layout = self.layout, Layout(definition)
                 self.health.name = str(self)
                 self.update_tombstone_retention()
-                if self.is_idle and self.layout.is_compacted and not before.is_compacted and self.cold is None:
+                if not self.is_idle or self.cold is not None:
+                    return
+                needs_compaction = self.layout.is_compacted and not before.is_compacted
+                if needs_compaction or may_need_reindexing(before.definition, definition):
                     self.is_wake_due = True
                     self.health.on_change()
 

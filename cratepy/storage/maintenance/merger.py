@@ -184,7 +184,7 @@ class ShardMerger:
         Return False if there is none, if too many merges are running, or if the disk lacks space for it. ``is_quiet``
         says that writing has stopped. Until the next write, all calls then also merge a few small segments, and convert
         the others. With nothing to merge, old runs are joined. After that, a call that allows large merges rewrites a
-        segment that lacks a vector index, or updates the sorted indexes of one. Raises ShardFailed, DiskFull and
+        segment that lacks a vector index, or updates the other indexes of one. Raises ShardFailed, DiskFull and
         SegmentBuildFailed.
         """
         core = self._core
@@ -219,8 +219,11 @@ class ShardMerger:
         work()
         return True
 
-    def update_indexes(self) -> None:
-        """Give all segments the files of the table's sorted indexes, and no others. Raises the errors of a merge."""
+    def update_indexes(self, *, flush: Callable[[], None]) -> None:
+        """Give all segments the table's sorted indexes and analyzers. Raises the errors of a merge.
+
+        ``flush`` frees the files of each segment that gets a new text index, so that the shard does not double in size.
+        """
         core = self._core
         with core.maintenance_lock:
             # Later segments get their indexes as they are written, so writers cannot prolong this.
@@ -233,21 +236,32 @@ class ShardMerger:
                 core.raise_if_unusable()
                 if not self._list_outdated():
                     return
+                has_old_texts = bool(self._list_old_texts())
                 if (work := self._reserve_index_update(no_pause)) is None:
                     raise core.health.on_insufficient_space(f"the indexes of {core} need more free disk space")
             work()
+            if has_old_texts:
+                flush()
+
+    def _list_old_texts(self) -> set[int]:
+        """Return the numbers of the segments whose texts have to be indexed again. Call under the maintenance lock."""
+        core = self._core
+        with core.health.fail_on_error():
+            return core.text.list_outdated(core.state.segments, core.layout)
 
     def _list_outdated(self) -> dict[int, LiveSegment]:
-        """Return the segments whose files or packing do not fit the table's sorted indexes, by their numbers."""
+        """Return the segments whose files or packing do not fit the table's indexes, by their numbers."""
         core = self._core
         layout = core.layout
         if layout.definition.cold is not None:
             return {}  # The files are being moved.
-        segments = core.state.segments
+        segments, old_texts = core.state.segments, self._list_old_texts()
         return {
             live.segment.number: live
             for live in segments
-            if not index_files.has_wanted_files(live.segment.entry, layout) or needs_unpacking(live.segment, layout)
+            if live.segment.number in old_texts
+            or not index_files.has_wanted_files(live.segment.entry, layout)
+            or needs_unpacking(live.segment, layout)
         }
 
     def _reserve_index_update(self, pause: Pause) -> Callable[[], None] | None:
@@ -264,7 +278,8 @@ class ShardMerger:
                 # This needs no space, and must not wait for the files that do.
                 live.segment.set_index_files(kept)
                 return lambda: None
-            if needs_unpacking(live.segment, core.layout) and not self._missing_bytes([(0, 1)], [live]):
+            needs_rewrite = needs_unpacking(live.segment, core.layout) or number in self._list_old_texts()
+            if needs_rewrite and not self._missing_bytes([(0, 1)], [live]):
                 return partial(self._run, self._reserve([live]), pause)
             size = index_files.estimate_missing_bytes(live.segment, core.layout)
             if size and not self._count_lacking_bytes(size):

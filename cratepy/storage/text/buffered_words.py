@@ -112,7 +112,7 @@ def _plan_phrase(tokens: Sequence[str], field: TextField) -> WordTest:
 def find_rows(block: BufferedBlock, test: WordTest) -> np.ndarray:
     """Return a mask of the block's rows that pass the test, deleted ones included. It must not be changed."""
     if test.field is not None:
-        key = (test.field.source, f"has {test.substring.decode()}")
+        key = (test.field.source, f"version {test.field.analyzer.version} has {test.substring.decode()}")
         return block.cached(key, partial(_find_substring, block, test.field, test.substring))
     if test.operator == "not":
         return ~find_rows(block, test.operands[0])

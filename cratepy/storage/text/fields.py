@@ -67,12 +67,21 @@ def text_fields(definition: TableDefinition) -> tuple[TextField, ...]:
     return tuple(fields[oid] for oid in sorted(fields))
 
 
+def may_need_reindexing(before: TableDefinition, after: TableDefinition) -> bool:
+    """Return True if an analyzer's version has changed, or if it may have while the partition was cold."""
+    versions = {index.oid: index.analyzer_version for index in before.text_indexes}
+    if versions and before.cold is not None:
+        return after.cold is None
+    return any(index.oid in versions and versions[index.oid] != index.analyzer_version for index in after.text_indexes)
+
+
 def _analyzer(definition: TableDefinition, name: str | None, version: int) -> AnalyzerDefinition:
     """Return the definition of the named built-in or custom analyzer of the table."""
     found = find_analyzer(name, definition.analyzers, version)
     # Analyzer names were checked when the table was created, and custom analyzers are copied into its definition.
     assert found is not None, f"{definition.name} has an unknown analyzer {name}"
-    return found
+    # Segments share a searcher only if their analyzers are equal, and earlier releases write no ``base``.
+    return found if found.base is None else msgspec.structs.replace(found, base=None)
 
 
 def _indexed_column(definition: TableDefinition, path: str) -> IndexedColumn | None:

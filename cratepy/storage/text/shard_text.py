@@ -7,6 +7,7 @@ segments share a view.
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import operator
 import threading
@@ -153,25 +154,28 @@ class ShardText:
         """Return the index fields of the segment that has the most."""
         widest: tuple[FieldMeta, ...] = ()
         for live in segments:
-            if not has_text_index(live):
-                continue
-            number = live.segment.number
-            fields = self._fields.get(number)
-            if fields is None:
-                try:
-                    fields = self._fields_of(live.segment)
-                except FileNotFoundError:
-                    # Another merge has removed it. The segment that replaced it has its fields.
-                    continue
-                self._fields[number] = fields
-            widest = max(widest, fields, key=len)
+            # Another merge may have removed it. The segment that replaced it has its fields.
+            with contextlib.suppress(FileNotFoundError):
+                widest = max(widest, self._fields_of(live), key=len)
         return widest
 
-    def _fields_of(self, segment: Segment) -> tuple[FieldMeta, ...]:
-        """Read a segment's index fields, verifying the file's checksum because they are copied into
-        the next segment.
-        """
-        return read_text_meta(segment).fields
+    def list_outdated(self, segments: Sequence[LiveSegment], layout: Layout) -> set[int]:
+        """Return the numbers of the segments that were indexed by another version of an analyzer than the table's."""
+        wanted = {f"c{index.oid}": index.analyzer_version for index in layout.definition.text_indexes}
+        return {
+            live.segment.number
+            for live in (segments if wanted else ())
+            for field in self._fields_of(live)
+            if field.source in wanted and field.analyzer.version != wanted[field.source]
+        }
+
+    def _fields_of(self, live: LiveSegment) -> tuple[FieldMeta, ...]:
+        """Return a segment's index fields. Their checksum is verified, because the next segment gets a copy of them."""
+        if not has_text_index(live):
+            return ()
+        if (fields := self._fields.get(live.segment.number)) is None:
+            fields = self._fields[live.segment.number] = read_text_meta(live.segment).fields
+        return fields
 
     def search(self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout) -> list[pa.RecordBatch]:
         """Search the given segments and return record batches.

@@ -6,6 +6,9 @@ which tantivy opens as an index. It is derived data: created at the first search
 deletes change, and removed when the shard is closed or opened. A running search keeps its searcher, an immutable
 snapshot that outlives its files.
 
+During a REINDEX, the segments have different versions of an analyzer. Each version then has a directory and a searcher
+of its own, so that a query is always split into tokens as the rows were.
+
 These formats are internal to tantivy, so there is a fallback with the same interface: one index per segment, with
 deleted rows filtered afterwards and per-segment scores. It is used if the view cannot be opened, or if the segments
 number their fields differently (which would be a bug).
@@ -105,7 +108,7 @@ class ViewMaker:
         self._directory = directory
         #: The index metadata of each segment whose files have been verified, by segment number.
         self._checked: dict[int, TextMeta] = {}
-        self._view_directory: _ViewDirectory | None = None
+        self._directories: dict[tuple[FieldMeta, ...], _ViewDirectory] = {}
         #: The reason why the last call fell back to per-segment searchers, or None.
         self.view_failure: str | None = None
 
@@ -125,9 +128,12 @@ class ViewMaker:
             return TextView(segments, (), without)
         if _are_compatible(list(metas.values())):
             try:
-                group = self._open_combined(segments, metas)
+                families = _group_by_analyzers(metas)
+                for unused in self._directories.keys() - families.keys():
+                    self._directories.pop(unused).close()
+                groups = tuple(self._open_combined(segments, family) for family in families.values())
                 self.view_failure = None
-                return TextView(segments, (group,), without)
+                return TextView(segments, groups, without)
             except TextIndexFailed as error:
                 self.view_failure = str(error)
         else:
@@ -142,15 +148,14 @@ class ViewMaker:
 
     def touch(self) -> None:
         """Delay the eviction of the view's files. Any thread may call this."""
-        if (directory := self._view_directory) is not None:
+        for directory in tuple(self._directories.values()):
             for touch in directory.touches:
                 touch()
 
     def close(self) -> None:
-        """Release the combined tantivy index and delete its directory of links. The maker remains usable."""
-        if self._view_directory is not None:
-            self._view_directory.close()
-            self._view_directory = None
+        """Release the combined tantivy indexes and delete their directories of links. The maker remains usable."""
+        while self._directories:
+            self._directories.popitem()[1].close()
 
     def _meta(self, live: LiveSegment) -> TextMeta:
         """Return a segment's index metadata, verifying the checksums of its text files on first use."""
@@ -164,19 +169,18 @@ class ViewMaker:
         return meta
 
     def _open_combined(self, segments: Sequence[LiveSegment], metas: dict[int, TextMeta]) -> SearchableGroup:
-        """Open all indexed segments with a single searcher that skips deleted rows."""
+        """Open the segments of ``metas`` with a single searcher that skips deleted rows."""
         widest = max(metas.values(), key=lambda meta: len(meta.fields))
-        if self._view_directory is not None and self._view_directory.fields != widest.fields:
-            self.close()
-        if self._view_directory is None:
-            self._view_directory = _ViewDirectory(self._files, self._directory, widest, self._on_evicted)
+        if (directory := self._directories.get(widest.fields)) is None:
+            directory = _ViewDirectory(self._files, self._directory, widest, self._on_evicted)
+            self._directories[widest.fields] = directory
         try:
-            searcher = self._view_directory.update([segments[ordinal] for ordinal in metas])
+            searcher = directory.update([segments[ordinal] for ordinal in metas])
         except BaseException:
             # The directory may be half updated, so the next view starts from scratch.
             self.close()
             raise
-        return _group(searcher, self._view_directory, widest, segments, metas, honours_deletes=True)
+        return _group(searcher, directory, widest, segments, metas, honours_deletes=True)
 
     def _open_single_segment(self, live: LiveSegment, ordinal: int, meta: TextMeta) -> SearchableGroup:
         """Open one segment with its own searcher, which does not skip deleted rows."""
@@ -207,9 +211,19 @@ def find_entry(segment: Segment, name: str) -> FileEntry:
 
 
 def _are_compatible(metas: Sequence[TextMeta]) -> bool:
-    """Return True if every segment's field list is a prefix of the longest one."""
+    """Return True if every segment's list of sources is a prefix of the longest one."""
     widest = max((meta.fields for meta in metas), key=len)
-    return all(meta.fields == widest[: len(meta.fields)] for meta in metas)
+    return all(field.source == widest[at].source for meta in metas for at, field in enumerate(meta.fields))
+
+
+def _group_by_analyzers(metas: dict[int, TextMeta]) -> dict[tuple[FieldMeta, ...], dict[int, TextMeta]]:
+    """Group the segments whose common fields have equal analyzers, under the longest list of fields among them."""
+    widest_first = sorted((meta.fields for meta in metas.values()), key=len, reverse=True)
+    families: dict[tuple[FieldMeta, ...], dict[int, TextMeta]] = {}
+    for ordinal, meta in metas.items():
+        widest = next(fields for fields in widest_first if fields[: len(meta.fields)] == meta.fields)
+        families.setdefault(widest, {})[ordinal] = meta
+    return families
 
 
 def _group(

@@ -10,14 +10,13 @@ from msgspec.structs import replace
 
 from cratepy.errors import CrateError, DependentObjects, UnsupportedFeature
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.index_names import list_taken_names
 from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.index_definitions import check_index_size, define_index, with_index
-from cratepy.sql.analyze.ddl.index_keys import analyze_indexes_again
+from cratepy.sql.analyze.ddl.reindexing import reindex, reindex_text_index
 from cratepy.sql.analyze.ddl.unique_constraints import create_unique_index
 from cratepy.sql.parse.statement_tree import ChangeIndexNode, CreateIndexNode
 
@@ -57,16 +56,17 @@ def _create(context: Context, node: CreateIndexNode) -> Plan:
 def _change(context: Context, node: ChangeIndexNode) -> Plan:
     if node.is_table:
         table = context.catalog.table(node.name, "ALTER")
-        return _reindex(context, table, table.sorted_indexes)
+        return reindex(context, table, table.sorted_indexes, [index.oid for index in table.text_indexes])
     if (found := context.catalog.find_index(node.name)) is None:
-        return NoOperationPlan(notice=f'index "{node.name[-1]}" does not exist, skipping')
+        plan = reindex_text_index(context, node.name) if node.tag == "REINDEX" else None
+        return plan or NoOperationPlan(notice=f'index "{node.name[-1]}" does not exist, skipping')
     if (index := found.declared) is None:
         raise UnsupportedFeature(f'"{found.name.name}" is the primary key of {found.table.name}')
     operation = "ALTER SPACE" if node.tag == "DROP INDEX" else "ALTER"
     table = context.catalog.table((found.name.schema, found.table.name.name), operation)
     match node.tag:
         case "REINDEX":
-            return _reindex(context, table, (index,))
+            return reindex(context, table, (index,), ())
         case "ALTER INDEX" if node.text in list_taken_names(context.catalog.state, table.name.schema):
             return _skip_taken_name(node.text)
         # A dump has some constraints as indexes.
@@ -82,18 +82,6 @@ def _change(context: Context, node: ChangeIndexNode) -> Plan:
             check_index_size(changed)
             indexes = tuple(changed if other == index else other for other in table.sorted_indexes)
     return _plan_change(replace(table, sorted_indexes=indexes))
-
-
-def _reindex(context: Context, table: TableDefinition, indexes: tuple[SortedIndexDefinition, ...]) -> Plan:
-    """Adapt indexes to the columns that writers have widened. Immutable files never need repacking.
-
-    Those that may have duplicates become valid. The executor searches their rows before it makes that change.
-    """
-    changed = analyze_indexes_again(context, table, indexes)
-    changed = changed.mark_duplicates([index.number for index in indexes], are_possible=False)
-    if changed == table:
-        return NoOperationPlan(notice="REINDEX does nothing: no index is out of date")
-    return _plan_change(changed)
 
 
 def _skip_taken_name(name: str) -> Plan:

@@ -364,7 +364,7 @@ def test_added_columns_keep_their_indexes() -> None:
     assert isinstance(added, AddColumns)
     assert [(c.name, c.index, c.analyzer) for c in added.columns] == [("a", "fulltext", "mine")]
     assert [(i.name, i.columns, i.analyzer) for i in added.indexes] == [("o['t']", ("o['t']",), "standard")]
-    assert added.analyzers == (AnalyzerDefinition(name="mine", tokenizer="whitespace"),)
+    assert added.analyzers == (AnalyzerDefinition(name="mine", tokenizer="whitespace", base=""),)
 
 
 def test_the_components_of_an_analyzer_are_resolved_to_built_in_kinds() -> None:
@@ -375,6 +375,7 @@ def test_the_components_of_an_analyzer_are_resolved_to_built_in_kinds() -> None:
     assert made == CreateAnalyzer(
         AnalyzerDefinition(
             name="mine",
+            base="",
             tokenizer="pattern",
             tokenizer_settings=(("pattern", "-"),),
             token_filters=(("lowercase", ()), ("truncate", (("length", "3"),))),
@@ -389,7 +390,7 @@ def test_an_analyzer_that_extends_another_inherits_the_omitted_components() -> N
     assert isinstance(statement, AnalyzedDirect)
     assert statement.plan == CommandPlan(
         command=CreateAnalyzer(
-            AnalyzerDefinition(name="two", tokenizer="whitespace", token_filters=(("uppercase", ()),))
+            AnalyzerDefinition(name="two", tokenizer="whitespace", token_filters=(("uppercase", ()),), base="")
         )
     )
     made = command("create analyzer three extends snowball with (language = 'german')")

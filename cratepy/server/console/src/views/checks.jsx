@@ -35,6 +35,7 @@ const ADVICE = {
     125: "Make the repository writable. If this cluster has moved or is a copy, see Cold partitions in the manual.",
     126: "Correct the settings of allocation, free disk space, or add a node.",
     127: "Create a snapshot policy. If the cluster needs no backup, set cluster.backups.warn_after to 0.",
+    128: "Run each REINDEX statement of the description. Reads and writes go on meanwhile.",
     130: "See the rule's error in the Alerts view. If a restore has paused its group, run ALTER RULE GROUP … RESUME.",
     131: "Create the receiver if it is missing. Otherwise see its error in the Alerts view, and check the network.",
     132: "Correct the clock of that machine.",

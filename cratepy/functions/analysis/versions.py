@@ -1,0 +1,34 @@
+"""Tells which full-text indexes would get other tokens from the newest version of their analyzers."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.functions.analysis.analyzers import find_analyzer, tokenizer_kind
+from cratepy.model.catalog.full_text import NEWEST_ANALYZER_VERSION, AnalyzerDefinition, IndexDefinition
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+
+#: The components that do the same in all versions, whatever their settings. Any other one is assumed to differ.
+_UNCHANGED_TOKENIZERS: Final = frozenset(
+    {"keyword", "whitespace", "path_hierarchy", "simple_pattern", "simple_pattern_split"}
+)
+_UNCHANGED_FILTERS: Final = frozenset(
+    {"standard", "trim", "reverse", "length", "truncate", "unique", "remove_duplicates", "limit", "uppercase"}
+)
+
+
+def list_outdated_indexes(table: TableDefinition) -> list[ColumnDefinition | IndexDefinition]:
+    """Return the full-text indexes that REINDEX would rebuild."""
+    return [
+        index
+        for index in table.text_indexes
+        if index.analyzer_version < NEWEST_ANALYZER_VERSION
+        and (analyzer := find_analyzer(index.analyzer, table.analyzers)) is not None
+        and depends_on_version(analyzer)
+    ]
+
+
+def depends_on_version(analyzer: AnalyzerDefinition) -> bool:
+    """Return False if every text gets the same tokens from all versions of the analyzer, as from ``keyword``."""
+    filters = {name for name, _ in (*analyzer.token_filters, *analyzer.char_filters)}
+    return tokenizer_kind(analyzer) not in _UNCHANGED_TOKENIZERS or not filters <= _UNCHANGED_FILTERS
