@@ -369,6 +369,48 @@ def test_indexes_are_ignored_until_the_last_node_is_upgraded_and_then_cover_the_
         assert read_answers(first) == answers
 
 
+def test_text_indexes_keep_their_words_through_an_upgrade_until_they_are_rebuilt(tmp_path):
+    columns = "(day int, body text INDEX USING fulltext WITH (analyzer = 'shop'))"
+    layout = "CLUSTERED INTO 1 SHARDS PARTITIONED BY (day) WITH (number_of_replicas = 2)"
+    check = "SELECT description FROM sys.checks WHERE id = 128 AND NOT passed"
+
+    def add_row(node, table, day):
+        node.sql(f"INSERT INTO {table} VALUES (?, 'Women\u2019s shoes புத்தகம்')", [day])
+        wait_for(node, "green")
+        node.sql(f"REFRESH TABLE {table}")
+
+    def count_hits(table):
+        query = f"SELECT day FROM {table} WHERE MATCH (body, ?)"
+        words = ("Women\u2019s", "women", "புத்தகம்")
+        return {tuple(node.sql(query, [word])["rowcount"] for word in words) for node in cluster.nodes}
+
+    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
+        first, second, last = cluster.nodes
+        first.sql("CREATE ANALYZER shop EXTENDS english WITH (stopwords = ['sale'])")
+        first.sql(f"CREATE TABLE old {columns} {layout}")
+        add_row(first, "old", 1)
+        for rows, node in enumerate((first, second), 2):
+            upgrade(cluster, [node])
+            assert "not upgraded" in str(node.sql("REINDEX TABLE old")["warnings"])
+            add_row(node, "old", rows % 2)
+            assert (count_hits("old"), node.sql(check)["rows"]) == ({(rows, 0, 0)}, [])
+        assert last.stop() == 0
+        assert any(first.sql("SELECT count(*) FROM sys.nodes")["rows"] == [[2]] for _ in polls(60))
+        first.sql(f"CREATE TABLE meanwhile {columns} {layout}")
+        last.start()  # The new table must not keep the older node out.
+        cluster.wait_ready()
+        add_row(last, "meanwhile", 1)
+        upgrade(cluster, [last])
+        first.sql("OPTIMIZE TABLE old WITH (max_num_segments = 1)")
+        first.sql("CREATE TABLE fresh (LIKE old INCLUDING ALL)")
+        add_row(first, "fresh", 1)
+        assert [count_hits(table) for table in ("old", "meanwhile", "fresh")] == [{(3, 0, 0)}, {(1, 0, 0)}, {(1, 1, 1)}]
+        for statement in re.findall(r'REINDEX TABLE \S+"', last.sql(check)["rows"][0][0]):
+            last.sql(statement)
+        assert (count_hits("old"), count_hits("meanwhile"), last.sql(check)["rows"]) == ({(3, 3, 3)}, {(1, 1, 1)}, [])
+        goes_on()
+
+
 def test_unique_constraints_wait_for_the_last_node_and_then_shrink_an_old_table(tmp_path):
     add = "ALTER TABLE old ADD UNIQUE (n)"
     with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
