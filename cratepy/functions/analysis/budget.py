@@ -12,6 +12,7 @@ acknowledged and uses more, so that it does not time out where the write did not
 from __future__ import annotations
 
 import contextlib
+import itertools
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
@@ -53,10 +54,12 @@ class AnalysisTooCostly(BadRequest):
 class _Budget:
     """The remaining time, tokens and characters for analyzing one string."""
 
-    __slots__ = ("characters", "reserves_for", "seconds", "tokens")
+    __slots__ = ("characters", "pending_bytes", "reserves_for", "seconds", "tokens")
 
     def __init__(self, patience: float, reserves_for: str | None = None) -> None:
         self.reserves_for = reserves_for
+        #: The memory that the terms charged so far will take once they become tokens.
+        self.pending_bytes = 0
         self.seconds = limits.REGEX_S * patience
         self.tokens = ANALYSIS_TOKENS_MAX
         self.characters = ANALYSIS_CHARACTERS_MAX
@@ -90,11 +93,41 @@ def collect_within_budget(made: Iterable[_T], length: Callable[[_T], int]) -> li
         found.append(token)
         characters -= length(token)
         if characters < 0 or len(found) > tokens:
-            raise AnalysisTooCostly(
-                f"a text became more than {ANALYSIS_TOKENS_MAX} words or {ANALYSIS_CHARACTERS_MAX} characters of words"
-            )
+            raise _too_many_tokens()
     budget.tokens, budget.characters = tokens - len(found), characters
     return found
+
+
+def charge_tokens(count: int, characters: int) -> None:
+    """Charge tokens to the current analysis budget. Raise AnalysisTooCostly if it runs out."""
+    budget = _current_budget.get() or _Budget(1.0)
+    budget.tokens -= count
+    budget.characters -= characters
+    if budget.tokens < 0 or budget.characters < 0:
+        raise _too_many_tokens()
+    if budget.reserves_for is not None:
+        budget.pending_bytes += _TOKEN_BYTES * count + characters
+        reserve(budget.reserves_for, 0, work_bytes=budget.pending_bytes)
+
+
+def collect_cached_terms(made: Iterable[tuple[str, ...]]) -> list[tuple[str, ...]]:
+    """Collect groups of terms from a cache, and charge each term once. Raises AnalysisTooCostly.
+
+    Whether a text is refused must not depend on what is cached, so the charges for filling the cache are taken back.
+    """
+    budget = _current_budget.get() or _Budget(1.0)
+    before = budget.tokens, budget.characters
+    found = list(made)
+    budget.tokens, budget.characters = before
+    charge_tokens(sum(map(len, found)), 0)
+    charge_tokens(0, sum(map(len, itertools.chain.from_iterable(found))))
+    return found
+
+
+def _too_many_tokens() -> AnalysisTooCostly:
+    return AnalysisTooCostly(
+        f"a text became more than {ANALYSIS_TOKENS_MAX} words or {ANALYSIS_CHARACTERS_MAX} characters of words"
+    )
 
 
 def _reserve_each(made: Iterable[_T], length: Callable[[_T], int], name: str) -> Iterator[_T]:

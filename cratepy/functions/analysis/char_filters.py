@@ -10,7 +10,7 @@ from cratepy.errors import BadRequest, UnsupportedFeature
 from cratepy.functions.analysis.budget import BoundedRegex
 from cratepy.functions.analysis.filter_kinds import WORDS_MAX, CharFilter
 from cratepy.functions.analysis.html_strip import strip_html
-from cratepy.functions.analysis.settings import Settings, list_setting
+from cratepy.functions.analysis.settings import Settings, rules_setting
 
 
 def build_char_filter(name: str, settings: Settings) -> CharFilter:
@@ -34,12 +34,7 @@ def pattern_replace_filter(settings: Settings) -> CharFilter:
 
 def _mapping_filter(settings: Settings) -> CharFilter:
     """Build a char filter that replaces strings by the ``from=>to`` rules in ``mappings``."""
-    table: dict[str, str] = {}
-    for rule in list_setting(settings, "mappings", ""):
-        left, arrow, right = rule.partition("=>")
-        if not arrow or not left.strip():
-            raise BadRequest(f"Invalid Mapping Rule : [{rule}]")
-        table[left.strip()] = right.strip()
+    table = rules_setting(settings, "mappings")
     if not table:
         raise BadRequest("mapping requires either `mappings` or `mappings_path` to be configured")
     if len(table) > WORDS_MAX:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, Literal
 
+from cratepy.functions.analysis.budget import collect_within_budget
+from cratepy.functions.analysis.readings import FindRewrites
 from cratepy.functions.analysis.tokenizers import Token
 from cratepy.support.records import dataclass
 
@@ -22,6 +24,8 @@ class NativeFilter:
     kind: Literal["lowercase", "ascii_fold", "stop", "stemmer"]
     language: str = ""
     words: tuple[str, ...] = ()
+    #: True if a token that the filter changes is also kept as it was.
+    keeps_original: bool = False
 
 
 TokenFilter = Callable[[list[Token]], list[Token]]
@@ -39,3 +43,21 @@ class PerTokenFilter:
     def __call__(self, tokens: list[Token]) -> list[Token]:
         change = self.change
         return [Token(text, token.position) for token in tokens if (text := change(token.text))]
+
+
+@dataclass(frozen=True, slots=True)
+class StackingFilter:
+    """A token filter that replaces each token, independently, with any number of tokens at the same position."""
+
+    expand: Callable[[str], Iterable[str]]
+
+    def __call__(self, tokens: list[Token]) -> list[Token]:
+        made = (Token(text, token.position) for token in tokens for text in self.expand(token.text))
+        return collect_within_budget(made, lambda token: len(token.text))
+
+
+@dataclass(frozen=True, slots=True)
+class RewritingFilter:
+    """A token filter that replaces runs of positions with readings that may be longer or shorter."""
+
+    find: FindRewrites

@@ -1,39 +1,57 @@
 """Implements the token filters, which transform tokens.
 
-A token filter is either a :class:`NativeFilter`, which the index applies itself and is fast, or a Python function over
-tokens. The names are CrateDB's and the behaviour is Lucene's. A CrateDB filter that is missing here is rejected,
-because ignoring it would build a different index than the user asked for.
+The names are CrateDB's and the behaviour is Lucene's. A CrateDB filter that is missing here is rejected, because
+ignoring it would build a different index than the user asked for.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
-from cratepy.errors import BadRequest, UnsupportedFeature
+from cratepy.errors import UnsupportedFeature
 from cratepy.functions.analysis.budget import collect_within_budget
 from cratepy.functions.analysis.char_filters import pattern_replace_filter
-from cratepy.functions.analysis.filter_kinds import WORDS_MAX, NativeFilter, PerTokenFilter, TokenFilter
+from cratepy.functions.analysis.filter_kinds import (
+    NativeFilter,
+    PerTokenFilter,
+    RewritingFilter,
+    StackingFilter,
+    TokenFilter,
+)
+from cratepy.functions.analysis.first_filters import first_synonym_filter
 from cratepy.functions.analysis.language_filters import LANGUAGE_FILTERS
-from cratepy.functions.analysis.settings import Settings, boolean_setting, integer_setting, list_setting
+from cratepy.functions.analysis.settings import (
+    Settings,
+    boolean_setting,
+    integer_setting,
+    is_first_version,
+    list_setting,
+    recent_flag,
+)
+from cratepy.functions.analysis.synonyms import SynonymRules, parse_synonyms
 from cratepy.functions.analysis.tokenizers import Token, gram_sizes
+from cratepy.functions.analysis.word_delimiter import word_delimiter_filter
 
-#: The total expansions of a synonym filter. A thousand mutual synonyms are a million expansions.
-_SYNONYMS_MAX: Final = 1_000_000
+Filter = NativeFilter | TokenFilter | RewritingFilter | SynonymRules
 
 
-def build_token_filter(name: str, settings: Settings) -> NativeFilter | TokenFilter:
+def build_token_filter(name: str, settings: Settings) -> Filter:
     """Build the token filter that the setting ``type`` names, or else the one called ``name``.
 
     Raise UnsupportedFeature for an unknown filter, and BadRequest for invalid settings.
     """
-    name = settings.get("type", name)
-    name = FILTER_ALIASES.get(name, name)
+    name = filter_kind(name, settings)
     make = TOKEN_FILTERS.get(name)
     if make is None:
         raise UnsupportedFeature(f"token filter '{name}' is not supported")
     return make(settings)
+
+
+def filter_kind(name: str, settings: Settings) -> str:
+    """Return the name of the built-in filter that a filter uses. A custom one may name it as its ``type``."""
+    name = settings.get("type", name)
+    return FILTER_ALIASES.get(name, name)
 
 
 def _collect_tokens(tokens: Iterable[Token]) -> list[Token]:
@@ -45,7 +63,7 @@ def _length_filter(settings: Settings) -> TokenFilter:
     """Build a filter that keeps the tokens whose length is between the settings ``min`` and ``max``."""
     low = integer_setting(settings, "min", 0, low=0, high=1 << 30)
     high = integer_setting(settings, "max", 1 << 30, low=0, high=1 << 30)
-    return lambda tokens: [token for token in tokens if low <= len(token.text) <= high]
+    return PerTokenFilter(lambda text: text if low <= len(text) <= high else "")
 
 
 def _truncate_filter(settings: Settings) -> TokenFilter:
@@ -79,25 +97,25 @@ def _limit_filter(settings: Settings) -> TokenFilter:
 
 def _keep_filter(settings: Settings) -> TokenFilter:
     """Build a filter that keeps only the tokens listed in ``keep_words``."""
-    words = set(list_setting(settings, "keep_words", ""))
-    return lambda tokens: [token for token in tokens if token.text in words]
+    fold: Callable[[str], str] = str.lower if recent_flag(settings, "keep_words_case", False) else str
+    words = set(map(fold, list_setting(settings, "keep_words", "")))
+    return PerTokenFilter(lambda text: text if fold(text) in words else "")
 
 
 def _ngram_filter(settings: Settings, *, is_edge: bool) -> TokenFilter:
     """Build a filter that replaces each token with its n-grams, or with its edge n-grams."""
     low, high = gram_sizes(settings, (1, 2))
-    is_back = settings.get("side", "front") == "back"
+    is_back = is_edge and settings.get("side", "front") == "back"
+    keeps_original = recent_flag(settings, "preserve_original", False)
 
-    def pieces(text: str) -> Iterable[str]:
-        if is_edge:
-            sizes = range(low, min(high, len(text)) + 1)
-            return [text[len(text) - size :] if is_back else text[:size] for size in sizes]
-        starts = range(len(text))
-        return [text[at : at + size] for at in starts for size in range(low, min(high, len(text) - at) + 1)]
+    def pieces(text: str) -> Iterator[str]:
+        for at in range(1 if is_edge else len(text)):
+            for size in range(low, min(high, len(text) - at) + 1):
+                yield text[-size:] if is_back else text[at : at + size]
+        if keeps_original and not low <= len(text) <= high:
+            yield text
 
-    return lambda tokens: _collect_tokens(
-        Token(piece, token.position) for token in tokens for piece in pieces(token.text)
-    )
+    return StackingFilter(pieces)
 
 
 def _shingle_filter(settings: Settings) -> TokenFilter:
@@ -105,11 +123,12 @@ def _shingle_filter(settings: Settings) -> TokenFilter:
     low = integer_setting(settings, "min_shingle_size", 2, low=2, high=16)
     high = integer_setting(settings, "max_shingle_size", max(low, 2), low=low, high=16)
     has_unigrams = boolean_setting(settings, "output_unigrams", True)
+    keeps_short_texts = recent_flag(settings, "output_unigrams_if_no_shingles", False)
     separator = settings.get("token_separator", " ")
 
     def joined(tokens: list[Token]) -> Iterator[Token]:
         for at, token in enumerate(tokens):
-            if has_unigrams:
+            if has_unigrams or (keeps_short_texts and len(tokens) < low):
                 yield token
             for size in range(low, min(high, len(tokens) - at) + 1):
                 yield Token(separator.join(other.text for other in tokens[at : at + size]), token.position)
@@ -117,49 +136,43 @@ def _shingle_filter(settings: Settings) -> TokenFilter:
     return lambda tokens: _collect_tokens(joined(tokens))
 
 
-def _synonym_filter(settings: Settings) -> TokenFilter:
-    """Build a synonym filter from Solr's rules: ``a, b, c`` are equivalent, and ``a, b => c`` replaces.
+def _synonym_filter(settings: Settings) -> Filter:
+    return first_synonym_filter(settings) if is_first_version(settings) else parse_synonyms(settings)
 
-    Only single words are supported, not phrases.
-    """
-    ignore_case = boolean_setting(settings, "ignore_case", False)
-    table: dict[str, dict[str, None]] = {}
-    rules = [
-        rule.strip()
-        for rule in re.split(r"[;\n]|\",\s*\"", settings.get("synonyms", "").strip("[]\"'"))
-        if rule.strip()
-    ]
-    count = 0
-    for rule in rules:
-        left, arrow, right = rule.strip("\"'").partition("=>")
-        words = [word.strip() for word in left.split(",") if word.strip()]
-        targets = [word.strip() for word in right.split(",") if word.strip()] if arrow else words
-        if any(" " in word for word in (*words, *targets)):
-            raise UnsupportedFeature(f"synonyms of more than one word are not supported: {rule}")
-        for word in words:
-            known = table.setdefault(word.lower() if ignore_case else word, {})
-            count -= len(known)
-            known.update(dict.fromkeys(targets))
-            count += len(known)
-            if len(table) > WORDS_MAX or count > _SYNONYMS_MAX:
-                raise BadRequest(f"synonyms of more than {WORDS_MAX} words, or more than {_SYNONYMS_MAX} in all")
 
-    def replaced(tokens: list[Token]) -> Iterator[Token]:
-        for token in tokens:
-            found = table.get(token.text.lower() if ignore_case else token.text)
-            yield from (token,) if found is None else (Token(word, token.position) for word in found)
+def _replacing_filter(settings: Settings) -> TokenFilter:
+    """Build ``pattern_replace``. It is no PerTokenFilter, because a cache would hide its time from the budget."""
+    replace = PerTokenFilter(pattern_replace_filter(settings))
+    return replace.__call__
 
-    return lambda tokens: _collect_tokens(replaced(tokens))
+
+def _fingerprint_filter(settings: Settings) -> TokenFilter:
+    """Build a filter that makes one token of the distinct tokens, sorted and joined by ``separator``."""
+    separator = " " if is_first_version(settings) else settings.get("separator", " ")
+    return lambda tokens: [Token(separator.join(sorted({token.text for token in tokens})), 0)] if tokens else []
+
+
+def _since_second_version(name: str, make: Callable[[Settings], Filter]) -> Callable[[Settings], Filter]:
+    """Make a factory refuse the first version, which nodes of earlier releases must be able to build too."""
+
+    def build(settings: Settings) -> Filter:
+        if is_first_version(settings):
+            raise UnsupportedFeature(f"token filter '{name}' is not supported by version 1 of the analyzers")
+        return make(settings)
+
+    return build
 
 
 #: The token filter factories by CrateDB's names.
-TOKEN_FILTERS: Final[Mapping[str, Callable[[Settings], NativeFilter | TokenFilter]]] = {
+TOKEN_FILTERS: Final[Mapping[str, Callable[[Settings], Filter]]] = {
     "standard": lambda settings: PerTokenFilter(str),
     **LANGUAGE_FILTERS,
-    "asciifolding": lambda settings: NativeFilter("ascii_fold"),
+    "asciifolding": lambda settings: NativeFilter(
+        "ascii_fold", keeps_original=recent_flag(settings, "preserve_original", False)
+    ),
     "reverse": lambda settings: PerTokenFilter(lambda text: text[::-1]),
     "trim": lambda settings: PerTokenFilter(str.strip),
-    "pattern_replace": lambda settings: PerTokenFilter(pattern_replace_filter(settings)),
+    "pattern_replace": _replacing_filter,
     "length": _length_filter,
     "truncate": _truncate_filter,
     "unique": _unique_filter,
@@ -170,17 +183,29 @@ TOKEN_FILTERS: Final[Mapping[str, Callable[[Settings], NativeFilter | TokenFilte
     "edge_ngram": lambda settings: _ngram_filter(settings, is_edge=True),
     "shingle": _shingle_filter,
     "synonym": _synonym_filter,
-    "fingerprint": lambda settings: _fingerprint,
+    "synonym_graph": _since_second_version("synonym_graph", parse_synonyms),
+    "word_delimiter": _since_second_version("word_delimiter", word_delimiter_filter),
+    "word_delimiter_graph": _since_second_version("word_delimiter_graph", word_delimiter_filter),
+    "flatten_graph": _since_second_version("flatten_graph", lambda settings: PerTokenFilter(str)),
+    "fingerprint": _fingerprint_filter,
 }
 #: The filters that run user-supplied patterns or produce several tokens from one.
-COSTLY_FILTERS: Final = frozenset({"pattern_replace", "mapping", "ngram", "edge_ngram", "shingle", "synonym"})
+COSTLY_FILTERS: Final = frozenset(
+    {
+        "pattern_replace",
+        "mapping",
+        "ngram",
+        "edge_ngram",
+        "shingle",
+        "synonym",
+        "synonym_graph",
+        "word_delimiter",
+        "word_delimiter_graph",
+    }
+)
+#: The filters that the entries of later synonym rules skip, because their tokens are not the words of the entry.
+SKIPPED_BY_SYNONYMS: Final = frozenset({"ngram", "edge_ngram", "shingle", "limit"})
 #: Other spellings that CrateDB accepts.
 FILTER_ALIASES: Final[Mapping[str, str]] = {
     "nGram": "ngram", "edgeNGram": "edge_ngram", "porterStem": "porter_stem",
 }  # fmt: skip
-
-
-def _fingerprint(tokens: list[Token]) -> list[Token]:
-    """Return one token that holds the distinct tokens, sorted and joined by spaces, or no token for no input."""
-    words = sorted({token.text for token in tokens})
-    return [Token(" ".join(words), 0)] if words else []

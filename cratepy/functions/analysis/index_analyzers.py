@@ -1,30 +1,25 @@
 """Turns analyzer definitions into tantivy analyzers plus the preprocessing that is done in Python.
 
-Documents and queries go through the same :class:`Analyzer`, so their tokens match. There are three modes, fastest
-first:
-
-  words   our tokenizer's words are joined with spaces; tantivy splits them and applies the filters
-  whole   the text is one token; tantivy applies the filters
-  tokens  all analysis runs in Python; tantivy receives tokens with positions (a sixth of the speed)
+Documents and queries go through the same :class:`Analyzer`, so their tokens match. Our tokenizer splits a text. If
+tantivy has all the token filters, it applies them while it indexes. Otherwise a
+:class:`~cratepy.functions.analysis.filter_chains.FilterChain` does, and tantivy receives the finished terms.
 
 The cost of analyzing one text is limited (:mod:`cratepy.functions.analysis.budget`), and writers call
 :meth:`Analyzer.check` to refuse a text that exceeds it. Indexes are built long after the write, on every copy and
 possibly on busier machines. If a text exceeds the limit then, the row is kept but that text is not indexed, so no MATCH
 finds it.
 
-Multiple texts of one row (arrays, indexes over several columns) are always passed as tokens, with Lucene's gap of 100
-positions.
+The texts of one row (arrays, indexes over several columns) lie 100 positions apart, as in Lucene.
 """
 
 from __future__ import annotations
 
 import bisect
-import contextlib
 import functools
 import hashlib
 import itertools
-from collections.abc import Callable, Sequence
-from typing import Any, Final, Literal
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, cast
 
 import pyarrow as pa
 import tantivy
@@ -33,20 +28,21 @@ from cratepy.functions.analysis.analyzers import build_tokenizer, may_be_costly,
 from cratepy.functions.analysis.budget import AnalysisTooCostly, bounded_analysis
 from cratepy.functions.analysis.char_filters import build_char_filter
 from cratepy.functions.analysis.column_tokenizer import LOGS, STANDARD, separate_column_words
-from cratepy.functions.analysis.filter_kinds import CharFilter, NativeFilter, PerTokenFilter, TokenFilter
-from cratepy.functions.analysis.filters import build_token_filter
+from cratepy.functions.analysis.filter_chains import ChainedFilter, FilterChain, build_native_analyzer, runs_in_tantivy
+from cratepy.functions.analysis.filter_kinds import CharFilter, NativeFilter
+from cratepy.functions.analysis.filters import SKIPPED_BY_SYNONYMS, build_token_filter, filter_kind
+from cratepy.functions.analysis.index_values import DROP_FILLERS, GAP, Value, encode_passages, encode_tokens
+from cratepy.functions.analysis.readings import Reading, merge_readings, to_tokens
 from cratepy.functions.analysis.settings import with_version
+from cratepy.functions.analysis.synonyms import SynonymRules, build_synonym_filter
 from cratepy.functions.analysis.tokenizers import Token, count_log_tokens
 from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.resources.work_budget import leave_event_loop
 
 #: The text analyzers that stay built.
 ANALYZERS_CACHED_MAX: Final = 256
-#: The words whose filtered form each token filter remembers.
-FILTERED_WORDS_CACHED_MAX: Final = 16_384
 #: The factor by which an index build extends the regex timeout that applied when the text was written.
 ANALYSIS_BUILD_PATIENCE: Final = 4.0
-#: Elasticsearch's ``position_increment_gap``.
-_POSITION_GAP: Final = 100
 #: The tokenizers whose tokens never contain spaces.
 _WORD_TOKENIZERS: Final = frozenset(
     {"standard", "classic", "thai", "logs", "letter", "lowercase", "whitespace", "uax_url_email"}
@@ -58,10 +54,6 @@ TERM_BYTES_MAX: Final = 65_000
 _TERM_CHARS_MAX: Final = TERM_BYTES_MAX // 4
 #: Follows the prefix of a text that is too long to be a term. It sorts after every other character.
 _CUT: Final = "\U0010ffff"
-
-Mode = Literal["words", "whole", "tokens"]
-#: A string or a ``tantivy.PreTokenizedString``.
-Value = Any
 
 
 def _as_term(text: str) -> str:
@@ -83,140 +75,184 @@ class Analyzer:
         self.char_filters: list[CharFilter] = [
             build_char_filter(n, with_version(s, definition.version)) for n, s in definition.char_filters
         ]
-        filters = [
-            build_token_filter(name, with_version(settings, definition.version))
-            for name, settings in definition.token_filters
-        ]
+        #: The entries of synonym rules that have no effect, because no token is left of them.
+        self.empty_synonyms: list[str] = []
+        filters = self._build_filters(definition)
+        self.chain = FilterChain(filters)
         kind = tokenizer_kind(definition)
-        #: Per-word changes (elision) that run before tantivy's filters.
-        self._changes: list[Callable[[str], str]] = []
-        if kind in _WORD_TOKENIZERS and filters and isinstance(filters[0], PerTokenFilter) and filters[0].keeps_words:
-            self._changes.append(filters[0].change)
-            del filters[0]
-        native = [token_filter for token_filter in filters if isinstance(token_filter, NativeFilter)]
-        self.mode: Mode = "tokens"
-        if len(native) == len(filters):
-            self.mode = "whole" if kind == "keyword" else "words" if kind in _WORD_TOKENIZERS else "tokens"
         #: True if some texts may exceed the analysis limits.
         self.may_be_costly = may_be_costly(definition)
         #: True if a word such as ``10.0.0.1`` becomes several tokens, which a query has to find next to each other.
         self.splits_words = kind == "logs"
         self._has_column_tokenizer = (
-            self.mode == "words"
-            and kind in ("standard", "classic", "thai", "logs")
+            kind in ("standard", "classic", "thai", "logs")
             and not self.char_filters
-            and not self._changes
             and "max_token_length" not in dict(definition.tokenizer_settings)
         )
-        base = tantivy.Tokenizer.whitespace() if self.mode == "words" else tantivy.Tokenizer.raw()
+        #: True if tantivy applies the token filters, and whether it applies them to the whole text as one token.
+        self._is_native = kind in (*_WORD_TOKENIZERS, "keyword") and all(map(runs_in_tantivy, filters))
+        self._is_whole = self._is_native and kind == "keyword"
+        native = cast(list[NativeFilter], filters) if self._is_native else []
         #: The tantivy analyzer to register for fields that use this analyzer.
-        self.native: tantivy.TextAnalyzer = _build_native_analyzer(base, native if self.mode != "tokens" else [])
-        self._steps = [_as_token_filter(token_filter) for token_filter in filters] if self.mode == "tokens" else []
+        self.native = (
+            build_native_analyzer(tantivy.Tokenizer.raw(), native)
+            if self._is_whole
+            else build_native_analyzer(tantivy.Tokenizer.whitespace(), [DROP_FILLERS, *native])
+        )
 
-    def column_values(self, array: pa.Array) -> Sequence[Value | None]:
-        """Return the value to pass to tantivy for each row of a string column.
+    def _build_filters(self, definition: AnalyzerDefinition) -> list[ChainedFilter]:
+        """Build the token filters, analyzing the rules of each synonym filter with what comes before it."""
+        filters: list[ChainedFilter] = []
+        for_rules: list[ChainedFilter] = []
+        for name, settings in definition.token_filters:
+            made = build_token_filter(name, with_version(settings, definition.version))
+            if isinstance(made, SynonymRules):
+                leave_event_loop()
+                chain = FilterChain(for_rules)
+                with bounded_analysis(patience=ANALYSIS_BUILD_PATIENCE):
+                    analyzed = {entry: self._analyze_entry(entry, chain) for entry in made.list_entries()}
+                self.empty_synonyms += [entry for entry in analyzed if not analyzed[entry] and not made.is_lenient]
+                made = build_synonym_filter(made, analyzed)
+            filters.append(made)
+            if filter_kind(name, dict(settings)) not in SKIPPED_BY_SYNONYMS:
+                for_rules.append(made)
+        return filters
 
-        The value is None for NULL, and for a text whose analysis exceeds the limits.
+    def _analyze_entry(self, entry: str, chain: FilterChain) -> list[Reading]:
+        """Return the readings of an entry of a synonym rule, without the removed words at their ends."""
+        try:
+            readings = chain.list_readings(self._split_text(entry))
+        except AnalysisTooCostly:
+            return []
+        return [
+            tuple(reading[used[0] : used[-1] + 1])
+            for reading in readings
+            if (used := [at for at, terms in enumerate(reading) if terms])
+        ]
+
+    # --- indexing ----------------------------------------------------------------------------------------------------
+
+    def column_values(self, array: pa.Array) -> Iterable[Value | None]:
+        """Return the value to pass to tantivy for each row of a string column, and None for NULL.
+
+        The values may be made on demand, because those of a whole block could take a hundred times its memory.
         """
+        texts = self._prepare(array)
+        if self._is_native and self._has_column_tokenizer:
+            return texts
+        return (None if text is None else self._encode_row([text]) for text in texts)
+
+    def row_values(self, rows: Sequence[Sequence[str]]) -> Iterable[Value | None]:
+        """Return the value to pass to tantivy for each row's texts, and None for a row without any."""
+        return (self._encode_row(texts) if texts else None for texts in self._prepare_rows(rows))
+
+    def check(self, rows: Sequence[Sequence[str]]) -> Iterator[tuple[int, AnalysisTooCostly]]:
+        """Yield the number and the error of each row whose texts exceed the limits, and so could not be indexed.
+
+        This builds no tokens, and the index later finds the filtered words in the cache.
+        """
+        for row, texts in enumerate(self._prepare_rows(rows)):
+            try:
+                with bounded_analysis():
+                    for words in map(self._split_prepared, texts):
+                        if not self._is_native:
+                            self.chain.list_passages(words)
+            except AnalysisTooCostly as error:
+                yield row, error
+
+    def _prepare(self, array: pa.Array) -> list[Any]:
+        """Return the texts of a column. If the tokenizer can split it at once, only blanks separate their words."""
         if self._has_column_tokenizer:
             return separate_column_words(array, LOGS if self.splits_words else STANDARD)
-        make = self._bounded_value if self.may_be_costly else self._value
-        return [None if text is None else make(text) for text in array.to_pylist()]
+        return list(array.to_pylist())
 
-    def joined_value(self, texts: Sequence[str]) -> Value | None:
-        """Return the value to pass to tantivy for a row with several texts, separated by a position gap.
+    def _prepare_rows(self, rows: Sequence[Sequence[str]]) -> Iterator[list[str]]:
+        prepared = iter(self._prepare(pa.array([text for texts in rows for text in texts], pa.string())))
+        return (list(itertools.islice(prepared, len(texts))) for texts in rows)
 
-        If the analysis exceeds the limits, only the texts analyzed until then are included. The result is None only if
-        there is a single text and it exceeds them.
-        """
-        if len(texts) == 1:
-            return self._bounded_value(texts[0])
-        tokens: list[Token] = []
-        first = 0
-        with contextlib.suppress(AnalysisTooCostly), bounded_analysis(patience=ANALYSIS_BUILD_PATIENCE):
-            for text in texts:
-                found = self._tokens(text)
-                tokens.extend(Token(token.text, token.position + first) for token in found)
-                first += (found[-1].position + 1 if found else 0) + _POSITION_GAP
-        return _to_pre_tokenized(tokens)
+    def _split_prepared(self, text: str) -> list[str]:
+        if not self._has_column_tokenizer:
+            return self._split_text(text)
+        return text.split() if text.isascii() else list(filter(None, text.split(" ")))
 
-    def check(self, texts: Sequence[str]) -> None:
-        """Raise AnalysisTooCostly if analyzing a row's texts exceeds the limits, so that they could not be indexed."""
-        with bounded_analysis():
-            for text in texts:
-                if self.mode == "tokens":
-                    self._tokens(text)
-                elif self.mode == "words":
-                    self._words(text)
-                else:
-                    self._apply_char_filters(text)
-
-    def _bounded_value(self, text: str) -> Value | None:
-        """Return the value to pass to tantivy for a text, or None if its analysis exceeds the limits."""
+    def _encode_row(self, texts: Sequence[str]) -> Value | None:
+        """Return the value for the prepared texts of a row, or None if their analysis exceeds the limits."""
         try:
+            if not self.may_be_costly:
+                return self._encode_texts(texts)
             with bounded_analysis(patience=ANALYSIS_BUILD_PATIENCE):
-                return self._value(text)
+                return self._encode_texts(texts)
         except AnalysisTooCostly:
             return None
 
-    def _value(self, text: str) -> Value:
-        """Preprocess a text into the value to pass to tantivy, according to the analyzer's mode."""
-        match self.mode:
-            case "words":
-                return " ".join(self._words(text))
-            case "whole":
-                return _as_term(self._apply_char_filters(text))
-            case "tokens":
-                return _to_pre_tokenized(self._tokens(text))
+    def _encode_texts(self, texts: Sequence[str]) -> Value:
+        if self._is_whole and len(texts) == 1:
+            return _as_term(self._apply_char_filters(texts[0]))
+        if self._is_native and not self._is_whole:
+            return GAP.join(texts if self._has_column_tokenizer else map(" ".join, map(self._split_text, texts)))
+        passages: list[Reading] = []
+        for text in texts:
+            words = self._split_prepared(text)
+            passages += self.chain.list_passages(list(map(_as_term, words)) if self._is_whole else words)
+        return encode_tokens(passages) if self._is_whole else encode_passages(passages)
+
+    # --- single texts ------------------------------------------------------------------------------------------------
 
     def tokens(self, text: str) -> list[Token]:
         """Return the tokens of a text as they appear in the index. Raises AnalysisTooCostly."""
         with bounded_analysis():
-            return self._tokens(text)
+            return self.filter_words(self._split_text(text))
+
+    def filter_words(self, words: list[str]) -> list[Token]:
+        """Apply the token filters to the tokenizer's words."""
+        if not self._is_native or not words:
+            return to_tokens(*self.chain.list_passages(words))
+        value = _as_term(words[0]) if self._is_whole else " ".join(words)
+        return [Token(token.text, token.position) for token in self.native.pre_tokenize(value).tokens]
 
     def query_words(self, text: str) -> list[list[list[Token]]]:
-        """Return the readings of each word of a query. A reading with several positions is a phrase."""
-        return [[word] for word in self.group_by_word(text, self.tokens(text))]
+        """Return the readings of each word of a query. A reading with several positions is a phrase.
+
+        Words that a synonym rule replaces together, such as ``new york``, count as one. Raises AnalysisTooCostly.
+        """
+        if not self.chain.has_rewrites:
+            return [[word] for word in self.group_by_word(text, self.tokens(text))]
+        with bounded_analysis():
+            words = self._split_text(text)
+            ends = self._list_word_ends(text) if self.splits_words else [len(words)]
+            groups = (words[start:end] for start, end in itertools.pairwise([0, *ends]))
+            stretches = self.chain.list_stretches(groups, may_split=not self.splits_words)
+        found: list[list[list[Token]]] = []
+        for readings in stretches:
+            if len(readings) == 1 and not self.splits_words:
+                found += [[word] for word in self.group_by_word(text, to_tokens(readings[0]))]
+            elif phrases := _to_phrases(readings):
+                found.append(phrases)
+        return found
 
     def query_phrases(self, text: str) -> list[list[Token]]:
-        """Return the readings of a whole query as a phrase, or none if it has no tokens."""
-        return [tokens] if (tokens := self.tokens(text)) else []
+        """Return the readings of a whole query as a phrase, or none if it has no tokens. Raises AnalysisTooCostly."""
+        if not self.chain.has_rewrites:
+            return [tokens] if (tokens := self.tokens(text)) else []
+        with bounded_analysis():
+            return _to_phrases(self.chain.list_readings(self._split_text(text)))
 
     def group_by_word(self, text: str, tokens: Sequence[Token]) -> list[list[Token]]:
         """Group a query's tokens by the word that they were made of. Those at one position are alternatives."""
         if not self.splits_words:
             return [list(same) for _, same in itertools.groupby(tokens, key=lambda token: token.position)]
         with bounded_analysis():
-            ends = list(itertools.accumulate(count_log_tokens(self._apply_char_filters(text))))
+            ends = self._list_word_ends(text)
         return [
             list(same) for _, same in itertools.groupby(tokens, key=lambda token: bisect.bisect(ends, token.position))
         ]
 
-    def _tokens(self, text: str) -> list[Token]:
-        """Run the whole analyzer on the text, and return its tokens with their positions."""
-        return self.filter_words(self.split(self._apply_char_filters(text)))
+    def _list_word_ends(self, text: str) -> list[int]:
+        """Return the position after each word that the tokenizer ``logs`` splits into tokens."""
+        return list(itertools.accumulate(count_log_tokens(self._apply_char_filters(text))))
 
-    def filter_words(self, words: list[str]) -> list[Token]:
-        """Apply the token filters to the tokenizer's words. A token's position is the index of its first word."""
-        words = self._change_words(words)
-        if self.mode != "tokens":
-            value = " ".join(words) if self.mode == "words" else _as_term("".join(words))
-            if not value:
-                return []
-            return [Token(token.text, token.position) for token in self.native.pre_tokenize(value).tokens]
-        tokens = [Token(word, position) for position, word in enumerate(words)]
-        for step in self._steps:
-            tokens = step(tokens)
-        return tokens
-
-    def _words(self, text: str) -> list[str]:
-        """Apply the char filters and the tokenizer, then the filters that change one word at a time."""
-        return self._change_words(self.split(self._apply_char_filters(text)))
-
-    def _change_words(self, words: list[str]) -> list[str]:
-        for change in self._changes:
-            words = [change(word) for word in words]
-        return words
+    def _split_text(self, text: str) -> list[str]:
+        return self.split(self._apply_char_filters(text))
 
     def _apply_char_filters(self, text: str) -> str:
         for change in self.char_filters:
@@ -233,54 +269,5 @@ def get_analyzer(definition: AnalyzerDefinition) -> Analyzer:
     return Analyzer(definition)
 
 
-def _build_native_analyzer(base: tantivy.Tokenizer, filters: Sequence[NativeFilter]) -> tantivy.TextAnalyzer:
-    """Build a tantivy analyzer from a tokenizer and token filters."""
-    builder = tantivy.TextAnalyzerBuilder(base)
-    for token_filter in filters:
-        builder = builder.filter(_native_filter(token_filter))
-        if token_filter.kind == "stop" and token_filter.language and token_filter.words:
-            builder = builder.filter(tantivy.Filter.custom_stopword(list(token_filter.words)))
-    return builder.build()
-
-
-def _native_filter(token_filter: NativeFilter) -> tantivy.Filter:
-    """Return the tantivy filter for a filter definition."""
-    match token_filter.kind:
-        case "lowercase":
-            return tantivy.Filter.lowercase()
-        case "ascii_fold":
-            return tantivy.Filter.ascii_fold()
-        case "stemmer":
-            return tantivy.Filter.stemmer(token_filter.language)
-        case "stop":
-            if token_filter.language:
-                return tantivy.Filter.stopword(token_filter.language)
-            return tantivy.Filter.custom_stopword(list(token_filter.words))
-
-
-def _as_token_filter(token_filter: NativeFilter | TokenFilter) -> TokenFilter:
-    """Return a token filter as a Python function, wrapping it if it is one of tantivy's filters."""
-    if not isinstance(token_filter, NativeFilter):
-        return token_filter
-    change = _word_by_word(_build_native_analyzer(tantivy.Tokenizer.raw(), [token_filter]))
-
-    def apply(tokens: list[Token]) -> list[Token]:
-        return [Token(text, token.position) for token in tokens if (text := change(token.text)) is not None]
-
-    return apply
-
-
-def _word_by_word(native: tantivy.TextAnalyzer) -> Callable[[str], str | None]:
-    """Return a cached function that runs one word through a tantivy analyzer, returning None if the word is dropped."""
-
-    @functools.lru_cache(FILTERED_WORDS_CACHED_MAX)
-    def change(word: str) -> str | None:
-        found = native.analyze(word)
-        return found[0] if found else None
-
-    return change
-
-
-def _to_pre_tokenized(tokens: Sequence[Token]) -> tantivy.PreTokenizedString:
-    """Wrap tokens in a value that tantivy indexes without analyzing it. All character offsets are 0."""
-    return tantivy.PreTokenizedString("", [tantivy.Token(token.text, token.position, 0, 0) for token in tokens])
+def _to_phrases(readings: Sequence[Reading]) -> list[list[Token]]:
+    return [tokens for tokens in map(to_tokens, merge_readings(readings)) if tokens]

@@ -55,6 +55,37 @@ def boolean_setting(settings: Settings, name: str, default: bool) -> bool:
     return text.lower() == "true"
 
 
+def recent_flag(settings: Settings, name: str, default: bool) -> bool:
+    """Return a boolean setting that the first version ignores. That version accepted any value, so none is refused."""
+    if is_first_version(settings):
+        return default
+    return {"true": True, "false": False}.get(settings.get(name, "").lower(), default)
+
+
+def rules_setting(settings: Settings, name: str) -> dict[str, str]:
+    """Return a list of rules such as ``ph=>f`` as a dictionary. Raise BadRequest for a rule of another form."""
+    text = settings.get(name, "")
+    if is_first_version(settings):
+        return dict(_split_rule(rule, is_strict=True) for rule in split_list(text))
+    elements = parse_array(text)
+    if elements is None:
+        elements = split_list(text) if _is_rule_list(text) and text.lstrip().startswith(("[", '"', "'")) else [text]
+    lists = (split_list(part) if part.count("=>") > 1 and _is_rule_list(part) else [part] for part in elements if part)
+    return {unescape(left): unescape(right) for rules in lists for left, right in map(_split_rule, rules)}
+
+
+def _is_rule_list(text: str) -> bool:
+    """Return True if the commas of a text separate rules, unlike the one in ``,=>.``."""
+    return all("=>" in item[1:] for item in split_list(text))
+
+
+def _split_rule(rule: str, *, is_strict: bool = False) -> tuple[str, str]:
+    """Split a rule at its arrow. Unless ``is_strict``, what it replaces may be a blank or an arrow."""
+    if (at := rule.find("=>", 1)) < 0 or (is_strict and rule.lstrip().startswith("=>")):
+        raise BadRequest(f"Invalid Mapping Rule : [{rule}]")
+    return rule[:at].strip() or rule[0], rule[at + 2 :].strip()
+
+
 def list_setting(settings: Settings, name: str, default: str) -> list[str]:
     """Return the words or characters of a setting that was given as an array, or as a string with commas."""
     text = settings.get(name, default)

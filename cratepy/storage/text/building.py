@@ -16,7 +16,7 @@ from __future__ import annotations
 import json
 import logging
 import mmap
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, Final
@@ -24,7 +24,8 @@ from typing import Any, Final
 import msgspec
 import tantivy
 
-from cratepy.functions.analysis.index_analyzers import Value, get_analyzer
+from cratepy.functions.analysis.index_analyzers import get_analyzer
+from cratepy.functions.analysis.index_values import Value
 from cratepy.limits import MIB
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.resources.memory import LEDGER, Use
@@ -206,7 +207,7 @@ def _build(
     )
 
 
-def _add_rows(writer: Any, sources: Sequence[str], columns: Sequence[Sequence[Value | None]]) -> None:
+def _add_rows(writer: Any, sources: Sequence[str], columns: Sequence[Iterable[Value | None]]) -> None:
     """Add one tantivy document per row, including an empty one for a row without text."""
     make, add = tantivy.Document, writer.add_document
     if len(sources) == 1:

@@ -15,8 +15,8 @@ import pyarrow as pa
 
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.analyzers import find_analyzer, may_be_costly
-from cratepy.functions.analysis.budget import AnalysisTooCostly
-from cratepy.functions.analysis.index_analyzers import Analyzer, Value, get_analyzer
+from cratepy.functions.analysis.index_analyzers import Analyzer, get_analyzer
+from cratepy.functions.analysis.index_values import Value
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.support.records import dataclass
@@ -97,7 +97,7 @@ def _indexed_column(definition: TableDefinition, path: str) -> IndexedColumn | N
     return IndexedColumn(f"c{column.oid}", parts)
 
 
-def field_values(field: TextField, field_analyzer: Analyzer, block: HasColumns) -> Sequence[Value | None]:
+def field_values(field: TextField, field_analyzer: Analyzer, block: HasColumns) -> Iterable[Value | None]:
     """Return the value to index in a field for each row of a block, or None for a row without text."""
     arrays = [(column, block.column(column.source)) for column in field.columns]
     present = [(column, array) for column, array in arrays if array is not None]
@@ -105,8 +105,7 @@ def field_values(field: TextField, field_analyzer: Analyzer, block: HasColumns) 
         return [None] * block.row_count
     if len(present) == 1 and not present[0][0].path and present[0][1].type == pa.string():
         return field_analyzer.column_values(present[0][1])
-    rows = _texts_of_rows(present, block.row_count)
-    return [field_analyzer.joined_value(texts) if texts else None for texts in rows]
+    return field_analyzer.row_values(_texts_of_rows(present, block.row_count))
 
 
 def refused_rows(
@@ -119,12 +118,8 @@ def refused_rows(
     for field in costly_fields(definition):
         sources = {f"c{oid}": array for oid, array in columns.items()}
         present = [(column, sources[column.source]) for column in field.columns if column.source in sources]
-        made = get_analyzer(field.analyzer)
-        for row, texts in enumerate(_texts_of_rows(present, count)):
-            try:
-                made.check(texts)
-            except AnalysisTooCostly as error:
-                yield row, BadRequest(f"A text cannot be indexed by analyzer '{field.analyzer.name}': {error.message}")
+        for row, error in get_analyzer(field.analyzer).check(_texts_of_rows(present, count)):
+            yield row, BadRequest(f"A text cannot be indexed by analyzer '{field.analyzer.name}': {error.message}")
 
 
 def costly_fields(definition: TableDefinition) -> tuple[TextField, ...]:
@@ -165,4 +160,7 @@ def _texts(value: Any, depth: int = 0) -> Iterable[str]:
         yield value
     elif isinstance(value, list) and depth < _NESTING_MAX:
         for item in value:
-            yield from _texts(item, depth + 1)
+            if isinstance(item, str):
+                yield item
+            else:
+                yield from _texts(item, depth + 1)

@@ -1,0 +1,217 @@
+"""Applies the token filters of an analyzer to the words of a text.
+
+Most filters look at one word at a time, and most words of a text have occurred before. Neighbouring filters of that
+kind therefore share a cache, and a known word costs one lookup however many filters there are.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final, cast
+
+import tantivy
+
+from cratepy.functions.analysis.budget import collect_cached_terms, collect_within_budget
+from cratepy.functions.analysis.filter_kinds import (
+    NativeFilter,
+    PerTokenFilter,
+    RewritingFilter,
+    StackingFilter,
+    TokenFilter,
+)
+from cratepy.functions.analysis.readings import (
+    POSITION_GAP,
+    Reading,
+    Rewrite,
+    Terms,
+    list_passages,
+    rewrite_phrases,
+    rewrite_stretches,
+    to_reading,
+    to_tokens,
+)
+from cratepy.functions.analysis.tokenizers import Token
+from cratepy.limits import MIB
+
+#: The memory of one cache of filtered words, which is enough for 60,000 words and their stems.
+FILTERED_WORDS_BYTES_MAX: Final = 12 * MIB
+#: The memory of an entry of that cache with its word, and of each of its terms, without their characters.
+_ENTRY_BYTES: Final = 130
+_TERM_BYTES: Final = 60
+
+ChainedFilter = NativeFilter | TokenFilter | RewritingFilter
+_Step = Callable[[Reading], Reading] | RewritingFilter
+
+
+class FilterChain:
+    """The token filters of an analyzer. It is thread-safe, and its methods raise AnalysisTooCostly."""
+
+    def __init__(self, filters: Sequence[ChainedFilter]) -> None:
+        self._steps = list(_build_steps(filters))
+        #: True if a text may have several readings, or positions that are not the numbers of its words.
+        self.has_rewrites = any(isinstance(step, RewritingFilter) for step in self._steps)
+        self._start: Callable[[Sequence[str]], Reading] = lambda words: list(zip(words))
+        if self._steps and isinstance(self._steps[0], _WordCache):
+            self._start = self._steps[0]
+            del self._steps[0]
+
+    def list_passages(self, words: Sequence[str]) -> list[Reading]:
+        """Return the passages that an index holds of a text."""
+        passages = [self._start(words)]
+        for step in self._steps:
+            if isinstance(step, RewritingFilter):
+                passages = [made for passage in passages for made in list_passages(passage, step.find(passage))]
+            else:
+                passages = list(map(step, passages))
+        return passages
+
+    def trace_words(self, words: Sequence[str]) -> tuple[list[Token], dict[int, tuple[int, int]]]:
+        """Return the tokens of the passages, and the numbers of the first and last word behind each position."""
+        passages = [self._start(words)]
+        origins: list[Sequence[tuple[int, int]]] = [[(at, at) for at in range(len(words))]]
+        for step in self._steps:
+            pairs, passages, origins = zip(passages, origins, strict=True), [], []
+            for passage, sources in pairs:
+                if isinstance(step, RewritingFilter):
+                    rewrites = step.find(passage)
+                    passages += list_passages(passage, rewrites)
+                    origins += list_passages(sources, [_trace_rewrite(rewrite, sources) for rewrite in rewrites])
+                else:
+                    passages.append(step(passage))
+                    origins.append([*sources, *list(sources[-1:]) * (len(passages[-1]) - len(sources))])
+        firsts = itertools.accumulate((len(sources) + POSITION_GAP for sources in origins), initial=0)
+        return to_tokens(*passages), dict(itertools.chain.from_iterable(map(enumerate, origins, firsts)))
+
+    def list_readings(self, words: Sequence[str]) -> list[Reading]:
+        """Return the readings of a whole phrase."""
+        readings = [self._start(words)]
+        for step in self._steps:
+            readings = (
+                rewrite_phrases(readings, step.find) if isinstance(step, RewritingFilter) else list(map(step, readings))
+            )
+        return readings
+
+    def list_stretches(self, groups: Iterable[Sequence[str]], *, may_split: bool) -> list[Sequence[Reading]]:
+        """Return the readings of each stretch of a query. Each group of words starts as one stretch."""
+        stretches: list[Sequence[Reading]] = [[self._start(words)] for words in groups]
+        for step in self._steps:
+            if isinstance(step, RewritingFilter):
+                stretches = rewrite_stretches(stretches, step.find, may_split=may_split)
+            else:
+                stretches = [list(map(step, readings)) for readings in stretches]
+        return stretches
+
+
+def _trace_rewrite(rewrite: Rewrite, origins: Sequence[tuple[int, int]]) -> Rewrite:
+    """Return a rewrite of the same shape that holds the origins of its positions instead of their terms."""
+    replaced = origins[rewrite.start : rewrite.end]
+    whole = replaced[0][0], replaced[-1][1]
+    readings = [replaced if len(reading) == len(replaced) else [whole] * len(reading) for reading in rewrite.readings]
+    return rewrite._replace(readings=readings)
+
+
+class _WordCache(dict[str | Terms, Terms]):
+    """Applies filters to a word, or to the terms of one position, and remembers the result until it is full.
+
+    A change returns "" to remove a term. ``expand`` comes last, so that the result tells what to charge to the budget.
+    """
+
+    def __init__(self, changes: Sequence[Callable[[str], str]], expand: Callable[[str], Iterable[str]] | None) -> None:
+        self._changes = changes
+        self._expand = expand
+        self._bytes = 0
+
+    def __call__(self, words: Iterable[str | Terms]) -> Reading:
+        found = map(self.__getitem__, words)
+        return list(found) if self._expand is None else collect_cached_terms(found)
+
+    def __missing__(self, key: str | Terms) -> Terms:
+        terms: Terms
+        if isinstance(key, str):
+            word = key
+            for change in self._changes:
+                if not (word := change(word)):
+                    terms = ()
+                    break
+            else:
+                terms = (word,) if self._expand is None else tuple(collect_within_budget(self._expand(word), len))
+        else:
+            terms = tuple(itertools.chain.from_iterable(self(key)))
+        self[key] = terms
+        self._bytes += _ENTRY_BYTES + len(key) + _TERM_BYTES * len(terms) + len("".join(terms))
+        if self._bytes > FILTERED_WORDS_BYTES_MAX:
+            self._bytes = 0
+            self.clear()
+        return terms
+
+
+def _build_steps(filters: Sequence[ChainedFilter]) -> Iterator[_Step]:
+    """Turn filters into steps, with one cache for each run of those that look at one word at a time."""
+    changes: list[Callable[[str], str]] = []
+    for token_filter in _wrap_native_filters(filters):
+        if isinstance(token_filter, PerTokenFilter):
+            changes.append(token_filter.change)
+            continue
+        if isinstance(token_filter, StackingFilter):
+            yield _WordCache(changes, token_filter.expand)
+        else:
+            if changes:
+                yield _WordCache(changes, None)
+            yield token_filter if isinstance(token_filter, RewritingFilter) else functools.partial(_apply, token_filter)
+        changes = []
+    if changes:
+        yield _WordCache(changes, None)
+
+
+def _apply(token_filter: TokenFilter, reading: Reading) -> Reading:
+    return to_reading(token_filter(to_tokens(reading)), len(reading))
+
+
+def _wrap_native_filters(filters: Sequence[ChainedFilter]) -> Iterator[TokenFilter | RewritingFilter]:
+    """Replace each run of tantivy's filters with one Python filter."""
+    for is_native, run in itertools.groupby(filters, key=runs_in_tantivy):
+        if is_native:
+            yield PerTokenFilter(_call_native(cast(list[NativeFilter], list(run))))
+        else:
+            yield from (_keep_original(other) if isinstance(other, NativeFilter) else other for other in run)
+
+
+def _call_native(filters: Sequence[NativeFilter]) -> Callable[[str], str]:
+    analyze = build_native_analyzer(tantivy.Tokenizer.raw(), filters).analyze
+    return lambda word: "".join(analyze(word))
+
+
+def _keep_original(token_filter: NativeFilter) -> StackingFilter:
+    change = _call_native([token_filter])
+    return StackingFilter(lambda word: dict.fromkeys((change(word), word)))
+
+
+def runs_in_tantivy(token_filter: ChainedFilter) -> bool:
+    return isinstance(token_filter, NativeFilter) and not token_filter.keeps_original
+
+
+def build_native_analyzer(base: tantivy.Tokenizer, filters: Sequence[NativeFilter]) -> tantivy.TextAnalyzer:
+    """Build a tantivy analyzer from a tokenizer and token filters."""
+    builder = tantivy.TextAnalyzerBuilder(base)
+    for token_filter in filters:
+        builder = builder.filter(_native_filter(token_filter))
+        if token_filter.kind == "stop" and token_filter.language and token_filter.words:
+            builder = builder.filter(tantivy.Filter.custom_stopword(list(token_filter.words)))
+    return builder.build()
+
+
+def _native_filter(token_filter: NativeFilter) -> tantivy.Filter:
+    """Return the tantivy filter for a filter definition."""
+    match token_filter.kind:
+        case "lowercase":
+            return tantivy.Filter.lowercase()
+        case "ascii_fold":
+            return tantivy.Filter.ascii_fold()
+        case "stemmer":
+            return tantivy.Filter.stemmer(token_filter.language)
+        case "stop":
+            if token_filter.language:
+                return tantivy.Filter.stopword(token_filter.language)
+            return tantivy.Filter.custom_stopword(list(token_filter.words))

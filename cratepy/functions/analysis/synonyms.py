@@ -1,0 +1,161 @@
+"""Implements the ``synonym`` filter, with rules in Solr's or WordNet's format.
+
+``tv, television set`` makes its entries equivalent, and ``telly, tv => television`` replaces those on the left. Each
+entry is analyzed by the tokenizer and the filters before this one, so ``Trousers`` also works after a stemmer. As in
+Lucene, the longest entry that starts at a word wins, and what a rule has put in is not rewritten again.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final
+
+from cratepy.errors import BadRequest
+from cratepy.functions.analysis.budget import charge_tokens
+from cratepy.functions.analysis.filter_kinds import WORDS_MAX, RewritingFilter, StackingFilter
+from cratepy.functions.analysis.readings import Reading, Rewrite, Terms, charge_rewrite, merge_readings
+from cratepy.functions.analysis.settings import Settings, boolean_setting, parse_array, recent_flag, unescape
+from cratepy.support.records import dataclass
+
+#: The total expansions of a synonym filter. A thousand mutual synonyms are a million expansions.
+SYNONYMS_MAX: Final = 1_000_000
+
+_RULE_END: Final = re.compile(r"(?<!\\);|\n")
+_ARROW: Final = re.compile(r"(?<!\\)=>")
+_COMMA: Final = re.compile(r"(?<!\\),")
+_ESCAPED_MARK: Final = re.compile(r"\\([,;=#])")
+_WORDNET: Final = re.compile(r"s\((\d+),\d+,'(.*)',")
+#: Stands in an entry for the position of a removed stop word, as in ``bank of america``.
+_REMOVED: Final = ""
+
+
+@dataclass(frozen=True, slots=True)
+class SynonymRules:
+    """The rules of a filter as they were written. Only the analyzer can turn them into a filter."""
+
+    #: The entries that replace each entry.
+    targets: Mapping[str, Mapping[str, None]]
+    ignores_case: bool
+    #: True if the user wants no notice of entries that have no tokens.
+    is_lenient: bool
+
+    def list_entries(self) -> list[str]:
+        entries = dict.fromkeys(self.targets)
+        for targets in self.targets.values():
+            entries.update(targets)
+        return list(entries)
+
+
+def parse_synonyms(settings: Settings) -> SynonymRules:
+    """Parse the settings of a synonym filter. Raise BadRequest if it has too many rules."""
+    ignores_case, expands = boolean_setting(settings, "ignore_case", False), recent_flag(settings, "expand", True)
+    table: dict[str, dict[str, None]] = {}
+    count = 0
+    for entries, replacements in _parse_rules(settings):
+        targets = dict.fromkeys((entries if expands else entries[:1]) if replacements is None else replacements)
+        for entry in entries:
+            known = table.setdefault(entry, {})
+            count -= len(known)
+            known.update(targets)
+            count += len(known)
+            check_synonym_count(len(table), count)
+    return SynonymRules(table, ignores_case, recent_flag(settings, "lenient", False))
+
+
+def check_synonym_count(words: int, expansions: int) -> None:
+    if words > WORDS_MAX or expansions > SYNONYMS_MAX:
+        raise BadRequest(f"synonyms of more than {WORDS_MAX} words, or more than {SYNONYMS_MAX} in all")
+
+
+def _parse_rules(settings: Settings) -> Iterator[tuple[list[str], list[str] | None]]:
+    """Yield the entries on the left of each rule, and those on the right if it has an arrow."""
+    text = settings.get("synonyms", "")
+    is_wordnet = settings.get("format", "").lower() == "wordnet"
+    meanings: dict[str, list[str]] = {}
+    for line in _RULE_END.split("\n".join(parse_array(text) or [text.strip("[]\"'")])):
+        if is_wordnet and (found := _WORDNET.match(line.strip())):
+            meanings.setdefault(found[1], []).append(found[2].replace("''", "'"))
+        elif not line.lstrip().startswith("# "):
+            left, *right = map(_parse_entries, _ARROW.split(line, maxsplit=1))
+            yield left, right[0] if right else None
+    for entries in meanings.values():
+        yield entries, None
+
+
+def _parse_entries(text: str) -> list[str]:
+    return [unescape(_ESCAPED_MARK.sub(r"\1", entry.strip())) for entry in _COMMA.split(text) if entry.strip()]
+
+
+class _Node:
+    """A node of the trie of entries. ``targets`` is None unless an entry ends here."""
+
+    __slots__ = ("children", "keeps_original", "targets")
+
+    def __init__(self) -> None:
+        self.children: dict[str, _Node] = {}
+        self.targets: list[Reading] | None = None
+        self.keeps_original = False
+
+
+def build_synonym_filter(
+    rules: SynonymRules, analyzed: Mapping[str, Sequence[Reading]]
+) -> StackingFilter | RewritingFilter:
+    """Build the filter, given the readings of each entry. An entry without any is left out."""
+    fold: Callable[[str], str] = str.lower if rules.ignores_case else str
+    root = _Node()
+    for entry, written in rules.targets.items():
+        targets = [reading for target in written for reading in analyzed[target]]
+        for reading in analyzed[entry] if targets or not written else ():
+            node = root
+            for terms in reading:
+                node = node.children.setdefault(fold(terms[0]) if terms else _REMOVED, _Node())
+            node.targets = [*(node.targets or ()), *targets]
+            node.keeps_original |= reading in targets
+    trie = _Trie(root, fold)
+    if all(len(reading) == 1 for readings in analyzed.values() for reading in readings):
+        return StackingFilter(trie.replace_term)
+    return RewritingFilter(trie.find_rewrites)
+
+
+@dataclass(frozen=True, slots=True)
+class _Trie:
+    """Finds the entries of the rules in a text."""
+
+    root: _Node
+    fold: Callable[[str], str]
+
+    def replace_term(self, term: str) -> Terms:
+        """Return what replaces a term, if no entry has several words."""
+        found = self._match([(term,)], 0) if self.fold(term) in self.root.children else None
+        return (term,) if found is None else found.readings[0][0]
+
+    def find_rewrites(self, reading: Reading) -> list[Rewrite]:
+        firsts, fold = self.root.children, self.fold
+        rewrites: list[Rewrite] = []
+        for start in [at for at, terms in enumerate(reading) for term in terms if fold(term) in firsts]:
+            if (not rewrites or start >= rewrites[-1].end) and (found := self._match(reading, start)):
+                rewrites.append(charge_rewrite(found))
+        return rewrites
+
+    def _match(self, reading: Reading, start: int) -> Rewrite | None:
+        """Return the rewrite for the longest entries that start at a position, or None if none does."""
+        nodes, at, end = [self.root], start, start
+        longest: list[_Node] = []
+        while nodes and at < len(reading):
+            keys = dict.fromkeys(map(self.fold, reading[at] or (_REMOVED,)))
+            nodes = [node.children[key] for node in nodes for key in keys if key in node.children]
+            at += 1
+            if complete := [node for node in nodes if node.targets is not None]:
+                longest, end = complete, at
+        charge_tokens(at - start - 1, 0)  # A long entry that almost matches at every word would take quadratic time.
+        if not longest:
+            return None
+        kept: list[Reading] = []
+        if any(node.keeps_original for node in longest):
+            kept = [reading[start:end]]
+        elif end == start + 1:
+            others = tuple(term for term in reading[start] if self.root.children.get(self.fold(term)) not in longest)
+            kept = [[others]] if others else []
+        targets = [target for node in longest for target in node.targets or ()]
+        return Rewrite(start, end, merge_readings([*kept, *targets]) or [[()]])
