@@ -70,6 +70,7 @@ from cratepy.storage.summary.summary_file import CopySummary
 from cratepy.storage.text.buffered_words import find_rows, has_searchable_lines, plan_word_test
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.matches import Matches
+from cratepy.storage.text.row_search import RowSearch
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.text.top_k import ShortSearch
 from cratepy.storage.tombstones import read_tombstones
@@ -490,6 +491,11 @@ class Shard:
                     matches.add_range(live, find_rows(block, test))
                 return matches
         return self._search_indexed(ShardText.matches, request)
+
+    def open_search(self, request: SearchRequest) -> RowSearch:
+        """Prepare full-text queries for a caller that chooses the rows itself. Raises the errors of :meth:`search`."""
+        self.prepare_for_search()
+        return self._search_indexed(ShardText.open_search, request)
 
     def blocks_of(self, matches: Matches, choose: ChooseBlocks | None = None) -> list[LiveBlock]:
         """Return the live blocks of the segments that ``matches`` was computed on: all, or those that are chosen."""

@@ -2,6 +2,6 @@
 
 Start with `sources.py`, which turns the leaves of a fragment into engine inputs, and `reduction.py`, which removes
 blocks and rows from those inputs before the fragment runs. `key_reads.py`, `table_counts.py`, `top_k.py` and
-`inline_searches.py` answer simple queries without the engine. `index_scans.py` and `nearest.py` use the full-text and
+`inline_searches.py` answer simple queries without the engine. `index_scans.py` and `searches` use the full-text and
 vector indexes.
 """

@@ -276,7 +276,7 @@ def read_all(blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
         return [block.read() for block in blocks]
     spend_work(len(first.columns) * (_ARRAY_NS + _PICK_NS * len(blocks) + _VALUE_NS * rows))
     if not 0 < rows <= limits.LEADING_ROWS_MAX or len(first.columns) < _WHOLE_ROW_COLUMNS_MIN:
-        return [batch_of(first.schema, [_read_column(blocks, column, rows) for column in first.columns], rows)]
+        return [batch_of(first.schema, [read_column(blocks, column, rows) for column in first.columns], rows)]
     groups = groupby((block for block in blocks if block.row_count), _find_buffer)
     batches = [_read_whole_rows(list(alike)) for _, alike in groups]
     return batches if len(batches) == 1 else [pa.concat_batches(batches)]
@@ -304,12 +304,12 @@ def _read_whole_rows(blocks: Sequence[BlockRows]) -> pa.RecordBatch:
         taken = stored.take((column.source for column in first.columns), np.concatenate(numbers))
     arrays = []
     for column, kind in zip(first.columns, first.schema.types, strict=True):
-        array = taken[column.source] if column.source in taken else _read_column(blocks, column, count)
+        array = taken[column.source] if column.source in taken else read_column(blocks, column, count)
         arrays.append(array if array.type == kind else cast_stored_column(array, kind))
     return batch_of(first.schema, arrays, count)
 
 
-def _read_column(blocks: Sequence[BlockRows], column: ScanColumn, rows: int) -> pa.Array:
+def read_column(blocks: Sequence[BlockRows], column: ScanColumn, rows: int) -> pa.Array:
     """Read one column of the selected rows of some blocks into one array."""
     source, kind = column.source, arrow_type(column.type)
     if not source.startswith("_"):

@@ -10,7 +10,8 @@ A table is read in one of these ways::
     WHERE host = 'a'                        the indexes choose rows of blocks (:mod:`block_scan`)
     WHERE MATCH (msg, 'full')               the shards are searched first, and their matches are one of those indexes
     SELECT count(*) … WHERE MATCH (…)       the number of matches is enough
-    SELECT _score …, or knn_match(…)        each shard returns whole rows (:mod:`index_scans`, :mod:`nearest`)
+    … ORDER BY _score DESC LIMIT 10         without a filter, each shard returns its best rows (:mod:`index_scans`)
+    SELECT _score …, or knn_match(…)        all conditions narrow one selection of rows (:mod:`searches`)
 """
 
 from __future__ import annotations
@@ -30,22 +31,21 @@ from cratepy.execution.engine.wide_results import is_wide_result
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.scan.block_rows import BlockRows, column_widened_error, read_all, row_count
 from cratepy.execution.scan.block_scan import BlockScan, choose_shards_to_search, narrow_blocks
-from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
+from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader, takes_one_request
 from cratepy.execution.scan.indexes.interface import ScanRequest
 from cratepy.execution.scan.indexes.text_index import defer_search
 from cratepy.execution.scan.lookups.few_rows import look_up_rows
 from cratepy.execution.scan.materialized_rows import MaterializedRows
-from cratepy.execution.scan.nearest import build_knn_reader
 from cratepy.execution.scan.programs import ScanProgram, bind_fragment
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.scan.reduction import choose_blocks, keep_leading_rows
 from cratepy.execution.scan.searched_copies import choose_searched_copies
+from cratepy.execution.scan.searches.reading import read_first_matches, read_search
 from cratepy.execution.system.name_filters import NameFilter
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.catalog.rollups import shard_key
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import (
-    NEAREST,
     Limit,
     MaterializedScan,
     OutputColumn,
@@ -60,6 +60,8 @@ from cratepy.model.plan.walk import referenced_column_ids
 from cratepy.model.settings.access_paths import AccessPath, is_closed, pays
 from cratepy.resources import bulk
 from cratepy.resources.work_budget import leave_event_loop, spend_work
+from cratepy.storage.text.buffered_words import plan_word_test
+from cratepy.storage.text.row_search import FEW_HITS
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_type
 
@@ -185,18 +187,17 @@ def _read_by_index(
 ) -> FragmentInput | None:
     """Return the input of a scan whose rows a text or vector index finds, or None if no shard would use one."""
     scan = program.plan
+    if not takes_one_request(scan):
+        return read_search(program, shards, context, engine)
     ranges = column_ranges(scan, context)
-    if any(match.kind == NEAREST for match in scan.matches):
-        reader = build_knn_reader(scan, context, ranges, engine)
-    else:
-        reader = build_scan_reader(scan, context, ranges)
+    reader = build_scan_reader(scan, context, ranges)
     # With a filter, only the engine can decide how many rows are enough.
     limit = scan.limit if scan.filter is None else None
     request = reader.match_request
     if request is None:
         if all(map(reader.bypasses_index, shards)):
             return None  # The index knows `level = 'info'`, but in every shard too many rows have that value.
-        # For `SELECT _score … WHERE MATCH (…)`, the shards return whole rows.
+        # For the top rows by score, and from an exact index, the shards return whole rows.
         return _count_input(scan, _read_shards(scan, reader, shards, limit), context)
 
     # `SELECT msg … WHERE MATCH (…)` needs only to know which rows match.
@@ -209,6 +210,11 @@ def _read_by_index(
         return _count_input(scan, batches, context)
     if not shards:
         return FragmentInput(output_columns(scan), [[]])
+    # A repeated search finds its hits in the cache, and one of logs also finds rows that no index has yet.
+    is_new = match_count > FEW_HITS and not any(of_shard.is_repeated for of_shard in matches)
+    if is_new and not program.is_aggregated and plan_word_test(request.queries, shards[0].definition) is None:
+        if (first := read_first_matches(ScanRequest(program, context), shards, matches, engine)) is not None:
+            return first
     searched = BlockScan(ScanRequest(program, context, text_matches=matches), shards, has_peers=has_peers)
     return _read_matches(searched, match_count)
 

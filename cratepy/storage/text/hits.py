@@ -1,7 +1,8 @@
 """Runs a tantivy query and returns the matching rows: all of them, with or without scores, or the top k.
 
 tantivy returns hits only as Python tuples, at 0.2 to 0.4 µs each. If most rows match a query, the non-matching rows are
-fetched instead.
+fetched instead. tantivy takes no set of rows to search among, but it does take ranges of ``TIE_FIELD``, so a few wanted
+rows are *covered* with ranges.
 
 A *group* is the segments that share one tantivy searcher, and an *ordinal* is a segment's index in ``segments``. So
 ``matching_rows`` returns ``{2: [0, 7]}`` if rows 0 and 7 of the third segment match.
@@ -22,6 +23,10 @@ from cratepy.storage.text.view import SearchableGroup
 from cratepy.support.records import dataclass
 
 _ASCENDING: Final = tantivy.Order.Asc
+#: A range reads ``TIE_FIELD`` of its whole segment, and this many rows of that cost as much as listing one hit.
+SCANNED_ROWS_PER_HIT: Final = 400
+#: Setting up a range costs as much as listing this many hits.
+_RANGE_HITS: Final = 24
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,16 +50,23 @@ def hit_count(group: SearchableGroup, query: Any) -> int:
 
 
 def matching_rows(
-    group: SearchableGroup, segments: Sequence[LiveSegment], query: Any, count: int | None = None
+    group: SearchableGroup,
+    segments: Sequence[LiveSegment],
+    query: Any,
+    count: int | None = None,
+    wanted: Sequence[np.ndarray] | None = None,
 ) -> dict[int, np.ndarray]:
     """Return the matching live rows by segment ordinal, omitting segments without any.
 
-    Pass ``count`` if :func:`hit_count` is known.
+    Pass ``count`` if :func:`hit_count` is known. ``wanted`` has rows of each segment, and lets others be left out.
     """
     count = hit_count(group, query) if count is None else count
     if not count:
         return {}
     documents = group.documents
+    listed = min(count, documents - count) if group.honours_deletes else count
+    if (covered := _cover(group, query, wanted, hits=count, budget=listed)) is not None:
+        return _drop_deleted(group, segments, _hit_rows(group, covered, count))
     if count * 2 <= documents or not group.honours_deletes:
         return _drop_deleted(group, segments, _hit_rows(group, query, count))
     others: dict[int, np.ndarray] = {}
@@ -99,11 +111,22 @@ def rows_within(
     return np.delete(np.arange(end - start), found) if is_common else found
 
 
-def scored_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: Any) -> dict[int, Hits]:
-    """Return the matching live rows and their scores by segment ordinal, omitting segments without any."""
-    count = hit_count(group, query)
+def scored_rows(
+    group: SearchableGroup,
+    segments: Sequence[LiveSegment],
+    query: Any,
+    count: int | None = None,
+    wanted: Sequence[np.ndarray] | None = None,
+) -> dict[int, Hits]:
+    """Return the matching live rows and their scores by segment ordinal, omitting segments without any.
+
+    With a ``count``, only that many of the best hits are returned. ``wanted`` is as in :func:`matching_rows`, and needs
+    the count of all hits.
+    """
+    count = hit_count(group, query) if count is None else count
     if not count:
         return {}
+    query = _cover(group, query, wanted, hits=count, budget=count) or query
     hits = group.searcher.search(query, limit=count, count=False).hits
     scores = np.fromiter((hit[0] for hit in hits), dtype=np.float32, count=len(hits))
     segment_indexes, rows = _hit_addresses(group, hits)
@@ -133,6 +156,40 @@ def top_k_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: A
     if not group.honours_deletes:
         best = [hit for hit in best if not segments[hit[1]].is_dead(hit[2])][:limit]
     return best
+
+
+def count_cover_cost(rows: np.ndarray, segment_rows: int, hit_share: float = 1.0) -> float:
+    """Return the cost of listing the hits in ranges that cover some rows of a segment, as a number of hits."""
+    range_cost = _count_range_cost(segment_rows)
+    return range_cost + float(np.minimum(np.diff(rows) * hit_share, range_cost).sum())
+
+
+def _count_range_cost(segment_rows: int) -> float:
+    return _RANGE_HITS + segment_rows / SCANNED_ROWS_PER_HIT
+
+
+def _cover(group: SearchableGroup, query: Any, wanted: Sequence[np.ndarray] | None, *, hits: int, budget: int) -> Any:
+    """Return a query with the same scores that skips the large gaps between the wanted rows.
+
+    Return None if that is not clearly cheaper than listing ``budget`` hits.
+    """
+    if wanted is None or not group.tie_bases:
+        return None
+    hit_share, cost, ranges = hits / group.documents, 0.0, list[tuple[int, int]]()
+    for ordinal, base, segment_rows in zip(group.ordinals, group.tie_bases, group.rows, strict=True):
+        if len(ties := wanted[ordinal] + base):
+            cost += count_cover_cost(ties, segment_rows, hit_share)
+            gaps = np.flatnonzero(np.diff(ties) * hit_share > _count_range_cost(segment_rows))
+            ranges += zip([int(ties[0]), *ties[gaps + 1].tolist()], [*ties[gaps].tolist(), int(ties[-1])], strict=True)
+    if cost > 0.75 * budget:
+        return None
+    make, occur = tantivy.Query, tantivy.Occur
+    within = [
+        (occur.Should, make.range_query(group.schema, TIE_FIELD, tantivy.FieldType.Integer, *ends)) for ends in ranges
+    ]
+    return make.boolean_query(
+        [(occur.Must, query), (occur.Must, make.const_score_query(make.boolean_query(within), 0.0))]
+    )
 
 
 def _hit_rows(group: SearchableGroup, query: Any, count: int) -> dict[int, np.ndarray]:

@@ -48,6 +48,8 @@ class Matches:
         self._masks: dict[int, np.ndarray] = {}
         #: The number of matching live rows.
         self.count = 0
+        #: True if these segments were recently searched for the same, so that the cache is likely to pay.
+        self.is_repeated = False
         self._key = None if queries is None else msgspec.msgpack.encode(queries)
         self._has_pattern = any(map(has_pattern, queries or ()))
         self._ordinals = {id(live): ordinal for ordinal, live in enumerate(segments)}
@@ -88,6 +90,7 @@ class Matches:
         """Return the number of hits. Counting those of a common word takes longer than finding its newest rows."""
         if (key := self._key) is None:
             return hit_count(group, query)
+        self.is_repeated = group.hit_counts.peek(key) is not None
         return group.hit_counts.get_or_build(key, lambda: (hit_count(group, query), 1 + len(key) // _ENTRY_BYTES))
 
     def positions(self, block: LiveBlock) -> np.ndarray | None:

@@ -24,6 +24,7 @@ from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.hits import BestHit, Hits, matching_rows, scored_rows, top_k_rows
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.queries import EVERYTHING, NOTHING, Always, BuiltQuery, QueryBuilder, is_self_contained
+from cratepy.storage.text.row_search import GroupQueries, RowSearch
 from cratepy.storage.text.top_k import SCORE
 from cratepy.storage.text.view import SearchableGroup, TextView
 from cratepy.support.records import dataclass
@@ -54,6 +55,11 @@ def search_segments(
 def find_matches(view: TextView, builders: QueryBuilders, request: SearchRequest, layout: Layout) -> Matches:
     """Return the rows that match all required queries of the request, without scores or columns."""
     return _Search(view, builders, request, layout).matches()
+
+
+def open_search(view: TextView, builders: QueryBuilders, request: SearchRequest, layout: Layout) -> RowSearch:
+    """Build the request's queries for a caller that asks about rows of its own choice."""
+    return RowSearch(view.segments, _Search(view, builders, request, layout).list_queries(), layout)
 
 
 def top_k_values(
@@ -117,6 +123,22 @@ class _Search:
             for group, builder in builders
         ]
         self._fetcher = ColumnFetcher(view.segments, layout)
+
+    def list_queries(self) -> list[GroupQueries]:
+        parts = []
+        for part in self._groups:
+            required, (ranking, constant) = self._required_query(part)[0], self._score_query(part)
+            parts.append(
+                GroupQueries(
+                    group=part.group,
+                    ordinals=part.ordinals,
+                    each=part.built,
+                    required=required,
+                    ranking=ranking,
+                    constant=constant,
+                )
+            )
+        return parts
 
     # --- top-k rows ---
 

@@ -32,9 +32,17 @@ from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.formats import FieldMeta
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.queries import UNKNOWN_COST
+from cratepy.storage.text.row_search import RowSearch
 from cratepy.storage.text.scratch import build_directory, remove_left_overs
 from cratepy.storage.text.scratch_segments import extend_view
-from cratepy.storage.text.searching import QueryBuilders, find_matches, query_builders, search_segments, top_k_values
+from cratepy.storage.text.searching import (
+    QueryBuilders,
+    find_matches,
+    open_search,
+    query_builders,
+    search_segments,
+    top_k_values,
+)
 from cratepy.storage.text.top_k import CorruptionHandler, ShortSearch, read_hit_values, top_k_hits, top_k_query
 from cratepy.storage.text.view import TextView, ViewMaker, has_text_index, read_text_meta
 
@@ -192,6 +200,12 @@ class ShardText:
         view = self._view_of(segments)
         with translating_errors("the search failed"):
             return find_matches(view, self._query_builders(view, layout), request, layout)
+
+    def open_search(self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout) -> RowSearch:
+        """Build the request's queries for the given segments. Raises the same errors as ``search``."""
+        view = self._view_of(segments)
+        with translating_errors("the search failed"):
+            return open_search(view, self._query_builders(view, layout), request, layout)
 
     def search_top_k(
         self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout

@@ -58,9 +58,6 @@ class BruteShard:
         for source in sources:
             if source == "_score":
                 arrays[source] = pa.array([_score(queries, text) for _, text in rows], pa.float32())
-            elif source.startswith("_match_"):
-                query = queries[int(source.removeprefix("_match_"))]
-                arrays[source] = pa.array([_hits(query, text) > 0 for _, text in rows], pa.bool_())
             else:
                 arrays[source] = pa.array([number if source == "c1" else text for number, text in rows])
         if not arrays:
@@ -133,11 +130,6 @@ def test_a_required_match_is_always_true_and_needs_no_column() -> None:
     assert shard.requests[0].sources == ()
 
 
-def test_match_flags_keep_their_columns_when_required_matches_are_reordered() -> None:
-    query = scan(ID, flag(0), flag(2), matches=(word(0, "b"), word(1, "a", is_required=True), word(2, "c")))
-    assert rows(query, BruteShard(*SHARD)) == [(0, False, False), (1, True, False), (4, True, False)]
-
-
 def test_the_query_string_may_be_a_parameter_but_not_null() -> None:
     query = scan(ID, matches=(word(0, Parameter(0, TEXT), is_required=True),))
     assert rows(query, BruteShard(*SHARD), "d") == [(5,)]
@@ -152,88 +144,6 @@ def test_a_top_k_scan_requests_only_k_rows() -> None:
     assert [request.limit for request in shard.requests if request] == [2]
     for unusual in (None, 0, -1, limits.BEST_ROWS_MAX + 1):
         assert len(rows(query, shard, unusual)) == 3
-
-
-def test_with_ties_returns_all_rows_that_score_like_the_last() -> None:
-    texts = ["a a a"] * 3 + ["a a"] * 500 + ["a"] * 2_000
-    query = scan(
-        ID, SCORE, matches=(word(0, "a", is_required=True),), best=TopKLimit(count=Literal(5, BIGINT), with_ties=True)
-    )
-    found = rows(query, BruteShard(*texts))
-    assert {number for number, _ in found} >= set(range(503))
-    assert len(found) < 2_503
-    assert len(rows(query, BruteShard(*["a"] * 20_000))) == 20_000
-    assert len(rows(query, BruteShard(*["a"] * 20))) == 20
-
-
-def kept(query: Scan, shard: BruteShard) -> list[object]:
-    """Return the ids of the rows that have at least one match flag set."""
-    return [row[0] for row in rows(query, shard) if any(row[1:])]
-
-
-@pytest.mark.parametrize("best", [None, TopKLimit(count=Literal(10, BIGINT))])
-def test_an_or_of_matches_returns_each_row_once(best: TopKLimit | None) -> None:
-    sources = ("_match_0", "_match_1", "_match_2")
-    query = scan(
-        ID,
-        *(flag(i) for i in range(3)),
-        matches=(word(0, "a"), word(1, "b"), word(2, "c")),
-        any_of=sources,
-        best=best,
-    )
-    shard = BruteShard(*SHARD)
-    assert sorted(map(str, kept(query, shard))) == ["0", "1", "2", "3", "4"]
-    assert all(request is not None and request.required == 1 for request in shard.requests)
-
-
-def test_the_top_k_of_an_or_of_matches_is_among_the_top_k_of_each_match() -> None:
-    query = scan(
-        ID,
-        flag(0),
-        flag(1),
-        matches=(word(0, "a"), word(1, "b")),
-        any_of=("_match_0", "_match_1"),
-        best=TopKLimit(count=Literal(2, BIGINT)),
-    )
-    assert {4, 6} <= set(kept(query, BruteShard(*SHARD, "a b b")))
-
-
-MANY = [f"a{' a' * (i % 7)} {'x' if i % 3 == 0 else 'y'}" for i in range(6_000)]
-
-
-@pytest.mark.parametrize(
-    ("condition", "asks_twice"),
-    [
-        (Call("op_like", (TITLE_COLUMN, Literal("%x", TEXT)), BOOLEAN), False),
-        (Call("op_=", (Column(1, "id", BIGINT), Literal(0, BIGINT)), BOOLEAN), True),
-        # A filter that fails for some row falls back to reading all matches.
-        (
-            Call("op_>", (Call("op_/", (Literal(1, BIGINT), Literal(0, BIGINT)), BIGINT), Literal(0, BIGINT)), BOOLEAN),
-            True,
-        ),
-    ],
-)
-def test_a_filtered_top_k_search_tries_the_top_rows_before_reading_all_matches(
-    condition: Expression, asks_twice: bool
-) -> None:
-    query = scan(
-        ID,
-        TITLE,
-        SCORE,
-        matches=(word(0, "a", is_required=True),),
-        filter=condition,
-        best=TopKLimit(count=Literal(10, BIGINT), tests_filter=True),
-    )
-    shard = BruteShard(*MANY)
-    found = rows(query, shard)
-    assert [request.limit for request in shard.requests if request] == ([160, None] if asks_twice else [160])
-    if not asks_twice:
-        best = sorted((-float(text.split().count("a")), i) for i, text in enumerate(MANY) if text.endswith("x"))[:10]
-        assert {i for _, i in best} <= {row[0] for row in found}
-    # If few rows match, they are all read in one request.
-    shard = BruteShard(*SHARD)
-    assert len(rows(query, shard)) == 3
-    assert [request.limit for request in shard.requests if request] == [None]
 
 
 # --- filters that an exact index answers -----------------------------------------------------------------------------

@@ -63,7 +63,7 @@ def test_knn_match_combines_with_other_conditions(nodes):
     near, best = "knn_match(v, (SELECT v FROM points WHERE id = 5), 3)", nearest(VECTORS[5], True, 3)
     assert ids(near) == best
     assert ids(f"{near} OR MATCH(t, 'word77')") == [77, *best]
-    assert ids(f"{near} AND MATCH(t, 'word5 word77')") == [5]
+    assert ids(f"{near} AND MATCH(t, 'word5 word77')") == [5, 77]
     assert nodes[0].sql(f"SELECT count(*) FROM points WHERE NOT {near}")["rows"] == [[ROWS - ROWS // 40 - 3]]
     sorted_all = "SELECT id FROM points ORDER BY vector_similarity(v, ?) DESC NULLS LAST LIMIT 3"
     assert nodes[0].sql(sorted_all, [VECTORS[5].tolist()])["rows"] == [[one] for one in best]

@@ -4,8 +4,7 @@ The shards are searched before their blocks are listed, and the results are in `
 matches of a block is the expensive part, so a scan with many matches defers that until it reads the block
 (:func:`defer_search`).
 
-A search that needs ``_score`` returns whole rows instead of positions. :mod:`cratepy.execution.scan.index_scans` runs
-those.
+A search that needs ``_score``, or has a MATCH below OR or NOT, runs in :mod:`cratepy.execution.scan.searches`.
 """
 
 from __future__ import annotations

@@ -39,8 +39,8 @@ def _may_gain(request: ScanRequest, given: Blocks) -> bool:
         return False  # It may need just a few rows, which the blocks of a run give more cheaply.
     if not (ranges or request.searched_source):
         return False
-    if request.text_matches:
-        return False  # The text index knows the rows by their positions in the blocks.
+    if request.program.plan.matches:
+        return False  # Text and vector indexes know the rows by their positions in the blocks.
     if any(wanted.values for wanted in ranges):
         return False  # With `host = 'a'`, the scan is likely to select a few series.
     # A slice has rows of all blocks of its run, also of those that an earlier index has dropped or narrowed.

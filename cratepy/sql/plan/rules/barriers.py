@@ -30,7 +30,7 @@ from cratepy.model.plan.relations import (
     children,
     with_children,
 )
-from cratepy.model.plan.walk import expressions_of, map_relations, operators
+from cratepy.model.plan.walk import column_ids, expressions_of, map_relations, operators
 from cratepy.plan_analysis.leaks import find_leaking_columns, list_preconditions, may_leak
 from cratepy.types.data_types import BIGINT, INTEGER
 
@@ -64,18 +64,20 @@ def without_barriers(relation: Relation) -> Relation:
     return map_relations(relation, lambda operator: operator.child if isinstance(operator, Barrier) else operator)
 
 
-def filters_only_in_scans(relation: Relation) -> bool:
+def filters_only_in_scans(relation: Relation, *, view: Relation | None = None) -> bool:
     """Return True if the tree drops rows nowhere but in the filters of its table scans.
 
     Such a filter protects the rows by itself, because a condition that can fail is computed only for the rows that
     have passed the earlier ones. A function such as ``unnest`` drops rows too, where it returns nothing.
+    ``view`` is the tree before it got the conditions of its reader.
     """
     for operator in operators(relation):
         match operator:
             case Scan(matches=matches):
-                # A search for neighbours computes the filter before it applies the other matches.
+                # The filter runs before a knn_match. On a node of release 0.5.0, it then runs before MATCH too.
                 if len(matches) > 1 and any(match.kind == NEAREST for match in matches):
-                    return False
+                    if view is None or _hides_rows_by_matches(view):
+                        return False
             case Project() | Sort() | Aggregation() | WindowCalculation() | Barrier():
                 pass
             case SetOperation(kind="union_all" | "union"):
@@ -83,6 +85,18 @@ def filters_only_in_scans(relation: Relation) -> bool:
             case _:
                 return False
     return True
+
+
+def _hides_rows_by_matches(view: Relation) -> bool:
+    """Return True if a scan's filter reads a MATCH, a ``knn_match`` or a score. The filters must be pushed down."""
+    for scan in operators(view):
+        if isinstance(scan, Scan):
+            sources = {"_score", *(match.source for match in scan.matches)}
+            tested = column_ids(*conjuncts(scan.filter))
+            is_tested = any(column.id in tested and column.source in sources for column in scan.columns)
+            if is_tested or any(match.is_required for match in scan.matches):
+                return True
+    return False
 
 
 def has_leaking_filter(relation: Relation) -> bool:

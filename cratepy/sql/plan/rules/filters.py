@@ -169,8 +169,9 @@ def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Ex
 def _push_barrier(barrier: Barrier, predicates: Predicates) -> Relation:
     """Push the predicates into a view that cannot reveal the rows that it hides, and keep the rest above it."""
     # With "WHERE tenant = current_user", even "note::int > 0" may follow that condition in the filter of the scan.
-    merged = _push_predicates(without_barriers(barrier.child), predicates)
-    if filters_only_in_scans(merged):
+    view = without_barriers(barrier.child)
+    merged = _push_predicates(view, predicates)
+    if filters_only_in_scans(merged, view=_push_predicates(view, []) if predicates else merged):
         return add_barrier(merged, barrier.count)
     leaking_ids = find_leaking_columns(barrier.child)
     harmless: list[Expression] = []

@@ -1,0 +1,1 @@
+"""Runs the scans in which filters, MATCH and ``knn_match`` narrow one selection of rows. Start with `reading.py`."""

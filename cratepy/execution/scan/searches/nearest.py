@@ -1,0 +1,78 @@
+"""Finds the neighbours of each ``knn_match`` in a shard, among its candidates (:mod:`conditions`)."""
+
+from __future__ import annotations
+
+import numpy as np
+from pyroaring import BitMap
+
+from cratepy import limits
+from cratepy.errors import BadRequest, StaleRouting
+from cratepy.execution.engine.constants import compute_constants
+from cratepy.execution.scan.block_rows import BlockRows
+from cratepy.execution.scan.searches.numbering import RowNumbering
+from cratepy.execution.scan.searches.selection import ShardSelection
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import TextMatch
+from cratepy.model.settings.access_paths import AccessPath, take_path
+from cratepy.storage.read.vectors import find_nearest, list_graphs
+from cratepy.storage.text.row_search import NO_SCORED_ROWS, ScoredRows, to_bitmap
+
+
+class NearestSearch:
+    """One ``knn_match`` with the values of an execution.
+
+    Creating it raises BadRequest for invalid ones, even if no row is left. Otherwise the error would tell of rows that
+    a view hides.
+    """
+
+    def __init__(self, match: TextMatch, definition: TableDefinition, context: StatementContext) -> None:
+        self.match, self._context, self._source = match, context, match.columns[0].source
+        vector, self._count = compute_constants([match.text, match.late_options[0][1]], context)
+        if self._count is None or not 0 < self._count <= limits.NEAREST_ROWS_MAX:
+            raise BadRequest(f"knn_match finds 1 to {limits.NEAREST_ROWS_MAX} neighbours, not {self._count}")
+        column = next((column for column in definition.columns if f"c{column.oid}" == self._source), None)
+        if column is None:
+            raise StaleRouting("This node does not know the column of knn_match yet")
+        self._target = target = None if vector is None else np.array(vector, np.float32)
+        length = column.type.length or 1
+        if target is not None and (len(target) != length or not np.isfinite(target).all()):
+            raise BadRequest(f"knn_match needs a vector of {length} finite numbers, as its column has")
+
+    def find(self, numbering: RowNumbering, candidates: BitMap) -> ScoredRows:
+        """Return the nearest of the candidates, with their similarities."""
+        if self._target is None or not candidates:
+            return NO_SCORED_ROWS
+        allowed = list(numbering.split(candidates))
+        blocks, masks = [rows.block for rows in allowed], list(map(_to_mask, allowed))
+        has_index = any(list_graphs(block.live.segment.vector_files, self._source) for block in blocks)
+        reason = "" if has_index else "no segment is large enough to have an index"
+        uses_index = take_path(AccessPath.VECTOR_INDEX, self._context, unless=reason)
+        near = find_nearest(blocks, masks, self._source, self._target, self._count, uses_index=uses_index)
+        if not near:
+            return NO_SCORED_ROWS
+        distances, indexes, positions = map(np.array, zip(*sorted(near, key=lambda found: found[1:]), strict=True))
+        found = (allowed[index].with_positions(positions[indexes == index]) for index in sorted(set(indexes.tolist())))
+        return ScoredRows(np.concatenate(list(map(numbering.number, found))), (1 / (1 + distances)).astype(np.float32))
+
+
+def apply_nearest(selection: ShardSelection, searches: list[NearestSearch]) -> None:
+    """Give a selection its neighbours, and keep only those of each ``knn_match`` that all rows must satisfy."""
+    selection.apply_required_texts(needs_all_scores=False)
+    for search in searches:
+        source = search.match.source
+        candidates = selection.filter(selection.rows, conditions=selection.plan.candidates[source])
+        selection.neighbours[source] = search.find(selection.numbering, candidates)
+    selection.tested.clear()  # A vector index looks at few of the candidates.
+    for search in searches:
+        if search.match.is_required:
+            selection.rows = selection.rows & to_bitmap(selection.neighbours[search.match.source].numbers)
+            selection.decided |= selection.plan.before_nearest
+
+
+def _to_mask(rows: BlockRows) -> np.ndarray | None:
+    if rows.positions is None:
+        return None
+    mask: np.ndarray = np.zeros(rows.block.row_count, bool)
+    mask[rows.positions] = True
+    return mask

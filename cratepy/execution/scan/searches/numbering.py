@@ -1,0 +1,60 @@
+"""Converts between the rows of a shard's blocks and a bitmap of row numbers, which is what searches combine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate
+
+import numpy as np
+from pyroaring import BitMap
+
+from cratepy.execution.scan.block_rows import BlockRows
+from cratepy.storage.text.row_search import RowSearch, to_bitmap, to_numbers
+
+
+class RowNumbering:
+    """Numbers the stored rows of the blocks that a scan has listed in one shard, as its text search does."""
+
+    def __init__(self, blocks: Sequence[BlockRows], search: RowSearch | None) -> None:
+        self.blocks = blocks
+        if search is None:
+            starts = list(accumulate((rows.block.stored.row_count for rows in blocks), initial=0))
+        else:
+            starts = [search.find_start(rows.block) for rows in blocks]
+        self._starts = {id(rows.block): start for rows, start in zip(blocks, starts, strict=False)}
+        self.all_rows = self.join(blocks)
+
+    def number(self, rows: BlockRows) -> np.ndarray:
+        """Return the numbers of some rows of one block."""
+        positions = np.arange(rows.row_count) if rows.positions is None else rows.positions
+        return rows.block.stored_positions(positions).astype(np.int64) + self._starts[id(rows.block)]
+
+    def join(self, blocks: Iterable[BlockRows]) -> BitMap:
+        joined = BitMap()
+        for rows in blocks:
+            block, start = rows.block, self._starts[id(rows.block)]
+            if rows.positions is not None:
+                joined |= to_bitmap(self.number(rows))
+            elif block.selection is None or block.live.deletes is None:
+                joined.add_range(start, start + block.row_count)
+            else:
+                first = block.live.segment.starts[block.index]
+                joined |= (_span(first, block.stored.row_count) - block.live.deletes).shift(start - first)
+        return joined
+
+    def split(self, selected: BitMap) -> Iterator[BlockRows]:
+        """Yield the rows of each block that has any. They must be among ``all_rows``."""
+        for rows in self.blocks if selected else ():
+            block, start = rows.block, self._starts[id(rows.block)]
+            count = selected.range_cardinality(start, start + block.stored.row_count)
+            if count == rows.row_count > 0:
+                yield rows
+            elif count:
+                stored = to_numbers(selected & _span(start, block.stored.row_count)) - start
+                yield rows.with_positions(block.live_positions(stored.astype(np.uint16)))
+
+
+def _span(start: int, count: int) -> BitMap:
+    rows = BitMap()
+    rows.add_range(start, start + count)
+    return rows

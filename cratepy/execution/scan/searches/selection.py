@@ -1,0 +1,219 @@
+"""Tests conditions on a set of one shard's rows, whether they are comparisons, MATCH or ``knn_match``.
+
+Each test gets a bitmap of rows and returns those that pass, so the caller chooses what comes first: the best hits of a
+text, the cheapest rows, or all rows. A test reads only its own columns, and only for the rows that it gets.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+from pyroaring import BitMap
+
+from cratepy import limits
+from cratepy.execution.batches import batch_of
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.rows.batch_expressions import evaluate_items
+from cratepy.execution.scan.block_rows import BlockRows, find_decided, read_column, row_count
+from cratepy.execution.scan.indexes.comparisons import Comparisons, plan_comparisons
+from cratepy.execution.scan.indexes.interface import ScanRequest
+from cratepy.execution.scan.indexes.term_tests import plan_term_tests
+from cratepy.execution.scan.searches.conditions import SearchPlan
+from cratepy.execution.scan.searches.numbering import RowNumbering
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal, conjuncts, disjuncts
+from cratepy.model.plan.relations import NEAREST, Item, ScanColumn, TextMatch
+from cratepy.model.plan.walk import column_ids
+from cratepy.storage.text.row_search import (
+    FEW_HITS,
+    NO_SCORED_ROWS,
+    RowSearch,
+    ScoredRows,
+    look_up_scores,
+    to_bitmap,
+    to_numbers,
+)
+from cratepy.types.arrow import arrow_type
+
+#: A comparison tests about this many rows in the time that the text index takes to list one hit.
+COMPARED_ROWS_PER_HIT: Final = 128
+
+
+class ShardSelection:
+    """One execution of a search on one shard. Its methods raise the errors of the conditions, and ShardFailed."""
+
+    def __init__(
+        self, request: ScanRequest, blocks: Sequence[BlockRows], search: RowSearch | None, engine: Engine
+    ) -> None:
+        self._request, self._engine = request, engine
+        self.plan = request.program.analyze(SearchPlan)
+        self.search = search
+        self.numbering = RowNumbering(blocks, search)
+        #: The rows that may be in the result, and the conditions that all of them pass.
+        self.rows, self.decided = self.numbering.all_rows, find_decided(blocks)
+        #: The result of each ``knn_match``, by its source.
+        self.neighbours: dict[str, ScoredRows] = {}
+        #: The rows that have reached the filter.
+        self.tested = BitMap()
+        self._has_applied_texts = not self.plan.required_texts
+        self._scores = NO_SCORED_ROWS
+        self._scored = BitMap()
+
+    @cached_property
+    def comparisons(self) -> Comparisons:
+        return plan_comparisons(self._request, self.numbering.blocks) or Comparisons(self._request.context)
+
+    @property
+    def is_filtered(self) -> bool:
+        return self._request.is_filter_decided(self.decided)
+
+    # --- narrowing all rows ------------------------------------------------------------------------------------------
+
+    def apply_comparisons(self) -> None:
+        self.rows = self._compare(self.rows, self.decided)
+        self.decided |= self.comparisons.conditions
+
+    def apply_required_texts(self, *, needs_all_scores: bool) -> None:
+        """Keep the rows that match. If the hits are many, the comparisons come first, so that fewer are listed."""
+        if self._has_applied_texts or self.search is None or not self.rows:
+            return
+        hits = self.search.count_required()
+        if len(self.rows) <= hits * COMPARED_ROWS_PER_HIT:
+            self.apply_comparisons()
+        self.rows = self.select_required(self.rows, with_scores=needs_all_scores or hits <= FEW_HITS)
+        self._has_applied_texts = True
+
+    # --- testing some rows -------------------------------------------------------------------------------------------
+
+    def select_required(self, among: BitMap, *, with_scores: bool) -> BitMap:
+        """Return the rows that match all required texts. ``with_scores`` saves a second search for their scores."""
+        if self._has_applied_texts or self.search is None or not among:
+            return among
+        if with_scores and self.plan.score_ids:
+            return self.add_scores(self.search.score(among)) & among
+        return self.search.select(among)
+
+    def filter(self, among: BitMap, *, skipped: int = 0, conditions: Sequence[Expression] | None = None) -> BitMap:
+        """Return the rows that pass the scan's conditions, except those in the mask ``skipped``.
+
+        The rows must match the required texts. ``conditions`` stand in for those of the scan, one for each.
+        """
+        self.tested |= among
+        skipped |= self.decided
+        if not among or self._request.is_filter_decided(skipped):
+            return among
+        among = self._compare(among, skipped)
+        skipped |= self.comparisons.conditions
+        if (terms := self._request.remember(plan_term_tests)) is not None and terms.conditions & ~skipped:
+            among = self.numbering.join(map(terms.select, self.numbering.split(among)))
+            skipped |= terms.conditions
+        for index, condition in enumerate(conditions or self._request.program.conditions):
+            if not skipped >> index & 1:
+                among = self._select(condition, among)
+        return among
+
+    def _compare(self, among: BitMap, skipped: int) -> BitMap:
+        if not self.comparisons.conditions & ~skipped:
+            return among
+        return self.numbering.join(map(self.comparisons.select, self.numbering.split(among)))
+
+    def _select(self, condition: Expression, among: BitMap) -> BitMap:
+        """Return the rows for which a condition is true. An operand sees only the rows that are still undecided."""
+        flags = self.plan.flags
+        if not among:
+            return among
+        match condition:
+            case Literal(value=value):
+                return among if value else BitMap()
+            case Column(id=key) if key in flags:
+                return self._select_flagged(flags[key], among)
+            case Call("op_not", (Column(id=key),)) if key in flags:
+                return among - self._select_flagged(flags[key], among)
+            case Call("op_and"):
+                for operand in conjuncts(condition):
+                    among = self._select(operand, among)
+                return among
+            case Call("op_or") if not column_ids(condition).isdisjoint(flags):
+                undecided = among
+                for operand in disjuncts(condition):
+                    undecided = undecided - self._select(operand, undecided)
+                return among - undecided
+        masks = [np.asarray(values.fill_null(False)) for values in self.evaluate(condition, among)]
+        return to_bitmap(to_numbers(among)[np.concatenate(masks)])
+
+    def _select_flagged(self, match: TextMatch, among: BitMap) -> BitMap:
+        if match.is_required:
+            return among
+        if match.kind == NEAREST:
+            return among & to_bitmap(self.neighbours[match.source].numbers)
+        assert self.search is not None
+        return self.search.select(among, self.plan.texts.index(match))
+
+    # --- scores and columns ------------------------------------------------------------------------------------------
+
+    def add_scores(self, found: ScoredRows) -> BitMap:
+        """Remember the scores that the text index has given to some rows, and return those rows."""
+        rows = to_bitmap(found.numbers)
+        if not self._scored.issubset(rows):
+            numbers, firsts = np.unique(np.concatenate([found.numbers, self._scores.numbers]), return_index=True)
+            found = ScoredRows(numbers, np.concatenate([found.scores, self._scores.scores])[firsts])
+        self._scores = found
+        self._scored |= rows
+        return rows
+
+    def compute_scores(self, rows: BitMap) -> np.ndarray:
+        """Return ``_score`` of some rows that match the required texts."""
+        if self.search is not None and (unscored := rows - self._scored):
+            self.add_scores(self.search.score(unscored))
+        numbers = to_numbers(rows)
+        scores = look_up_scores(self._scores, numbers)
+        for neighbours in self.neighbours.values():
+            scores += look_up_scores(neighbours, numbers)
+        return scores
+
+    def evaluate(self, expression: Expression, rows: BitMap) -> Iterator[pa.Array]:
+        """Yield the values of an expression for some rows, in their order."""
+        for batch in self.read([self.plan.columns[key] for key in sorted(column_ids(expression))], rows):
+            if not isinstance(expression, Column):
+                batch = evaluate_items(self._engine, (Item(0, "", expression),), batch, self._request.context)
+            yield batch.column(0)
+
+    def read(self, columns: Sequence[ScanColumn], rows: BitMap) -> Iterator[pa.RecordBatch]:
+        """Yield columns of some rows: one batch for each block, or a single one for a few rows."""
+        if not rows:
+            return
+        schema = pa.schema([(f"c{column.id}", arrow_type(column.type)) for column in columns])
+        computed = [self._compute_column(column, rows) for column in columns]
+        blocks, start = list(self.numbering.split(rows)), 0
+        for group in [blocks] if len(rows) <= limits.LEADING_ROWS_MAX else [[block] for block in blocks]:
+            count = row_count(group)
+            arrays = [
+                self._read_column(column, group) if whole is None else whole.slice(start, count)
+                for column, whole in zip(columns, computed, strict=True)
+            ]
+            yield batch_of(schema, arrays, count)
+            start += count
+
+    def _compute_column(self, column: ScanColumn, rows: BitMap) -> pa.Array | None:
+        """Return a score or a flag, or None for any other column."""
+        if column.id in self.plan.score_ids:
+            return pa.array(self.compute_scores(rows))
+        if column.id not in self.plan.flags:
+            return None
+        flags: np.ndarray = np.zeros(len(rows), bool)
+        flags[to_numbers(rows).searchsorted(to_numbers(self._select_flagged(self.plan.flags[column.id], rows)))] = True
+        return pa.array(flags)
+
+    def _read_column(self, column: ScanColumn, blocks: Sequence[BlockRows]) -> pa.Array:
+        if column.source not in ("_doc", "_raw") or self.search is None:
+            return read_column(blocks, column, row_count(blocks))
+        source, read = column.source, self.search.read_documents
+        return pa.concat_arrays(
+            [
+                rows.column(source) if rows.positions is None else read(source, rows.block, rows.positions)
+                for rows in blocks
+            ]
+        )

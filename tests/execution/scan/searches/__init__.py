@@ -1,0 +1,1 @@
+"""Tests the searches in which filters, MATCH and knn_match share one selection of rows."""
