@@ -42,7 +42,6 @@ from benchmarks import (
     tpch,
     unique,
     unnest_insert,
-    vectors,
     watching,
 )
 from benchmarks.access_paths import report as access_paths
@@ -56,6 +55,7 @@ from benchmarks.promql import report as promql
 from benchmarks.requests import report as requests
 from benchmarks.scale import report as scale
 from benchmarks.search import report as search
+from benchmarks.search import vectors
 from benchmarks.series import report as series
 from benchmarks.shop import report as shop
 from benchmarks.size import report as size
@@ -83,7 +83,7 @@ BENCHMARKS = {
     "copy_csv": copy_csv.run,
     "files": files.run,
     "search": search.run,
-    "vectors": vectors.run,
+    "vectors": vectors.run_on_a_million,
     "tpch": tpch.run,
     "tpcds": tpcds.run,
     "clicks": clicks.run,

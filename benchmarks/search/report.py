@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from benchmarks.common import Claim
-from benchmarks.search import indexing, logs, places, texts
+from benchmarks.search import indexing, logs, places, texts, vectors
 from benchmarks.search.options import Options
 from benchmarks.search.versions import Versions, start_versions
 
@@ -17,6 +17,7 @@ PARTS: Final[Mapping[str, Callable[[Versions], Iterator[Claim]]]] = {
     "shards": texts.run_on_four_shards,
     "indexing": indexing.run,
     "logs": logs.run,
+    "vectors": vectors.run,
     "places": places.run,
 }
 

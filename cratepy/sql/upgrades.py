@@ -81,6 +81,9 @@ CONSTRUCTS: Final = {
     "A unique constraint": Capability.UNIQUE_CONSTRAINTS,
     "A foreign key": Capability.DECLARED_SCHEMAS,
     "Renaming a type": Capability.DECLARED_SCHEMAS,
+    "The similarity {}": Capability.VECTOR_MEASURES,
+    "A vector of {} dimensions": Capability.VECTOR_MEASURES,
+    "pgvector's spelling of a vector": Capability.VECTOR_MEASURES,
     "An index": Capability.SORTED_INDEXES,
     "The name {} for gen_random_uuid": Capability.THIRD_REVISION,
 }

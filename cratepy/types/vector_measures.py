@@ -15,6 +15,8 @@ VECTOR_DIMENSIONS_MAX: Final = 4_096
 EARLIER_DIMENSIONS_MAX: Final = 2_048
 #: The option of a column's index that names its measure.
 SIMILARITY: Final = "similarity"
+#: The methods of pgvector's CREATE INDEX. Both stand for the same index here.
+VECTOR_INDEX_METHODS: Final = ("hnsw", "ivfflat")
 
 
 class Measure(StrEnum):
@@ -39,9 +41,9 @@ class Measure(StrEnum):
 
 #: The measures by their own names, by Elasticsearch's, and by pgvector's operator classes.
 _MEASURES: Final = {
-    **dict.fromkeys(("euclidean", "l2_norm", "vector_l2_ops"), Measure.EUCLIDEAN),
-    **dict.fromkeys(("cosine", "vector_cosine_ops"), Measure.COSINE),
-    **dict.fromkeys(("dot_product", "max_inner_product", "vector_ip_ops"), Measure.DOT_PRODUCT),
+    **dict.fromkeys(("euclidean", "l2_norm", "vector_l2_ops", "halfvec_l2_ops"), Measure.EUCLIDEAN),
+    **dict.fromkeys(("cosine", "vector_cosine_ops", "halfvec_cosine_ops"), Measure.COSINE),
+    **dict.fromkeys(("dot_product", "max_inner_product", "vector_ip_ops", "halfvec_ip_ops"), Measure.DOT_PRODUCT),
 }
 
 

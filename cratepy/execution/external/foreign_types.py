@@ -169,7 +169,8 @@ def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa
     if innermost(declared).has_micros:
         remote = with_micros(remote)
     if not is_read_in_binary(oid):
-        values = column_decoder(declared if declared.kind == TypeKind.ARRAY else TEXT, 0, is_binary=False)(cells)
+        is_list = declared.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR)
+        values = column_decoder(declared if is_list else TEXT, 0, is_binary=False)(cells)
     elif remote.element is not None:
         is_json = declared.element is not None and declared.element.kind in JSON_TEXT_KINDS
         element = declared.element if is_json and remote.element.kind == TypeKind.OBJECT else remote.element

@@ -19,4 +19,5 @@ EXTENSIONS: Final = {
     # ORMs create one of these before a table whose key is a random UUID.
     "pgcrypto": Extension(13_201, "1.3", "only the function gen_random_uuid"),
     "uuid-ossp": Extension(13_202, "1.1", "only the function uuid_generate_v4"),
+    "vector": Extension(13_203, "0.5.0", "the name vector for float_vector, and the distances of vectors"),
 }

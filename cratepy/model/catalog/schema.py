@@ -111,7 +111,7 @@ class ColumnDefinition(
     index: str = "plain"
     analyzer: str | None = None
     analyzer_version: int = FIRST_ANALYZER_VERSION
-    #: The options of a geo_shape's tree, as SHOW CREATE TABLE prints them.
+    #: The options of a geo_shape's tree, or a vector's measure if not Euclidean, as SHOW CREATE TABLE prints them.
     index_options: tuple[tuple[str, str], ...] = ()
     has_columnstore: bool = True
     #: True if the type was inferred from values, so it must never alter a value. See

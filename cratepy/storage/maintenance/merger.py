@@ -42,7 +42,7 @@ from cratepy.storage.maintenance.merge_policy import (
 from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merged, needs_unpacking, plan_merge
 from cratepy.storage.maintenance.old_runs import RunSize, describe_runs, find_newest_ms, list_joins
 from cratepy.storage.maintenance.segment_sizes import describe_segment, estimate_written_bytes
-from cratepy.storage.read.vectors import add_vector_indexes, indexed_sources, missing_indexes
+from cratepy.storage.read.vector_indexes import add_vector_indexes, indexed_sources, missing_indexes
 from cratepy.storage.segment.block_pieces import count_pieces
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import LiveSegment, Segment
@@ -428,9 +428,11 @@ class ShardMerger:
                 self.table_newest_ms = None
 
     def _choose_optimize(self, sizes: Sequence[SegmentSize], *, segments_max: int) -> list[tuple[int, int]]:
-        """Return the ranges that leave at most so many segments, and no block that is too large for this node."""
+        """Return the ranges that leave at most so many segments, no oversized block and no missing vector index."""
         marked = [
-            replace(size, is_converted=False) if max(map(count_pieces, live.segment.blocks)) > 1 else size
+            replace(size, is_converted=False)
+            if max(map(count_pieces, live.segment.blocks)) > 1 or missing_indexes(live.segment, self._core.layout)
+            else size
             for size, live in zip(sizes, self._core.state.segments, strict=True)
         ]
         return choose_optimize(marked, segments_max)

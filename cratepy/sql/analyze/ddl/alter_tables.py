@@ -66,6 +66,7 @@ from cratepy.sql.analyze.ddl.unique_constraints import (
     list_column_uniques,
     with_new_constraints,
 )
+from cratepy.sql.analyze.ddl.vector_indexes import change_vector_index
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
@@ -114,6 +115,8 @@ def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Comman
             return rewrites.add_primary_key(context, node, table)
         case "set_type":
             return rewrites.change_type(context, node, table)
+        case "set_index" if node.columns[0].index == "hnsw":
+            return change_vector_index(context, node, table)
         case "set_index":
             return rewrites.change_index(context, node, table)
         case "set" | "reset":

@@ -69,6 +69,7 @@ from cratepy.sql.analyze.ddl.subcolumn_constraints import (
     with_subcolumn_rules,
 )
 from cratepy.sql.analyze.ddl.unique_constraints import with_unique_constraints
+from cratepy.sql.analyze.ddl.vector_indexes import analyze_vector_options
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.key_types import omit_copied_keys
@@ -178,6 +179,8 @@ def column_definition(context: Context, written: statement_tree.ColumnDef, oid: 
     if kind.kind == TypeKind.GEO_SHAPE and written.index in _SHAPE_TREES:
         index = written.index
         index_options = tuple((name, str(evaluate_constant(context, value))) for name, value in written.index_options)
+    elif kind.kind == TypeKind.FLOAT_VECTOR:
+        index_options = analyze_vector_options(context, written)
     default_sql = None
     if written.default is not None:
         default_sql = analyze_default_sql(context, written.name, written.default, kind)

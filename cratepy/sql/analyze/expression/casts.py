@@ -145,6 +145,9 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
             return operand
     if isinstance(operand, Parameter) and operand.type == OBJECT and target.kind in JSON_TEXT_KINDS:
         return cast_to(a.context, operand, target)
+    if node.type.name == "vector" and target.kind == TypeKind.FLOAT_VECTOR and not node.is_try:
+        # Unlike CrateDB's float_vector, pgvector's type is cast from strings.
+        operand = cast_to(a.context, operand, target) if operand.type.kind == TypeKind.TEXT else operand
     if isinstance(operand, Parameter) and operand.type == OBJECT and target == TEXT:
         operand = cast_to(a.context, operand, JSON)  # The client may send any JSON value.
     if target.element is not None and isinstance(operand, Literal) and operand.type == TEXT:

@@ -50,6 +50,7 @@ from cratepy.types.data_types import (
 from cratepy.types.literal_format import literal_text
 from cratepy.types.numeric_keys import has_numeric_keys, restore_from_text
 from cratepy.types.registry import TYPE_NAMES
+from cratepy.types.vector_measures import EARLIER_DIMENSIONS_MAX, VECTOR_DIMENSIONS_MAX
 from cratepy.types.written_times import explain_ambiguity
 from cratepy.types.zoned_casts import convert_in_zone
 
@@ -82,6 +83,9 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
     name = written.name if not written.is_quoted else f'"{written.name}"'
     known = TYPE_NAMES.get(name) or TYPE_NAMES.get(written.name)
     known = known or context.catalog.user_type((written.schema, written.name) if written.schema else (written.name,))
+    if known is None and written.name == "vector":  # A user's own type of this name comes first.
+        context.require_in_definition("pgvector's spelling of a vector")
+        known = DataType(TypeKind.FLOAT_VECTOR)
     if known is None and written.is_quoted and written.name.lower() in TYPE_NAMES:
         return _scalar_type(context, msgspec.structs.replace(written, name=written.name.lower(), is_quoted=False))
     if known is None and written.name.startswith("_") and written.name[1:] in TYPE_NAMES:
@@ -98,6 +102,8 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
         return resolve_precision(context, known, arguments)
     if not arguments:
         return DOUBLE if written.name == "float" and context.is_postgres else known
+    if known.kind == TypeKind.FLOAT_VECTOR and arguments[0] > EARLIER_DIMENSIONS_MAX:
+        context.require("A vector of {} dimensions", str(arguments[0]))
     if known.kind in _WITH_LENGTH:
         return _with_length(known, arguments)
     if known.kind == TypeKind.NUMERIC:
@@ -126,8 +132,8 @@ def _with_length(known: DataType, arguments: tuple[int, ...]) -> DataType:
     length = arguments[0]
     if length < 1:
         raise SQLParseError(f"The {known.kind} type length must be at least 1, received: {length}")
-    if known.kind == TypeKind.FLOAT_VECTOR and length > 2048:
-        raise SQLParseError("Float vector type's length cannot exceed 2048")
+    if known.kind == TypeKind.FLOAT_VECTOR and length > VECTOR_DIMENSIONS_MAX:
+        raise SQLParseError(f"Float vector type's length cannot exceed {VECTOR_DIMENSIONS_MAX}")
     if length > _LENGTH_MAX:
         raise SQLParseError(f"The {known.kind} type length cannot exceed {_LENGTH_MAX}, received: {length}")
     return DataType(known.kind, length=length)
@@ -179,6 +185,8 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
     if isinstance(expression, Parameter) and source == OBJECT and target.kind in JSON_TEXT_KINDS:
         # A parameter that the client declares as JSON need not be an object.
         return context.override_parameter_type(expression, target)
+    if isinstance(expression, Parameter) and source.kind == TypeKind.TEXT and target.kind == TypeKind.FLOAT_VECTOR:
+        return context.override_parameter_type(expression, target)  # Clients of pgvector send '[1,2]'.
     if isinstance(expression, Literal):
         return _cast_literal(context, expression, target)
     if not registry.can_cast(source, target, explicit=is_untyped_string(expression, target)):
@@ -305,8 +313,8 @@ def _resolve_with_untyped_strings(
 ) -> registry.Resolution | None:
     """Return the overload for a call whose string constants take any type, or None.
 
-    Text is cast implicitly to most types, so this is only for calls with intervals, arrays or JSON. Others keep
-    CrateDB's error.
+    Text is cast implicitly to most types, so this is only for calls with intervals, arrays, vectors or JSON. Others
+    keep CrateDB's error.
     """
     strings = [
         index
@@ -322,7 +330,9 @@ def _resolve_with_untyped_strings(
             chosen = resolve([UNDEFINED if index in untyped else given.type for index, given in enumerate(arguments)])
         except FunctionUnknown:
             continue
-        if takes_any or any(chosen.argument_types[index] == INTERVAL for index in untyped):
+        if takes_any or any(
+            chosen.argument_types[index].kind in (TypeKind.INTERVAL, TypeKind.FLOAT_VECTOR) for index in untyped
+        ):
             return chosen
     return None
 
@@ -369,6 +379,9 @@ def _cast_literal(context: Context, literal: Literal, target: DataType) -> Expre
         return Literal(None, target)
     if literal.type == TEXT and target.kind == TypeKind.FLOAT_VECTOR and literal.value.startswith("{"):
         return cast_to(context, _cast_literal(context, literal, array_of(REAL)), target)  # A dump writes it so.
+    if literal.type == TEXT and target.kind == TypeKind.FLOAT_VECTOR and literal.value[:1] + literal.value[-1:] == "[]":
+        context.require_in_definition("pgvector's spelling of a vector")
+        return _cast_literal(context, Literal(f"{{{literal.value[1:-1]}}}", TEXT), target)
     if not registry.can_cast(literal.type, target, explicit=literal.type.kind == TypeKind.TEXT):
         raise _conversion_error(literal, target)
     if target.kind == literal.type.kind == TypeKind.BIT and target.length not in (None, len(literal.value)):

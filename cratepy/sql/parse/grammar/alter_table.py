@@ -249,9 +249,10 @@ def _parse_alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode
         return AlterTableNode(name=name, action="set_type", paths=(path,), type=written, using=using)
     if cursor.take_words("set", "index"):
         cursor.expect("using")
-        cursor.expect("fulltext")
+        method = "hnsw" if cursor.key == "hnsw" else "fulltext"
+        cursor.expect(method)
         options = parse_settings(cursor) if cursor.take("with") else ()
-        indexed = ColumnDef(name=path[0], index="fulltext", index_options=options)
+        indexed = ColumnDef(name=path[0], index=method, index_options=options)
         return AlterTableNode(name=name, action="set_index", paths=(path,), columns=(indexed,))
     if cursor.take("set"):
         cursor.expect("default")

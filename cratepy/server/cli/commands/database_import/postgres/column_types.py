@@ -11,6 +11,7 @@ from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.server.cli.commands.database_import.postgres.source import Source
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX
+from cratepy.types.vector_measures import VECTOR_DIMENSIONS_MAX
 
 _TYPE: Final = """
     SELECT nspname, typname, typtype::text, typbasetype, typtypmod, typnotnull, typelem, typrelid,
@@ -81,8 +82,10 @@ class TypeMapper:
         return self._mapped[oid, modifier]
 
     def map_column(self, oid: int, modifier: int) -> ColumnType:
-        """Map the type of a whole column. Only there can PostgreSQL be asked for the amount of a ``money``."""
+        """Map the type of a whole column. Only there are a ``money`` and pgvector's types read as numbers."""
         mapped = self.map(oid, modifier)
+        if mapped.base.endswith(('."vector"', '."halfvec"')) and 0 < modifier <= VECTOR_DIMENSIONS_MAX:
+            return ColumnType(sql=f"float_vector({modifier})", base="vector", has_floats=True)
         if mapped.base != "money":
             return mapped
         ((scale,),) = self._source.fetch("SELECT scale(0::money::numeric)")

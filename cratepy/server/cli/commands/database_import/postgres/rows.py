@@ -152,7 +152,7 @@ def _format_value(column: Column, *, is_source: bool) -> str:
         double = f"{name}::float8"
         is_large = f"abs({double}) BETWEEN '1e15'::float8 AND '1e45'::float8"
         return f"CASE WHEN {is_large} THEN '*' || ({double} / '{2**150}'::float8)::text ELSE {double}::text END"
-    text = f"{name}::text"
+    text = f"{name}::real[]::text" if column.type.base == "vector" else f"{name}::text"
     if column.type.base.startswith(("reg", "_reg")):
         # A regclass is printed with its schema unless that is on the search path, which differs between the sessions.
         text = rf"""regexp_replace({text}, '("[^"]*"|\w+)\.', '', 'g')"""
