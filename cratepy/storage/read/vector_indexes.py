@@ -66,7 +66,7 @@ def missing_indexes(segment: Segment, layout: Layout) -> dict[str, Measure]:
     }
 
 
-def list_graphs(vector_files: Iterable[str], source: str, measure: Measure = Measure.EUCLIDEAN) -> list[str]:
+def list_graphs(vector_files: Iterable[str], source: str, measure: Measure) -> list[str]:
     """Return the names of the graphs that together index a column of a segment, such as ``c3_cosine-0``.
 
     Earlier versions ignore these. Their own are Euclidean, and are called ``c3``, or ``c3-0``, ``c3-1`` and so on.

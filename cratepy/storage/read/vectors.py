@@ -11,10 +11,7 @@ import numpy as np
 from cratepy import limits
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.read.vector_indexes import (
-    add_vector_indexes,
-    indexed_sources,
     list_graphs,
-    missing_indexes,
     open_graphs,
     to_matrix,
 )
@@ -23,8 +20,6 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.vectors.graphs import CANDIDATES_MIN
 from cratepy.storage.vectors.matrices import compute_distances, compute_norms, find_smallest, normalize
 from cratepy.types.vector_measures import Measure
-
-__all__ = ["Neighbour", "add_vector_indexes", "find_nearest", "indexed_sources", "list_graphs", "missing_indexes"]
 
 #: One graph candidate costs as much as this many sequential vector comparisons.
 _CANDIDATE_COST: Final = 32
@@ -82,7 +77,7 @@ def find_nearest(
     target: np.ndarray,
     count: int,
     *,
-    measure: Measure = Measure.EUCLIDEAN,
+    measure: Measure,
     uses_index: bool,
 ) -> list[Neighbour]:
     """Return up to ``count`` rows whose vector in column ``source`` is nearest to ``target``, nearest first.

@@ -15,8 +15,10 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import TextMatch
 from cratepy.model.settings.access_paths import AccessPath, take_path
-from cratepy.storage.read.vectors import find_nearest, list_graphs
+from cratepy.storage.read.vector_indexes import list_graphs
+from cratepy.storage.read.vectors import find_nearest
 from cratepy.storage.text.row_search import NO_SCORED_ROWS, ScoredRows, to_bitmap
+from cratepy.types.vector_measures import Measure, read_measure
 
 
 class NearestSearch:
@@ -38,6 +40,9 @@ class NearestSearch:
         length = column.type.length or 1
         if target is not None and (len(target) != length or not np.isfinite(target).all()):
             raise BadRequest(f"knn_match needs a vector of {length} finite numbers, as its column has")
+        self._measure = read_measure(column.index_options)
+        if target is not None and self._measure is Measure.COSINE and not target.any():
+            raise BadRequest("knn_match cannot search by the cosine for a vector of zeros, which has no direction")
 
     def find(self, numbering: RowNumbering, candidates: BitMap) -> ScoredRows:
         """Return the nearest of the candidates, with their similarities."""
@@ -45,15 +50,19 @@ class NearestSearch:
             return NO_SCORED_ROWS
         allowed = list(numbering.split(candidates))
         blocks, masks = [rows.block for rows in allowed], list(map(_to_mask, allowed))
-        has_index = any(list_graphs(block.live.segment.vector_files, self._source) for block in blocks)
+        has_index = any(list_graphs(block.live.segment.vector_files, self._source, self._measure) for block in blocks)
         reason = "" if has_index else "no segment is large enough to have an index"
         uses_index = take_path(AccessPath.VECTOR_INDEX, self._context, unless=reason)
-        near = find_nearest(blocks, masks, self._source, self._target, self._count, uses_index=uses_index)
+        near = find_nearest(
+            blocks, masks, self._source, self._target, self._count, measure=self._measure, uses_index=uses_index
+        )
         if not near:
             return NO_SCORED_ROWS
         distances, indexes, positions = map(np.array, zip(*sorted(near, key=lambda found: found[1:]), strict=True))
         found = (allowed[index].with_positions(positions[indexes == index]) for index in sorted(set(indexes.tolist())))
-        return ScoredRows(np.concatenate(list(map(numbering.number, found))), (1 / (1 + distances)).astype(np.float32))
+        return ScoredRows(
+            np.concatenate(list(map(numbering.number, found))), self._measure.score(distances).astype(np.float32)
+        )
 
 
 def apply_nearest(selection: ShardSelection, searches: list[NearestSearch]) -> None:
