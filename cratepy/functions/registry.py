@@ -25,6 +25,7 @@ from cratepy.functions.analysis import (
     similar_values,
     snippets,
     term_tests,
+    text_tokens,
 )
 from cratepy.functions.catalog import function_descriptions, pg_functions, privileges, system_info
 from cratepy.functions.promql import durations
@@ -233,7 +234,7 @@ _MEASURE_MILLISECONDS: Final = frozenset({"avg", "stddev_samp", "stddev_pop", "v
 _WINDOWS: Final = _index_by_name(windows.DECLARATIONS)
 _TABLES: Final = {
     name: t
-    for module in (table_functions, json_functions, json_records, path_functions, regexp_functions)
+    for module in (table_functions, json_functions, json_records, path_functions, regexp_functions, text_tokens)
     for t in module.TABLE_FUNCTIONS
     for name in (t.name, *t.aliases)
 }
@@ -306,7 +307,7 @@ def is_added(name: str) -> bool:
 def protocol_level_of(name: str) -> int:
     """Return the first protocol level whose nodes have a built-in function that release 0.1.0 lacks."""
     plain = _strip_system_schema(name)
-    return next((level for level in (6, 7, 8, 13, 27) if plain in _read_names(f"level_{level}.txt")), 14)
+    return next((level for level in (6, 7, 8, 13, 27, 28) if plain in _read_names(f"level_{level}.txt")), 14)
 
 
 def hides_user_function(name: str) -> bool:

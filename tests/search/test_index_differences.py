@@ -39,17 +39,13 @@ def test_a_null_text_is_treated_alike_with_any_index(tmp_path: Path) -> None:
     run_local_script(script, tmp_path)
 
 
-def test_a_language_without_a_stemmer_and_an_option_without_effect_get_a_notice(tmp_path: Path) -> None:
+def test_an_option_without_effect_gets_a_notice(tmp_path: Path) -> None:
     match = "SELECT * FROM t WHERE MATCH(de, 'rote Hunde') USING "
 
     async def script(node: LocalNode) -> None:
+        await node.sql(f"CREATE TABLE t (de {_INDEX.format('german')})")
         for text, expected in {
-            f"CREATE TABLE t (cs {_INDEX.format('czech')}, de {_INDEX.format('german')})": "czech does not stem",
             "ALTER TABLE t ADD COLUMN x TEXT INDEX USING FULLTEXT WITH (analyser = 'german')": "analyser of a",
-            "CREATE ANALYZER own EXTENDS hindi WITH (stopwords = ['a'])": "hindi does not stem",
-            "SELECT * FROM t WHERE MATCH(cs, 'hrady')": "czech does not stem",
-            "SELECT * FROM t WHERE search(cs, 'hrady')": "czech does not stem",
-            match + "best_fields WITH (analyzer = 'basque')": "basque does not stem",
             match + "best_fields WITH (cutoff_frequency = 0.1)": "cutoff_frequency of MATCH has no effect",
             match + "best_fields WITH (rewrite = 'constant_score')": "rewrite of MATCH has no effect",
             match + "best_fields WITH (fuzzy_rewrite = 'constant_score')": "fuzzy_rewrite of MATCH has no effect",

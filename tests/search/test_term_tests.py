@@ -15,6 +15,7 @@ from cratepy.functions.analysis import scalar_texts
 from cratepy.functions.analysis.search_terms import ASCII_CASES
 from cratepy.functions.analysis.term_tests import get_term, has_term, match_values
 from cratepy.functions.analysis.tokenizers import COLORS, ESCAPE
+from cratepy.functions.analysis.words.spelling import LOGS_SPELLING
 from cratepy.storage.segment.word_filters import hash_listed_words, hash_words
 from tests import effort
 from tests.search.odd_records import draw_json, draw_term, draw_text
@@ -70,7 +71,7 @@ def test_arrays_and_words_agree_with_the_definition(seed: int, monkeypatch: pyte
             text, has_wildcards = draw_term(chance, values)
             term, wanted = get_term(text, has_wildcards), [has_term(value, text, has_wildcards) for value in values]
             if isinstance(values[-1], str) and not is_json:
-                shortened = [regex.sub(COLORS, ESCAPE, value) for value in values]
+                shortened = [LOGS_SPELLING(regex.sub(COLORS, ESCAPE, value)) for value in values]
                 assert wanted == [bool(regex.search(term.regex, value)) for value in shortened], text
             assert match_values(array, term, is_json=is_json).tolist() == wanted, (text, has_wildcards)
             for row in [row for row, is_found in enumerate(wanted) if is_found and term.ascii_words]:

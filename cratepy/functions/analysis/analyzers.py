@@ -2,9 +2,6 @@
 
 Every analyzer, built-in or custom, is an :class:`~cratepy.model.catalog.full_text.AnalyzerDefinition` of char filters,
 a tokenizer and token filters.
-
-Differences from Lucene: stemmers are Snowball's even where Lucene has a lighter one, and a language without a stemmer
-in the index (see :mod:`cratepy.functions.analysis.languages`) gets ``standard`` plus whichever of its filters exist.
 """
 
 from __future__ import annotations
@@ -16,12 +13,14 @@ from typing import Final
 
 import msgspec
 
-from cratepy.errors import BadRequest, UnsupportedFeature
+from cratepy.errors import BadRequest
+from cratepy.functions.analysis import first_languages
 from cratepy.functions.analysis.char_filters import CHAR_FILTERS, build_char_filter
 from cratepy.functions.analysis.filters import COSTLY_FILTERS, FILTER_ALIASES, TOKEN_FILTERS, build_token_filter
-from cratepy.functions.analysis.languages import ELISIONS, LANGUAGES, STEMMERS, STOP_LANGUAGES
+from cratepy.functions.analysis.languages import LANGUAGE_ANALYZERS
 from cratepy.functions.analysis.settings import with_version
-from cratepy.functions.analysis.tokenizers import COSTLY_TOKENIZERS, TOKENIZER_ALIASES, TOKENIZERS, Tokenizer
+from cratepy.functions.analysis.splitting import build_tokenizer, tokenizer_kind
+from cratepy.functions.analysis.tokenizers import COSTLY_TOKENIZERS, TOKENIZERS
 from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, NEWEST_ANALYZER_VERSION, AnalyzerDefinition
 
 #: Filters of an analyzer that CREATE ANALYZER makes, of each kind.
@@ -37,23 +36,8 @@ _Settings = tuple[tuple[str, str], ...]
 _LOWERCASE: Final[tuple[str, _Settings]] = ("lowercase", ())
 
 
-def _language_analyzer(name: str) -> AnalyzerDefinition:
-    """Build the definition of the built-in analyzer for a language."""
-    filters: list[tuple[str, _Settings]] = []
-    if name in ELISIONS:
-        filters.append(("elision", (("articles", ",".join(ELISIONS[name])),)))
-    filters.append(_LOWERCASE)
-    if name == "cjk":
-        filters = [("cjk_width", ()), _LOWERCASE, ("cjk_bigram", ())]
-    spoken = "portuguese" if name == "brazilian" else name
-    if spoken in STOP_LANGUAGES or name == "cjk":
-        filters.append(("stop", (("stopwords", f"_{'english' if name == 'cjk' else spoken}_"),)))
-    if spoken in STEMMERS:
-        filters.append(("stemmer", (("language", spoken),)))
-    return AnalyzerDefinition(name=name, token_filters=tuple(filters))
-
-
 _STANDARD: Final = AnalyzerDefinition(name="standard", token_filters=(_LOWERCASE,))
+_HTML: Final = msgspec.structs.replace(_STANDARD, name="standard_html_strip", char_filters=(("html_strip", ()),))
 _ENGLISH_STOP: Final[tuple[str, _Settings]] = ("stop", (("stopwords", "_english_"),))
 _KEYWORD: Final = AnalyzerDefinition(name="keyword", tokenizer="keyword")
 
@@ -74,12 +58,12 @@ _FIRST_ANALYZERS: Final[Mapping[str, AnalyzerDefinition]] = {
     "fingerprint": AnalyzerDefinition(
         name="fingerprint", token_filters=(_LOWERCASE, ("asciifolding", ()), ("fingerprint", ()))
     ),
-    **{name: _language_analyzer(name) for name in LANGUAGES},
+    **{name: first_languages.define_analyzer(name) for name in first_languages.LANGUAGES},
 }
 #: The built-in analyzers of the newest version by name. ``extend_builtin`` derives variants with parameters.
 BUILTIN_ANALYZERS: Final[Mapping[str, AnalyzerDefinition]] = {
     name: msgspec.structs.replace(definition, version=NEWEST_ANALYZER_VERSION)
-    for name, definition in _FIRST_ANALYZERS.items()
+    for name, definition in {**_FIRST_ANALYZERS, **LANGUAGE_ANALYZERS, _HTML.name: _HTML}.items()
 }
 _BUILTIN_BY_VERSION: Final = {
     FIRST_ANALYZER_VERSION: {**BUILTIN_ANALYZERS, **_FIRST_ANALYZERS},
@@ -158,11 +142,13 @@ def extend_builtin(
                 filters = [_LOWERCASE] if value.lower() == "true" else []
             case ("snowball", "language"):
                 filters = [("stemmer", ((option, value.lower()),)) if f[0] == "stemmer" else f for f in filters]
-                stop = value.lower() if value.lower() in STOP_LANGUAGES else "none"
+                stop = value.lower() if value.lower() in first_languages.STOP_LANGUAGES else "none"
                 filters = [("stop", (("stopwords", f"_{stop}_"),)) if f[0] == "stop" else f for f in filters]
             case (_, "stopwords"):
-                filters = [f for f in filters if f[0] != "stop"]
                 at = next((i + 1 for i, f in enumerate(filters) if f[0] == "lowercase"), 0)
+                if version != FIRST_ANALYZER_VERSION and f"_{base}_" in value:  # That list may be normalized.
+                    at = next((i for i, f in enumerate(filters) if f[0] == "stop"), at)
+                filters = [f for f in filters if f[0] != "stop"]
                 filters.insert(at, ("stop", ((option, value),)))
             case _:
                 raise BadRequest(f"analyzer '{base}' has no parameter '{option}'")
@@ -192,16 +178,6 @@ def check_analyzer(definition: AnalyzerDefinition) -> None:
         build_char_filter(name, with_version(settings, definition.version))
 
 
-def build_tokenizer(definition: AnalyzerDefinition) -> Tokenizer:
-    """Build the function that splits a string for an analyzer. Raise UnsupportedFeature for an unknown tokenizer."""
-    settings = with_version(definition.tokenizer_settings, definition.version)
-    name = tokenizer_kind(definition)
-    make = TOKENIZERS.get(name)
-    if make is None:
-        raise UnsupportedFeature(f"tokenizer '{name}' is not supported")
-    return make(settings)
-
-
 def may_be_costly(definition: AnalyzerDefinition) -> bool:
     """Return True if the analyzer's cost may grow faster than the length of its input, so that it needs a budget.
 
@@ -213,9 +189,3 @@ def may_be_costly(definition: AnalyzerDefinition) -> bool:
     filters = (*definition.token_filters, *definition.char_filters)
     kinds = {dict(settings).get("type", name) for name, settings in filters}
     return any(FILTER_ALIASES.get(kind, kind) in COSTLY_FILTERS for kind in kinds)
-
-
-def tokenizer_kind(definition: AnalyzerDefinition) -> str:
-    """Return the name of the built-in tokenizer that an analyzer uses. A custom tokenizer names it as its ``type``."""
-    name = dict(definition.tokenizer_settings).get("type", definition.tokenizer)
-    return TOKENIZER_ALIASES.get(name, name)

@@ -5,7 +5,8 @@ so the index only needs its fastest tokenizer. With a regular expression per tex
 
 All bytes are classified at once with numpy, which suffices for ASCII, Latin and Cyrillic letters. Separators are
 overwritten in place: ``a=1.5`` becomes ``a 1.5`` for ``standard`` and ``a 1 5`` for ``logs``. Rows with other
-characters, isolated underscores or overlong words are called *hard*, and are split one by one.
+characters, isolated underscores or overlong words are called *hard*, and go to ``words.code_points``. Only the few that
+it gives back are split one by one.
 """
 
 from __future__ import annotations
@@ -16,24 +17,46 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.analysis.tokenizers import ESCAPE, TOKEN_CHARS_MAX, split_logs, split_standard
+from cratepy.functions.analysis.splitting import Splitter, build_tokenizer, tokenizer_kind
+from cratepy.functions.analysis.words.code_points import separate_texts
+from cratepy.functions.analysis.words.unspaced import PairTokenizer
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.functions.analysis.tokenizers import ESCAPE, TOKEN_CHARS_MAX, blank_colors
 
 #: The classes of bytes. A "mid" mark stays inside a word between two letters (``a:b``), two digits (``1,5``), or both.
 _SEPARATOR, _LETTER, _DIGIT, _MID_LETTER, _MID_NUMBER, _MID_BOTH, _JOINER, _HARD = range(8)
 _BLANK: Final = 32
+#: The number of bytes of text that are processed at a time.
+_SLICE_BYTES: Final = 1 << 18
+#: These share their first byte with plain letters, but are signs, or letters that may be respelled.
+_ODD_CHARACTERS: Final = tuple(character.encode() for character in "\u00d7\u00f7\u0130\u0131\u017f")
+#: With fewer characters in the hard rows, calling NumPy costs more than it saves. With more, it takes too much memory.
+_BATCH_CHARS: Final = range(1_000, 4_000_000)
 
 
 class ColumnTokenizer(NamedTuple):
     """A tokenizer with its tables for ``bytes.translate``, which takes a tenth of the time of numpy's indexing."""
 
-    split: Callable[[str], list[str]]
+    split: Splitter
+    #: True if punctuation may stay within a word, as for ``standard``.
+    has_inner_marks: bool
     #: Maps each byte to its character class.
     classes: bytes
     #: Maps separator bytes to a space and leaves all others unchanged.
     blanked: bytes
 
 
-def _build_tokenizer(split: Callable[[str], list[str]], *, has_inner_marks: bool) -> ColumnTokenizer:
+def build_column_tokenizer(definition: AnalyzerDefinition) -> ColumnTokenizer | None:
+    """Return an analyzer's tokenizer for whole columns, or None if it can only split one text at a time."""
+    kind, split = tokenizer_kind(definition), build_tokenizer(definition)
+    if "max_token_length" in dict(definition.tokenizer_settings) or isinstance(split.tokenize, PairTokenizer):
+        return None
+    if kind in ("standard", "classic", "logs") or (kind == "thai" and split.is_first_version):
+        return _build_tokenizer(split, has_inner_marks=kind != "logs")
+    return None
+
+
+def _build_tokenizer(split: Splitter, *, has_inner_marks: bool) -> ColumnTokenizer:
     """Classify each of the 256 byte values. Without inner marks, all punctuation separates words."""
     classes: np.ndarray = np.full(256, _HARD, dtype=np.uint8)
     for byte in range(128):
@@ -49,23 +72,10 @@ def _build_tokenizer(split: Callable[[str], list[str]], *, has_inner_marks: bool
     classes[0x80:0xC0] = _LETTER
     classes[[0xC3, 0xC4, 0xC5, 0xD0, 0xD1]] = _LETTER
     blanked = np.where(classes == _SEPARATOR, _BLANK, np.arange(256)).astype(np.uint8)
-    return ColumnTokenizer(split, classes.tobytes(), blanked.tobytes())
+    return ColumnTokenizer(split, has_inner_marks, classes.tobytes(), blanked.tobytes())
 
 
-STANDARD: Final = _build_tokenizer(split_standard, has_inner_marks=True)
-LOGS: Final = _build_tokenizer(split_logs, has_inner_marks=False)
-
-
-#: The number of bytes of text that are processed at a time.
-_SLICE_BYTES: Final = 1 << 18
-
-
-def separate_words(text: str, tokenizer: ColumnTokenizer = STANDARD) -> str:
-    """Return the words of one text joined by spaces."""
-    return " ".join(tokenizer.split(text))
-
-
-def separate_column_words(array: pa.Array, tokenizer: ColumnTokenizer = STANDARD) -> list[str | None]:
+def separate_column_words(array: pa.Array, tokenizer: ColumnTokenizer) -> list[str | None]:
     """Return each text of a ``string`` array with its words separated by spaces. NULL stays None."""
     assert array.type == pa.string()
     rows = len(array)
@@ -104,8 +114,7 @@ def _separate_slice(array: pa.Array, offsets: np.ndarray, tokenizer: ColumnToken
         hard.append(_isolated_underscores(special[found == _JOINER], kinds, begins_row))
     if not content.isascii():
         data: np.ndarray = np.frombuffer(content, dtype=np.uint8)
-        # The multiplication and division signs share their first byte with letters.
-        hard.append(np.flatnonzero((data[:-1] == 0xC3) & ((data[1:] == 0x97) | (data[1:] == 0xB7))))
+        hard += [np.flatnonzero((data[:-1] == odd[0]) & (data[1:] == odd[1])) for odd in _ODD_CHARACTERS]
     if int(np.diff(offsets).max()) > TOKEN_CHARS_MAX:
         hard.append(_offsets_in_long_words(words, begins_row))
     hard_rows = np.unique(offsets.searchsorted(np.concatenate(hard), side="right") - 1).tolist() if hard else []
@@ -121,10 +130,26 @@ def _separate_slice(array: pa.Array, offsets: np.ndarray, tokenizer: ColumnToken
         return texts
     # A row that needs the slow path may no longer be valid UTF-8, but it is replaced before decoding.
     raw = pa.BinaryArray.from_buffers(pa.binary(), rows, buffers).to_pylist()
+    hard_rows = [row for row in hard_rows if raw[row] is not None]
     for row in hard_rows:
-        text = array[row].as_py()
-        raw[row] = None if text is None else separate_words(text, tokenizer).encode()
-    return [None if text is None else text.decode() for text in raw]
+        raw[row] = None
+    texts = [None if text is None else text.decode() for text in raw]
+    cuts = offsets.tolist()
+    originals = [content[cuts[row] : cuts[row + 1]].decode() for row in hard_rows]
+    for row, separated in zip(hard_rows, _separate_hard_texts(originals, tokenizer), strict=True):
+        texts[row] = separated
+    return texts
+
+
+def _separate_hard_texts(texts: list[str], tokenizer: ColumnTokenizer) -> list[str]:
+    split = tokenizer.split
+    if split.is_first_version or sum(len(text) for text in texts if not text.isascii()) not in _BATCH_CHARS:
+        return [" ".join(split(text)) for text in texts]
+    texts = list(map(split.respell, texts))
+    if not tokenizer.has_inner_marks:
+        texts = list(map(blank_colors, texts))
+    found = separate_texts(texts, has_inner_marks=tokenizer.has_inner_marks, word_chars_max=TOKEN_CHARS_MAX)
+    return [" ".join(split.tokenize(text)) if words is None else words for text, words in zip(texts, found, strict=True)]
 
 
 def _blank_outer_marks(at: np.ndarray, kinds: np.ndarray, words: np.ndarray, begins_row: np.ndarray) -> None:

@@ -24,18 +24,19 @@ from typing import Any, Final, cast
 import pyarrow as pa
 import tantivy
 
-from cratepy.functions.analysis.analyzers import build_tokenizer, may_be_costly, tokenizer_kind
+from cratepy.functions.analysis.analyzers import may_be_costly
 from cratepy.functions.analysis.budget import AnalysisTooCostly, bounded_analysis
 from cratepy.functions.analysis.char_filters import build_char_filter
-from cratepy.functions.analysis.column_tokenizer import LOGS, STANDARD, separate_column_words
+from cratepy.functions.analysis.column_tokenizer import build_column_tokenizer, separate_column_words
 from cratepy.functions.analysis.filter_chains import ChainedFilter, FilterChain, build_native_analyzer, runs_in_tantivy
 from cratepy.functions.analysis.filter_kinds import CharFilter, NativeFilter
 from cratepy.functions.analysis.filters import SKIPPED_BY_SYNONYMS, build_token_filter, filter_kind
 from cratepy.functions.analysis.index_values import DROP_FILLERS, GAP, Value, encode_passages, encode_tokens
 from cratepy.functions.analysis.readings import Reading, merge_readings, to_tokens
 from cratepy.functions.analysis.settings import with_version
+from cratepy.functions.analysis.splitting import build_tokenizer, tokenizer_kind
 from cratepy.functions.analysis.synonyms import SynonymRules, build_synonym_filter
-from cratepy.functions.analysis.tokenizers import Token, count_log_tokens
+from cratepy.functions.analysis.tokenizers import Token
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.resources.work_budget import leave_event_loop
 
@@ -84,11 +85,7 @@ class Analyzer:
         self.may_be_costly = may_be_costly(definition)
         #: True if a word such as ``10.0.0.1`` becomes several tokens, which a query has to find next to each other.
         self.splits_words = kind == "logs"
-        self._has_column_tokenizer = (
-            kind in ("standard", "classic", "thai", "logs")
-            and not self.char_filters
-            and "max_token_length" not in dict(definition.tokenizer_settings)
-        )
+        self._column_tokenizer = None if self.char_filters else build_column_tokenizer(definition)
         #: True if tantivy applies the token filters, and whether it applies them to the whole text as one token.
         self._is_native = kind in (*_WORD_TOKENIZERS, "keyword") and all(map(runs_in_tantivy, filters))
         self._is_whole = self._is_native and kind == "keyword"
@@ -138,7 +135,7 @@ class Analyzer:
         The values may be made on demand, because those of a whole block could take a hundred times its memory.
         """
         texts = self._prepare(array)
-        if self._is_native and self._has_column_tokenizer:
+        if self._is_native and self._column_tokenizer:
             return texts
         return (None if text is None else self._encode_row([text]) for text in texts)
 
@@ -162,8 +159,8 @@ class Analyzer:
 
     def _prepare(self, array: pa.Array) -> list[Any]:
         """Return the texts of a column. If the tokenizer can split it at once, only blanks separate their words."""
-        if self._has_column_tokenizer:
-            return separate_column_words(array, LOGS if self.splits_words else STANDARD)
+        if self._column_tokenizer:
+            return separate_column_words(array, self._column_tokenizer)
         return list(array.to_pylist())
 
     def _prepare_rows(self, rows: Sequence[Sequence[str]]) -> Iterator[list[str]]:
@@ -171,7 +168,7 @@ class Analyzer:
         return (list(itertools.islice(prepared, len(texts))) for texts in rows)
 
     def _split_prepared(self, text: str) -> list[str]:
-        if not self._has_column_tokenizer:
+        if not self._column_tokenizer:
             return self._split_text(text)
         return text.split() if text.isascii() else list(filter(None, text.split(" ")))
 
@@ -187,9 +184,9 @@ class Analyzer:
 
     def _encode_texts(self, texts: Sequence[str]) -> Value:
         if self._is_whole and len(texts) == 1:
-            return _as_term(self._apply_char_filters(texts[0]))
+            return _as_term(self.split.respell(self._apply_char_filters(texts[0])))
         if self._is_native and not self._is_whole:
-            return GAP.join(texts if self._has_column_tokenizer else map(" ".join, map(self._split_text, texts)))
+            return GAP.join(texts if self._column_tokenizer else map(" ".join, map(self._split_text, texts)))
         passages: list[Reading] = []
         for text in texts:
             words = self._split_prepared(text)
@@ -249,7 +246,7 @@ class Analyzer:
 
     def _list_word_ends(self, text: str) -> list[int]:
         """Return the position after each word that the tokenizer ``logs`` splits into tokens."""
-        return list(itertools.accumulate(count_log_tokens(self._apply_char_filters(text))))
+        return list(itertools.accumulate(self.split.count_log_tokens(self._apply_char_filters(text))))
 
     def _split_text(self, text: str) -> list[str]:
         return self.split(self._apply_char_filters(text))

@@ -2,53 +2,68 @@
 
 from __future__ import annotations
 
-import itertools
 import re
 import unicodedata
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
-from cratepy.errors import BadRequest
+from cratepy.errors import BadRequest, UnsupportedFeature
+from cratepy.functions.analysis import first_languages
 from cratepy.functions.analysis.filter_kinds import WORDS_MAX, NativeFilter, PerTokenFilter, TokenFilter
-from cratepy.functions.analysis.languages import STEMMERS, STOP_LANGUAGES, STOP_WORDS
-from cratepy.functions.analysis.settings import Settings, boolean_setting, list_setting
-from cratepy.functions.analysis.tokenizers import Token
+from cratepy.functions.analysis.settings import Settings, boolean_setting, is_first_version, list_setting
+from cratepy.functions.analysis.words.light_stemmers import LIGHT_STEMMERS
+from cratepy.functions.analysis.words.normalization import LOWER_CASES, NORMALIZATIONS
+from cratepy.functions.analysis.words.snowball import build_snowball_stemmer
+from cratepy.functions.analysis.words.spelling import add_spellings
+from cratepy.functions.analysis.words.stop_words import read_stop_words
 from cratepy.types.normal_forms import normalize
 
+#: The languages whose stemmer is tantivy's, which needs no Python. Its Dutch one is another algorithm than Lucene's.
+_NATIVE_STEMMERS: Final = frozenset(first_languages.STEMMERS.values()) - {"dutch"}
 
-def stop_filter(settings: Settings, default: str = "_english_") -> NativeFilter:
-    """Build the filter that removes stop words, given as a list or as a language such as ``_english_``."""
-    language: list[str] = []
-    words: list[str] = []
-    for item in list_setting(settings, "stopwords", default):
-        if item.startswith("_") and item.endswith("_"):
-            language.append(item.strip("_"))
-        else:
-            words.append(item)
-    if language == ["none"]:
-        return NativeFilter("stop")
-    for name in language:
-        if name in STOP_WORDS:
-            words.extend(STOP_WORDS[name])
-        elif name not in STOP_LANGUAGES:
-            raise BadRequest(f"no stop words for '{name}'")
-    if boolean_setting(settings, "ignore_case", False):
-        words.extend([word.lower() for word in words])
-    if len(words) > WORDS_MAX:
-        raise BadRequest(f"{len(words)} stop words are more than {WORDS_MAX}")
-    native = [name for name in language if name in STOP_LANGUAGES and name not in STOP_WORDS]
-    if len(native) > 1 or (native and words):
-        raise BadRequest("stopwords may name one language, or words")
-    return NativeFilter("stop", language=native[0] if native else "", words=tuple(dict.fromkeys(words)))
+_Factory = Callable[[Settings], NativeFilter | TokenFilter]
 
 
-def stemmer_filter(settings: Settings) -> NativeFilter:
+def _lowercase_filter(settings: Settings) -> NativeFilter | TokenFilter:
+    lower = LOWER_CASES.get(settings.get("language", "").lower())
+    return NativeFilter("lowercase") if lower is None else PerTokenFilter(lower)
+
+
+def _stop_filter(settings: Settings) -> NativeFilter | TokenFilter:
+    """Build the filter that removes stop words, given as words or as languages such as ``_english_``."""
+    words: set[str] = set()
+    items = dict.fromkeys(list_setting(settings, "stopwords", "_english_"))
+    if len(items) > WORDS_MAX:
+        raise BadRequest(f"{len(items)} stop words are more than {WORDS_MAX}")
+    for item in items:
+        if not (item.startswith("_") and item.endswith("_")):
+            words.add(item)
+        elif (language := item.strip("_")) != "none":
+            if language not in read_stop_words():
+                raise BadRequest(f"no stop words for '{language}'")
+            words.update(read_stop_words()[language].split())
+    words = add_spellings(words)
+    if not boolean_setting(settings, "ignore_case", False):
+        return NativeFilter("stop", words=tuple(sorted(words)))
+    lowered = {word.lower() for word in words}
+    return PerTokenFilter(lambda word: "" if word.lower() in lowered else word)
+
+
+def _stemmer_filter(settings: Settings) -> NativeFilter | TokenFilter:
     """Build the stemming filter for the configured language, English by default."""
-    wanted = settings.get("language", settings.get("name", "english")).lower()
-    language = STEMMERS.get(wanted)
-    if language is None:
-        raise BadRequest(f"Invalid stemmer class specified: {wanted}")
-    return NativeFilter("stemmer", language=language)
+    return _build_stemmer(settings.get("language", settings.get("name", "english")).lower())
+
+
+def _build_stemmer(name: str) -> NativeFilter | TokenFilter:
+    if name in LIGHT_STEMMERS:
+        return PerTokenFilter(LIGHT_STEMMERS[name])
+    language = name if name.endswith("kp") else first_languages.STEMMERS.get(name, name)
+    if language in _NATIVE_STEMMERS:
+        return NativeFilter("stemmer", language=language)
+    if (stem := build_snowball_stemmer(language)) is None:
+        raise BadRequest(f"Invalid stemmer class specified: {name}")
+    return PerTokenFilter(stem)
 
 
 def _elision_filter(settings: Settings) -> TokenFilter:
@@ -91,56 +106,43 @@ def _fold_scandinavian(text: str) -> str:
     return text.translate(str.maketrans("åäæöøÅÄÆÖØ", "aaaooAAAOO"))
 
 
-def _normalize_german(text: str) -> str:
-    """Replace ß with ss, and reduce umlauts and their spellings ae, oe and ue to a, o and u."""
-    return re.sub("ae|oe|(?<![aeq])ue", lambda m: m.group()[0], text.replace("ß", "ss")).translate(
-        str.maketrans("äöü", "aou")
-    )
+def _stem_by(language: str) -> _Factory:
+    return lambda settings: _build_stemmer(language)
 
 
-def cjk_bigrams(tokens: list[Token]) -> list[Token]:
-    """Combine adjacent CJK characters into overlapping pairs. An isolated character stays as it is."""
-    result: list[Token] = []
-    run: list[Token] = []
-
-    def flush() -> None:
-        if len(run) == 1:
-            result.append(run[0])
-        result.extend(Token(first.text + two.text, first.position) for first, two in itertools.pairwise(run))
-        run.clear()
-
-    for token in tokens:
-        if len(token.text) == 1 and "\u2e80" <= token.text <= "\U0003ffff":
-            if run and token.position != run[-1].position + 1:
-                flush()
-            run.append(token)
-        else:
-            flush()
-            result.append(token)
-    flush()
-    return result
+def _change_by(change: Callable[[str], str]) -> _Factory:
+    return lambda settings: PerTokenFilter(change)
 
 
-#: The factories of these filters by CrateDB's names.
-LANGUAGE_FILTERS: Final[Mapping[str, Callable[[Settings], NativeFilter | TokenFilter]]] = {
-    "lowercase": lambda settings: NativeFilter("lowercase"),
-    "stop": stop_filter,
-    "stemmer": stemmer_filter,
-    "snowball": stemmer_filter,
-    "porter_stem": lambda settings: NativeFilter("stemmer", language="english"),
-    "kstem": lambda settings: NativeFilter("stemmer", language="english"),
-    "arabic_stem": lambda settings: NativeFilter("stemmer", language="arabic"),
-    "dutch_stem": lambda settings: NativeFilter("stemmer", language="dutch"),
-    "french_stem": lambda settings: NativeFilter("stemmer", language="french"),
-    "german_stem": lambda settings: NativeFilter("stemmer", language="german"),
-    "russian_stem": lambda settings: NativeFilter("stemmer", language="russian"),
+def _build_for_version(name: str, settings: Settings) -> NativeFilter | TokenFilter:
+    if not is_first_version(settings) or name in first_languages.UNCHANGED_FILTERS:
+        return _FILTERS[name](settings)
+    if name not in first_languages.FILTERS:
+        raise UnsupportedFeature(f"token filter '{name}' is not supported by version 1 of the analyzers")
+    return first_languages.FILTERS[name](settings)
+
+
+_FILTERS: Final[Mapping[str, _Factory]] = {
+    "lowercase": _lowercase_filter,
+    "stop": _stop_filter,
+    "stemmer": _stemmer_filter,
+    "snowball": _stemmer_filter,
+    "porter_stem": _stem_by("english"),
+    "kstem": _stem_by("english"),
+    **{
+        f"{name}_stem": _stem_by(name)
+        for name in ("arabic", "brazilian", "czech", "dutch", "french", "german", "russian")
+    },
+    **{f"{name}_normalization": _change_by(change) for name, change in NORMALIZATIONS.items()},
     "uppercase": lambda settings: PerTokenFilter(str.upper),
     "apostrophe": lambda settings: PerTokenFilter(_apostrophe),
     "classic": lambda settings: PerTokenFilter(_classic),
     "decimal_digit": lambda settings: PerTokenFilter(_fold_digits),
     "scandinavian_folding": lambda settings: PerTokenFilter(_fold_scandinavian),
-    "german_normalization": lambda settings: PerTokenFilter(_normalize_german),
     "cjk_width": lambda settings: PerTokenFilter(lambda text: normalize("NFKC", text)),
     "elision": _elision_filter,
-    "cjk_bigram": lambda settings: cjk_bigrams,
+    # The tokenizer has made the pairs (see ``splitting``), so this filter changes nothing.
+    "cjk_bigram": lambda settings: NativeFilter("stop"),
 }
+#: The factories of these filters by CrateDB's names.
+LANGUAGE_FILTERS: Final[Mapping[str, _Factory]] = {name: partial(_build_for_version, name) for name in _FILTERS}

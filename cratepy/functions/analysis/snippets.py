@@ -27,6 +27,7 @@ from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.analyzers import find_analyzer, may_be_costly
 from cratepy.functions.analysis.match_options import MatchOptions, match_options
+from cratepy.functions.analysis.words.spelling import LOGS_SPELLING
 from cratepy.functions.scalar.text.patterns import find_matches
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, AnalyzerDefinition
@@ -167,12 +168,24 @@ def _find_hits(text: str, queries: Sequence[_Query], terms: Sequence[str]) -> li
                 span = token.start, token.end
                 found[span] = found.get(span, 0) | origins
         del by_term
-    for bit, term in enumerate(terms, first_bit):
-        for occurrence in find_matches(term, "", text, count=HIGHLIGHT_OCCURRENCES_MAX):
-            found[occurrence.span(1)] = found.get(occurrence.span(1), 0) | 1 << bit
+    for span, bit in _find_terms(text, terms, first_bit) if terms else ():
+        found[span] = found.get(span, 0) | 1 << bit
     hits = [_Hit(*span, origins) for span, origins in (found.popitem() for _ in range(len(found)))]
     hits.sort()
     return hits
+
+
+def _find_terms(text: str, terms: Sequence[str], first_bit: int) -> Iterator[tuple[tuple[int, int], int]]:
+    """Return each range that has a term of ``search``, with the number of that term's bit."""
+    from cratepy.functions.analysis.word_offsets import respell_traceably
+
+    respelled, restore_spans = respell_traceably(text, LOGS_SPELLING)
+    found = [
+        (occurrence.span(1), bit)
+        for bit, term in enumerate(terms, first_bit)
+        for occurrence in find_matches(term, "", respelled, count=HIGHLIGHT_OCCURRENCES_MAX)
+    ]
+    return zip(restore_spans(span for span, _ in found), (bit for _, bit in found), strict=True)
 
 
 def _group_tokens(text: str, analyzer: AnalyzerDefinition) -> dict[str, list[LocatedToken]]:

@@ -20,8 +20,16 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.functions.analysis.scalar_texts import Texts, list_json_scalars, list_texts
-from cratepy.functions.analysis.search_terms import ASCII_CASES, HAS_TERM, SearchTerm, analyze_term
+from cratepy.functions.analysis.search_terms import (
+    ASCII_SPELLINGS,
+    CHARACTER_CLASSES,
+    HAS_TERM,
+    SearchTerm,
+    analyze_term,
+)
 from cratepy.functions.analysis.tokenizers import COLORS, ESCAPE
+from cratepy.functions.analysis.words.boundaries import compile_once
+from cratepy.functions.analysis.words.spelling import LOGS_SPELLING
 from cratepy.functions.kernel_utils import constant_value_of, null_mask, to_mask, to_numbers
 from cratepy.functions.scalar.text.patterns import compile_any_length, match_with_limits
 from cratepy.functions.signatures import Declaration, signatures
@@ -37,8 +45,7 @@ _LOWER_CASE: Final = np.frombuffer(bytes(range(256)).lower(), np.uint8)
 #: What a byte beside a word says: the word ends there, only the whole character can tell, or the word goes on.
 _ENDS, _UNKNOWN, _GOES_ON = range(3)
 _NEIGHBORS: Final = np.array([_GOES_ON if mark.isalnum() else _ENDS for mark in _ASCII] + [_UNKNOWN] * 128, np.uint8)
-#: The cases of each I. RE2 knows none for the Turkish dotted and dotless ones.
-_CASES_OF_I: Final = {"i": "[i\u0130]", "I": "[i\u0131]", "\u0130": "(?-i:[i\u0130])", "\u0131": "(?-i:[I\u0131])"}
+_CLASS_OR_ESCAPE: Final = "|".join([*map(re.escape, CHARACTER_CLASSES), r"\\."])
 _PLAIN_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.IP, TypeKind.UUID, TypeKind.BOOLEAN, TypeKind.DOUBLE})
 #: The SQL values of these kinds are texts of JSON.
 _JSON_TEXT_KINDS: Final = frozenset({TypeKind.JSON, TypeKind.JSONB})
@@ -63,7 +70,7 @@ def has_term(value: Any, text: str, has_wildcards: bool) -> bool:
     term = get_term(text, has_wildcards)
     if has_wildcards and "*" in text.strip("*"):  # Only RE2 needs no backtracking for this.
         return bool(match_values(pa.array(_list_scalars(value), pa.string()), term, is_json=False).any())
-    return any(_search(term.regex, re.sub(COLORS, ESCAPE, scalar)) for scalar in _list_scalars(value))
+    return any(_search(term.regex, LOGS_SPELLING(re.sub(COLORS, ESCAPE, scalar))) for scalar in _list_scalars(value))
 
 
 def _make_row_function(types: tuple[DataType, ...], _result: DataType) -> Callable[..., bool]:
@@ -207,30 +214,43 @@ def _find_bytes(texts: Texts, wanted: bytes) -> np.ndarray:
 def _mark_odd_cases(texts: Texts) -> np.ndarray:
     """Return a mask of the texts with a non-ASCII letter that matches an ASCII one, as the Kelvin sign matches k."""
     mask: np.ndarray = np.zeros(len(texts.rows), bool)
-    for letter in () if texts.data.isascii() else ASCII_CASES:
-        mask[texts.locate(_find_bytes(texts, letter.encode()))] = True
+    for letter in () if texts.data.isascii() else ASCII_SPELLINGS:
+        if (encoded := letter.encode())[-2:-1] in texts.data:  # One byte is found fastest.
+            mask[texts.locate(_find_bytes(texts, encoded))] = True
     return mask
 
 
 def _match_regex(texts: Texts, regex: str) -> np.ndarray:
     """Return a mask of the texts that contain a term's regular expression."""
-    strings, alphabet = texts.shorten_colors().strings, _ASCII
+    strings, alphabet = texts.shorten_colors().strings, ""
     if not texts.data.isascii():
-        points = np.frombuffer(texts.data.decode().encode("utf-32-le"), "<u4")
-        alphabet += np.unique(points[points >= len(_ASCII)]).tobytes().decode("utf-32-le")
+        alphabet = _list_non_ascii(joined := texts.data.decode())
+        if LOGS_SPELLING.may_change(joined, alphabet):
+            respelled = list(map(LOGS_SPELLING, strings.to_pylist()))
+            strings, alphabet = pa.array(respelled, pa.large_string()), _list_non_ascii("".join(respelled))
     if len(regex) > limits.REGEX_PATTERN_CHARS_MAX:
         return np.array([_search(regex, text) for text in strings.to_pylist()], bool)
     return to_mask(pc.match_substring_regex(strings, _spell_for_re2(regex, alphabet)))
 
 
+def _list_non_ascii(text: str) -> str:
+    points = np.frombuffer(text.encode("utf-32-le"), "<u4")
+    return "".join(map(chr, np.flatnonzero(np.bincount(points[points >= len(_ASCII)])).tolist()))
+
+
 def _spell_for_re2(regex: str, alphabet: str) -> str:
-    """Replace the classes of an expression, which RE2 knows only for ASCII, with their members in an alphabet."""
+    """Replace the classes of an expression, which RE2 does not know, with their members in ASCII and an alphabet."""
+    spellings = {r"\Z": r"\z"}
+    for name in CHARACTER_CLASSES:
+        if name in regex:
+            members = _list_ascii_members(name) + "".join(compile_once(name).findall(alphabet))
+            spellings[name] = f"[{members}]" if members else "(?:)"  # Only marks can be absent, and they are optional.
+    return re.sub(_CLASS_OR_ESCAPE, lambda token: spellings.get(token[0], token[0]), regex)
 
-    def list_members(name: str) -> str:
-        return re.escape("".join(compile_any_length(name, "").findall(alphabet)))
 
-    spellings = {r"\W": list_members(r"\W"), r"\S": "[^" + list_members(r"\s") + "]", r"\Z": r"\z", **_CASES_OF_I}
-    return re.sub(r"^\(\?i\)|\\?.", lambda token: spellings.get(token[0], token[0]), regex)
+@functools.cache
+def _list_ascii_members(name: str) -> str:
+    return re.escape("".join(compile_once(name).findall(_ASCII)))
 
 
 def _make_kernel(types: tuple[DataType, ...], _result: DataType) -> Callable[..., pa.Array | None] | None:

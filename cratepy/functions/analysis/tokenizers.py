@@ -1,20 +1,19 @@
 """Implements the tokenizers, which split a string into tokens with consecutive positions.
 
-They behave like Lucene's. ``standard`` follows Unicode Annex 29, "Word boundaries": words keep ``'``, ``.`` and ``:``
-between letters, numbers keep inner ``.`` and ``,``, each ideograph and Hiragana character is a token, runs of Katakana,
-Thai, Lao, Khmer and Burmese stay together, and emoji are tokens. Tokens longer than 255 characters are split, as in
-Lucene.
-
-Not supported: Unicode's rule for the Hebrew double quote, and dictionary-based segmentation of Thai.
+They behave like Lucene's. ``standard`` follows Unicode's word boundaries (see ``words.boundaries``): words keep ``'``,
+``.`` and ``:`` between letters, and numbers keep inner ``.`` and ``,``. Tokens longer than 255 characters are split.
 """
 
 from __future__ import annotations
 
-import functools
+import unicodedata
 import re
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
+from cratepy.functions.analysis.settings import is_first_version
+from cratepy.functions.analysis.words.boundaries import LETTER_WORD, LOGS_WORD, STANDARD_WORD, compile_once
+from cratepy.functions.analysis.words.unspaced import separate_by_dictionary
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.budget import BoundedRegex, collect_within_budget
 from cratepy.functions.analysis.settings import Settings, boolean_setting, integer_setting, list_setting
@@ -38,68 +37,35 @@ class Token(NamedTuple):
 #: A function that splits a string into tokens.
 Tokenizer = Callable[[str], list[str]]
 
-IDEOGRAPHS: Final = (
-    "\u2e80-\u2fdf\u3005-\u3007\u3021-\u3029\u3038-\u303b\u3041-\u309f"
-    "\u3400-\u4dbf\u4e00-\u9fff\uf900-\ufaff\U00020000-\U0003ffff"
-)
-_KATAKANA: Final = "\u30a1-\u30fa\u30fc-\u30ff\u31f0-\u31ff\uff66-\uff9f"
-_SOUTH_EAST: Final = "\u0e01-\u0e4e\u0e80-\u0ecf\u0edc-\u0eff\u1000-\u103f\u1050-\u109f\u1780-\u17dd"
-#: The letters of scripts without blanks between their words. A run of them is one token.
-UNSPACED_LETTERS: Final = f"{_KATAKANA}{_SOUTH_EAST}"
-#: Characters that extend the preceding one: combining marks, variation selectors and joiners.
-_EXTEND: Final = (
-    "\u0300-\u036f\u0483-\u0489\u0591-\u05bd\u05bf\u05c1\u05c2\u05c4\u05c5\u0610-\u061a\u064b-\u065f\u0670\u06d6-\u06dc"
-    "\u0900-\u0903\u093a-\u094f\u0981-\u0983\u09bc-\u09cd\u0a01-\u0a4d\u0a81-\u0acd\u0b01-\u0b4d\u0b82-\u0bcd\u0c00-\u0c4d"
-    "\u0c81-\u0ccd\u0d00-\u0d4d\u0f71-\u0f84\u1ab0-\u1aff\u1dc0-\u1dff\u20d0-\u20ff\u3099\u309a\ufe20-\ufe2f\u00ad"
-    "\u200c\u200d\u200e\u200f\ufe00-\ufe0f"
-)
-_SPECIAL: Final = f"{IDEOGRAPHS}{_KATAKANA}{_SOUTH_EAST}{_EXTEND}"
-_LETTERS_RUN: Final = f"(?>[^\\W\\d_{_SPECIAL}]++[{_EXTEND}]*+)++"
-_DIGITS_RUN: Final = f"(?>\\d++[{_EXTEND}]*+)++"
-_JOINER: Final = "[_\u203f\u2040\u2054\ufe33\ufe34\ufe4d-\ufe4f\uff3f]"
-_MID_LETTER: Final = "['.:\u00b7\u0387\u05f4\u2018\u2019\u2024\u2027\ufe13\ufe52\ufe55\uff07\uff0e\uff1a]"
-_MID_NUMBER: Final = (
-    "['.,;\u037e\u0589\u060c\u060d\u066c\u07f8\u2018\u2019\u2024\u2044\ufe10\ufe14\ufe50\ufe54\uff07\uff0c\uff0e\uff1b]"
-)
-#: The punctuation that ``standard`` may keep in a token, and at which ``logs`` splits.
-INNER_MARKS: Final = "".join(sorted(set(_JOINER + _MID_LETTER + _MID_NUMBER) - set("[]")))
-_BLANKED_MARKS: Final = dict.fromkeys(map(ord, INNER_MARKS), " ")
 #: The longest token of ``logs``. Any such token fits in a term of the index.
 LOG_TOKEN_CHARS_MAX: Final = 16_000
-_PICTURE: Final = (
-    "[\u00a9\u00ae\u203c\u2049\u2122\u2139\u2194-\u21aa\u231a-\u23ff\u24c2\u25aa-\u25fe\u2600-\u27bf\u2934\u2935\u2b05-\u2b55"
-    "\u3030\u303d\u3297\u3299\U0001f004\U0001f0cf\U0001f170-\U0001f19a\U0001f201-\U0001f251\U0001f300-\U0001faff]"
+#: The punctuation that any version of ``standard`` may keep in a token, and at which ``logs`` splits.
+INNER_MARKS: Final = (
+    "\"',.:;_\u00b7\u037e\u0387\u055f\u0589\u05f4\u060c\u060d\u066c\u07f8\u2018\u2019\u2024\u2027\u203f\u2040\u2044\u2054"
+    "\ufe10\ufe13\ufe14\ufe33\ufe34\ufe4d\ufe4e\ufe4f\ufe50\ufe52\ufe54\ufe55\uff07\uff0c\uff0e\uff1a\uff1b\uff3f"
 )
-_MODIFIER: Final = "[\u20e3\ufe0f\U0001f3fb-\U0001f3ff]"
-#: No word starts after a joiner. Trying that would take quadratic time in a long run of them.
-_STANDARD: Final = (
-    f"(?<!{_JOINER})(?>{_JOINER}*+(?:{_LETTERS_RUN}(?>{_MID_LETTER}{_LETTERS_RUN})*+|"
-    f"{_DIGITS_RUN}(?>{_MID_NUMBER}{_DIGITS_RUN})*+))++{_JOINER}*+"
-    f"|[{_SOUTH_EAST}][{_SOUTH_EAST}{_EXTEND}]*"
-    f"|[{_KATAKANA}][{_KATAKANA}{_EXTEND}]*"
-    f"|[{IDEOGRAPHS}][{_EXTEND}]*"
-    f"|[\U0001f1e6-\U0001f1ff]{{2}}"
-    f"|{_PICTURE}{_MODIFIER}*(?:\u200d{_PICTURE}{_MODIFIER}*)*"
-)
-#: The same pattern for ASCII-only strings, which is six times as fast.
+#: The patterns for ASCII-only strings, which are several times as fast as those for all scripts.
 _STANDARD_ASCII: Final = re.compile(r"(?<!_)(?>_*+(?:[A-Za-z]++(?>['.:][A-Za-z]++)*+|[0-9]++(?>['.,;][0-9]++)*+))++_*+")
 _LOGS_ASCII: Final = re.compile("[A-Za-z0-9]+")
 ESCAPE: Final = "\x1b"
 #: The sequences with which a terminal changes its colors. Their last letter would otherwise begin the next word.
 COLORS: Final = rf"{ESCAPE}\[[0-9;]*m"
-_WORD_CHARACTER: Final = rf"[^\W_]|[{_EXTEND}]"
-_LETTERS: Final = re.compile(r"[^\W\d_]+")
+_LETTERS_ASCII: Final = re.compile("[A-Za-z]+")
 _NOT_BLANK: Final = re.compile(r"\S+")
-_URL_OR_EMAIL: Final = (
+URL_OR_EMAIL: Final = (
     # Schemes and names are limited in length. Unbounded look-ahead at every position takes hours on some inputs.
-    r"[A-Za-z][A-Za-z0-9+.-]{0,31}+://[^\s<>\"']++|[A-Za-z0-9._%+-]{1,64}+@[A-Za-z0-9-]++(?>\.[A-Za-z0-9-]++)++|"
-    + _STANDARD
+    r"[A-Za-z][A-Za-z0-9+.-]{0,31}+://[^\s<>\"']++|[A-Za-z0-9._%+-]{1,64}+@[A-Za-z0-9-]++(?>\.[A-Za-z0-9-]++)++"
 )
 
 
 def split_standard(text: str) -> list[str]:
     """Split the text into words as the ``standard`` tokenizer does."""
-    return split_long_tokens((_STANDARD_ASCII if text.isascii() else _compile_cached(_STANDARD)).findall(text))
+    return split_long_tokens(find_standard_words(text))
+
+
+def find_standard_words(text: str) -> list[str]:
+    """Return the words of ``standard``, however long they are."""
+    return (_STANDARD_ASCII if text.isascii() else compile_once(STANDARD_WORD)).findall(text)
 
 
 def split_logs(text: str) -> list[str]:
@@ -108,7 +74,7 @@ def split_logs(text: str) -> list[str]:
     if text.isascii():
         return split_long_tokens(_LOGS_ASCII.findall(text), LOG_TOKEN_CHARS_MAX)
     leave_event_loop()  # The pattern may have to be compiled.
-    return split_long_tokens(_compile_cached(_STANDARD).findall(text.translate(_BLANKED_MARKS)), LOG_TOKEN_CHARS_MAX)
+    return split_long_tokens(compile_once(LOGS_WORD).findall(text), LOG_TOKEN_CHARS_MAX)
 
 
 def blank_colors(text: str) -> str:
@@ -118,24 +84,13 @@ def blank_colors(text: str) -> str:
 
 def count_log_tokens(text: str) -> list[int]:
     """Return the number of tokens that ``logs`` makes of each word of the ``standard`` tokenizer."""
-    words = (_STANDARD_ASCII if text.isascii() else _compile_cached(_STANDARD)).findall(blank_colors(text))
+    words = find_standard_words(blank_colors(text))
     return [len(split_logs(word)) for word in words]
-
-
-def is_word_character(character: str) -> bool:
-    """Return True for a letter, a digit or a mark that extends them."""
-    return _compile_cached(_WORD_CHARACTER).match(character) is not None
-
-
-@functools.cache
-def _compile_cached(pattern: str) -> re.Pattern[str]:
-    """Compile a pattern on first use and cache it. Each of the large character sets takes 20 ms to compile."""
-    return re.compile(pattern)
 
 
 def split_letters(text: str) -> list[str]:
     """Split the text into sequences of letters."""
-    return split_long_tokens(_LETTERS.findall(text))
+    return split_long_tokens((_LETTERS_ASCII if text.isascii() else compile_once(LETTER_WORD)).findall(text))
 
 
 def split_whitespace(text: str) -> list[str]:
@@ -144,7 +99,7 @@ def split_whitespace(text: str) -> list[str]:
 
 def split_long_tokens(tokens: list[str], chars_max: int = TOKEN_CHARS_MAX) -> list[str]:
     """Split the tokens that are longer than ``chars_max`` into pieces, as Lucene does."""
-    if all(len(token) <= chars_max for token in tokens):
+    if not tokens or max(map(len, tokens)) <= chars_max:
         return tokens
     return [token[at : at + chars_max] for token in tokens for at in range(0, len(token), chars_max)]
 
@@ -157,11 +112,14 @@ def _keyword_tokenizer(settings: Settings) -> Tokenizer:
     return lambda text: [text] if text else []
 
 
-def _standard_tokenizer(settings: Settings) -> Tokenizer:
+def standard_tokenizer(settings: Settings, find_words: Tokenizer = find_standard_words) -> Tokenizer:
+    """Build a tokenizer that splits the words that are longer than ``max_token_length``."""
     chars_max = integer_setting(settings, "max_token_length", TOKEN_CHARS_MAX, low=1, high=1 << 20)
-    return lambda text: split_long_tokens(
-        (_STANDARD_ASCII if text.isascii() else _compile_cached(_STANDARD)).findall(text), chars_max
-    )
+    return lambda text: split_long_tokens(find_words(text), chars_max)
+
+
+def _thai_tokenizer(settings: Settings) -> Tokenizer:
+    return standard_tokenizer(settings, lambda text: find_standard_words(separate_by_dictionary(text)))
 
 
 def _lowercase_tokenizer(settings: Settings) -> Tokenizer:
@@ -171,7 +129,12 @@ def _lowercase_tokenizer(settings: Settings) -> Tokenizer:
 
 def _url_email_tokenizer(settings: Settings) -> Tokenizer:
     """Build a tokenizer that splits into words but keeps URLs and email addresses whole."""
-    return lambda text: split_long_tokens(_compile_cached(_URL_OR_EMAIL).findall(text))
+    return lambda text: split_long_tokens(_find_with_addresses(text))
+
+
+def _find_with_addresses(text: str) -> list[str]:
+    has_address = "@" in text or "://" in text
+    return compile_once(f"{URL_OR_EMAIL}|{STANDARD_WORD}").findall(text) if has_address else find_standard_words(text)
 
 
 def _pattern_tokenizer(settings: Settings) -> Tokenizer:
@@ -238,12 +201,16 @@ def _path_hierarchy_tokenizer(settings: Settings) -> Tokenizer:
     return split
 
 
+def _is_letter_or_mark(character: str) -> bool:
+    return unicodedata.category(character)[0] in "LM"
+
+
 def _ngram_tokenizer(name: str, settings: Settings) -> Tokenizer:
     """Build the ``ngram`` or ``edge_ngram`` tokenizer, as ``name`` says."""
     low, high = gram_sizes(settings, _GRAM_DEFAULTS[name])
     wanted = list_setting(settings, "token_chars", "")
     classes = {
-        "letter": str.isalpha,
+        "letter": str.isalpha if is_first_version(settings) else _is_letter_or_mark,
         "digit": str.isdigit,
         "whitespace": str.isspace,
         "punctuation": lambda char: not char.isalnum() and not char.isspace(),
@@ -275,11 +242,11 @@ def _ngram_tokenizer(name: str, settings: Settings) -> Tokenizer:
     return split
 
 
-#: The tokenizer factories by CrateDB's names. ``classic`` and ``thai`` behave like ``standard``.
+#: The tokenizer factories by CrateDB's names. ``classic`` behaves like ``standard``.
 TOKENIZERS: Final[Mapping[str, Callable[[Settings], Tokenizer]]] = {
-    "standard": _standard_tokenizer,
-    "classic": _standard_tokenizer,
-    "thai": _standard_tokenizer,
+    "standard": standard_tokenizer,
+    "classic": standard_tokenizer,
+    "thai": _thai_tokenizer,
     "logs": lambda settings: split_logs,
     "letter": lambda settings: split_letters,
     "lowercase": _lowercase_tokenizer,

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.functions.analysis.analyzers import find_analyzer, tokenizer_kind
+from cratepy.functions.analysis.analyzers import find_analyzer
+from cratepy.functions.analysis.splitting import tokenizer_kind
 from cratepy.model.catalog.full_text import NEWEST_ANALYZER_VERSION, AnalyzerDefinition, IndexDefinition
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 

@@ -11,14 +11,16 @@ import array
 import bisect
 import itertools
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from cratepy.functions.analysis.analyzers import tokenizer_kind
 from cratepy.functions.analysis.budget import bounded_analysis
 from cratepy.functions.analysis.filter_kinds import CharFilter
 from cratepy.functions.analysis.html_strip import strip_html
 from cratepy.functions.analysis.index_analyzers import get_analyzer
+from cratepy.functions.analysis.splitting import tokenizer_kind
+from cratepy.functions.analysis.words.boundaries import DIGITS, EXTENDERS, LETTERS, compile_once
+from cratepy.functions.analysis.words.unspaced import PairTokenizer
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.types.memory_checks import reserve
 
@@ -28,8 +30,9 @@ _WORD_WORK_BYTES: Final = 300
 _RUNS: Final = re.compile(r"\s+|\S+")
 #: The tokenizers whose next word can be a longer one with the same start.
 _GROWING_TOKENIZERS: Final = frozenset({"ngram", "edge_ngram", "path_hierarchy"})
-#: The token filters that join neighbouring words.
-_JOINING_FILTERS: Final = frozenset({"shingle", "cjk_bigram"})
+#: The pieces of a text that are respelled independently: words, and other characters with their marks.
+_PIECES: Final = rf"[{LETTERS}{DIGITS}][{LETTERS}{DIGITS}{EXTENDERS}]*+|\X"
+_Spans = Iterator[tuple[int, int]]
 
 
 class LocatedToken(NamedTuple):
@@ -50,30 +53,44 @@ def locate_tokens(text: str, definition: AnalyzerDefinition) -> Iterator[Located
     """Analyze a text that :func:`strip_markup` has returned. Raises AnalysisTooCostly or CircuitBreaking."""
     analyzer, kind = get_analyzer(definition), tokenizer_kind(definition)
     changes: list[CharFilter] = [char_filter for char_filter in analyzer.char_filters if char_filter is not strip_html]
-    if kind == "lowercase":
-        changes.append(str.lower)
+    respell, tokenize, is_first_version = analyzer.split
     reserve("highlight", 0, work_bytes=_CHARACTER_WORK_BYTES * len(text))
     with bounded_analysis(reserves_for="highlight"):
         runs = filtered = _RUNS.findall(text) if changes else [text]
         for change in changes:
             filtered = list(map(change, filtered))
-        joined = "".join(filtered)
-        words = analyzer.split(joined)
+        joined, restore_spans = respell_traceably(
+            "".join(filtered), (lambda part: respell(part).lower()) if kind == "lowercase" else respell
+        )
+        words = tokenize(joined)
         reserve("highlight", 0, work_bytes=_WORD_WORK_BYTES * len(words))
         tokens = analyzer.filter_words(words)
-    spans = _find_words(joined, words, kind)
+    spans = restore_spans(
+        tokenize.locate(joined) if isinstance(tokenize, PairTokenizer) else _find_words(joined, words, kind)
+    )
     if changes:
         spans = _translate_spans(spans, runs, filtered)
     offsets = array.array("q", itertools.chain.from_iterable(spans))
     starts, ends = offsets[::2], offsets[1::2]
-    is_joining = any(
-        dict(settings).get("type", name) in _JOINING_FILTERS for name, settings in definition.token_filters
-    )
+    filters = {dict(settings).get("type", name) for name, settings in definition.token_filters}
+    is_joining = "shingle" in filters or (is_first_version and "cjk_bigram" in filters)
     return (
         LocatedToken(term, at, starts[at], ends[_find_last_word(term, words, at) if is_joining else at])
         for term, at in tokens
         if at < len(starts)
     )
+
+
+def respell_traceably(text: str, respell: Callable[[str], str]) -> tuple[str, Callable[[_Spans], _Spans]]:
+    """Return the respelled text, and a function that translates ranges in it into ranges in the original."""
+    if (respelled := respell(text)) == text:
+        return text, lambda spans: spans
+    reserve("highlight", 0, work_bytes=2 * _CHARACTER_WORK_BYTES * len(text))
+    for pattern in (compile_once(_PIECES), _RUNS):
+        pieces = [found[0] for found in pattern.finditer(text)]
+        if "".join(changed := list(map(respell, pieces))) == respelled:
+            break
+    return respelled, lambda spans: _translate_spans(spans, pieces, changed)
 
 
 def _find_words(text: str, words: Sequence[str], kind: str) -> Iterator[tuple[int, int]]:

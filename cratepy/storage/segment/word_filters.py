@@ -20,7 +20,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.analysis.scalar_texts import Texts, find_runs, make_texts
-from cratepy.functions.analysis.search_terms import ASCII_CASES
+from cratepy.functions.analysis.search_terms import ASCII_SPELLINGS
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.io.hashing import splitmix64
 from cratepy.storage.segment.directory_pages import NumberList, Page
@@ -113,7 +113,7 @@ def mask_word_bytes(characters: np.ndarray) -> np.ndarray:
 def hash_words(texts: Texts) -> np.ndarray:
     """Return the hash of each word of some texts (uint32)."""
     texts = texts.shorten_colors()
-    for letter, plain in () if texts.data.isascii() else ASCII_CASES.items():
+    for letter, plain in () if texts.data.isascii() else ASCII_SPELLINGS.items():
         if letter.encode() in texts.data:
             texts = make_texts(pc.replace_substring(texts.strings, letter, plain), texts.rows)
     starts, ends = find_runs(mask_word_bytes(texts.characters), texts.offsets)

@@ -13,7 +13,9 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy.functions.analysis import first_tokenizers
 from cratepy.functions.analysis.tokenizers import LOG_TOKEN_CHARS_MAX, split_logs
+from cratepy.functions.analysis.words.spelling import LOGS_SPELLING
 from cratepy.runtime.loop_priority import give_way
 from cratepy.storage.chunks.dictionary_arrays import listed_values
 from cratepy.storage.segment.blocks import Layout
@@ -77,4 +79,5 @@ def _hash_chunk(values: pa.Array, *, is_json: bool) -> Iterator[np.ndarray]:
     if texts.type == pa.string() and texts.nbytes > LOG_TOKEN_CHARS_MAX:
         # A text index cuts a very long word into pieces, and MATCH finds each of them.
         for text in texts.filter(pc.greater(pc.binary_length(texts), LOG_TOKEN_CHARS_MAX)).to_pylist():
-            yield np.array(hash_listed_words(split_logs(text)), np.uint32)
+            pieces = {*split_logs(LOGS_SPELLING(text)), *first_tokenizers.split_logs(text)}
+            yield np.array(hash_listed_words(sorted(pieces)), np.uint32)

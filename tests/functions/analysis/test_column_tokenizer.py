@@ -6,9 +6,12 @@ import pyarrow as pa
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cratepy.functions.analysis.column_tokenizer import LOGS, separate_column_words
-from cratepy.functions.analysis.tokenizers import count_log_tokens, split_logs, split_standard
+from cratepy.functions.analysis.analyzers import find_analyzer
+from cratepy.functions.analysis.column_tokenizer import build_column_tokenizer, separate_column_words
 
+_TOKENIZERS = [
+    build_column_tokenizer(find_analyzer(name, (), version)) for version in (1, 2) for name in ("standard", "logs")
+]
 _PIECES = st.sampled_from(
     [
         "a",
@@ -44,25 +47,33 @@ _PIECES = st.sampled_from(
         "ก",
         "İ",
         "ŉ",
+        *'ıſςא"カｶﾞ한த١Ａ々ℹ🇩🏽\u0bcd\u0e31\u0307\u00ad\u200c\u200d\u202f\ufe0f',
+        "\x1b[0m",
     ]
 )
 _TEXTS = st.lists(st.none() | st.lists(_PIECES, max_size=12).map("".join) | st.text(max_size=20), max_size=12)
 
 
 @settings(max_examples=400, deadline=None)
-@given(_TEXTS, st.integers(0, 3))
-def test_the_words_of_a_column_are_those_of_its_texts(texts: list[str | None], skipped: int) -> None:
+@given(_TEXTS, st.integers(0, 3), st.booleans())
+def test_the_words_of_a_column_are_those_of_its_texts(texts: list[str | None], skipped: int, is_batch: bool) -> None:
+    texts = texts + ["漢 " * 500] * is_batch
     array = pa.array(texts, pa.string()).slice(skipped)
-    separated = separate_column_words(array)
-    assert [None if text is None else text.split() for text in separated] == [
-        None if text is None else split_standard(text) for text in texts[skipped:]
-    ]
-    assert [None if text is None else text.split() for text in separate_column_words(array, LOGS)] == [
-        None if text is None else split_logs(text) for text in texts[skipped:]
-    ]
-    # MATCH relies on the words of logs being the parts of the standard ones.
-    assert all(sum(count_log_tokens(text)) == len(split_logs(text)) for text in texts if text)
+    for tokenizer in _TOKENIZERS:
+        split = tokenizer.split
+        assert [None if text is None else text.split() for text in separate_column_words(array, tokenizer)] == [
+            None if text is None else split(text) for text in texts[skipped:]
+        ]
+        if not tokenizer.has_inner_marks:  # MATCH relies on the words of logs being the parts of the standard ones.
+            assert all(sum(split.count_log_tokens(text)) == len(split(text)) for text in texts[:12] if text)
 
 
 def test_punctuation_does_not_join_the_words_of_adjacent_rows() -> None:
-    assert separate_column_words(pa.array(["a.", "b", ".c", None, "1,", "2"])) == ["a ", "b", " c", None, "1 ", "2"]
+    assert separate_column_words(pa.array(["a.", "b", ".c", None, "1,", "2"]), _TOKENIZERS[2]) == [
+        "a ",
+        "b",
+        " c",
+        None,
+        "1 ",
+        "2",
+    ]

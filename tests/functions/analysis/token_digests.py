@@ -1,7 +1,7 @@
 """Computes a digest of the tokens of every built-in analyzer, tokenizer and filter.
 
 Run as a script, it prints those of the newest version of the installed release, as ``token_digests_<version>.txt`` has
-them. The first file comes from release 0.5.0, so this module uses nothing that that release lacks.
+them. The first file comes from release 0.5.0.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from unicodedata import ucd_3_2_0
 
 from cratepy.errors import CrateError
 from cratepy.functions.analysis import analyzers
+from cratepy.functions.analysis.first_languages import LANGUAGES, STEMMERS
 from cratepy.functions.analysis.index_analyzers import get_analyzer
-from cratepy.functions.analysis.languages import LANGUAGES, STEMMERS
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 
 TEXTS = (

@@ -14,7 +14,6 @@ from collections.abc import Iterable, Sequence
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, has_log_words
-from cratepy.functions.analysis.languages import describe_missing_stemmer
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.sql.analyze.context import Context
@@ -52,7 +51,6 @@ def _resolve_analyzer_name(context: Context, name: str, options: Iterable[tuple[
     given = {option: evaluate_constant(context, value) for option, value in options}
     analyzer = str(given.pop("analyzer", DEFAULT_ANALYZER))
     context.notices += [f"The option {option} of a full-text index has no effect" for option in given]
-    context.notices += describe_missing_stemmer(analyzer)
     if not context.catalog.has_analyzer(analyzer):
         raise SQLParseError(f'Analyzer "{analyzer}" not found for column "{name}"')
     if has_log_words([analyzer], context.catalog.state.analyzers.values()):

@@ -22,7 +22,6 @@ from cratepy.functions.analysis.analyzers import (
     check_analyzer,
     extend_builtin,
 )
-from cratepy.functions.analysis.languages import describe_missing_stemmer
 from cratepy.functions.analysis.tokenizers import TOKENIZER_ALIASES
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.cluster.commands import CreateAnalyzer, DropAnalyzer
@@ -64,7 +63,6 @@ def _build_definition(context: Context, node: statement_tree.CreateAnalyzerNode)
             raise AnalyzerUnknown(f"Analyzer '{node.extends}' unknown")
         if node.tokenizer is not None or node.token_filters is not None or node.char_filters is not None:
             raise UnsupportedFeature(f"Cannot extend built-in analyzer '{node.extends}' with anything but settings")
-        context.notices += describe_missing_stemmer(node.extends)
         return extend_builtin(node.name, node.extends, dict(settings))
     if extended is None:
         if node.tokenizer is None:

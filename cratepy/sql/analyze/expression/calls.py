@@ -75,6 +75,7 @@ from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expan
 from cratepy.sql.analyze.expression.summary_calls import SUMMARY_CALLS, analyze_summary_call, order_named_arguments
 from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields, times_as_intervals
 from cratepy.sql.analyze.expression.time_fields import analyze_date_part, analyze_extract
+from cratepy.sql.analyze.expression.token_calls import add_custom_analyzers
 from cratepy.sql.analyze.expression.user_calls import analyze_user_call
 from cratepy.sql.analyze.expression.whole_rows import rewrite_row_count
 from cratepy.sql.analyze.expression.window_frames import analyze_frame
@@ -626,6 +627,7 @@ def _analyze_set_returning(a: ExpressionAnalyzer, name: str, node: tree.Function
         columns = registry.resolve_table_function(name, types).columns
         result = DataType(TypeKind.RECORD, fields=tuple(Field(column, kind) for column, kind in columns))
     cast = tuple(cast_to(a.context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True))
+    cast = add_custom_analyzers(a.context, chosen.function, cast)
     column_id = a.context.next_id()
     label = output_name(node)
     a.sets.append(Item(column_id, label, Call(chosen.function, cast, result)))

@@ -117,7 +117,7 @@ def analyze_match(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
         raise UnsupportedFeature(f"Column {bare} has no fulltext index, so MATCH can only compare it")
     indexed = [target for target in targets if target.index is not None]
     for analyzer in filter(None, map(_find_target_analyzer, indexed)):
-        a.context.notices += describe_missing_stemmer(analyzer.name)
+        a.context.notices += describe_missing_stemmer(analyzer)
     if indexed:
         predicates.append(_add_fulltext_match(a, indexed, term, kind, options, late))
     result = predicates[0]
@@ -579,7 +579,6 @@ def _analyze_options(
     if has_log_words([checked.analyzer], definition.analyzers):
         a.context.require("The analyzer {}", str(checked.analyzer))
     a.context.notices += describe_ignored_options(checked.kind, [name.lower() for name, _ in node.options])
-    a.context.notices += describe_missing_stemmer(checked.analyzer)
     return checked.kind, tuple(found.items()), late
 
 

@@ -217,7 +217,7 @@ class RowTests:
         text = cast_to(a.context, a.analyze(column), TEXT)
         if self._has_term_tests:
             return self._has_term(text, term)
-        wanted = analyze_term(self._words.read(term), has_wildcards=term.has_wildcards)
+        wanted = analyze_term(self._words.read(term), has_wildcards=term.has_wildcards, is_first_version=True)
         return self._call("_postgres_match", self._call("regexp_replace", text, COLORS, ESCAPE, "g"), wanted.regex)
 
     def _has_term(self, value: Expression, term: Term, spelling: _Spelling = get_value) -> Expression:

@@ -16,7 +16,7 @@ from cratepy import limits
 from cratepy.errors import InvalidSearch, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import LOGS_ANALYZER, is_builtin
 from cratepy.functions.analysis.match_options import FORMULA
-from cratepy.functions.analysis.search_terms import SEARCH_RECORD, analyze_term
+from cratepy.functions.analysis.search_terms import SEARCH_RECORD, SearchTerm, analyze_term
 from cratepy.model.catalog.full_text import Formula
 from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter
 from cratepy.model.plan.walk import has_columns, subexpressions, transform
@@ -242,7 +242,21 @@ def _spell_lookup(indexed: Condition, *terms: Term, is_for_logs: bool) -> str:
 
 def _build_term_formula(term: Term, *, is_for_logs: bool) -> tuple[Formula | None, bool]:
     """Return what the indexed words of a text with the term satisfy, or None, and whether that suffices."""
-    if is_blank(term) or not (wanted := analyze_term(term.value, has_wildcards=term.has_wildcards)).words:
+    if is_blank(term):
+        return None, False
+    analyze = partial(analyze_term, term.value, has_wildcards=term.has_wildcards)
+    formula, is_exact = _build_words_formula(analyze(), is_for_logs=is_for_logs)
+    if formula is None or term.value.isascii():
+        return formula, is_exact
+    # An index may have segments of both versions of its analyzer, during REINDEX or in cold partitions.
+    first, is_first_exact = _build_words_formula(analyze(is_first_version=True), is_for_logs=is_for_logs)
+    if first == formula:
+        return formula, is_exact and is_first_exact
+    return None if first is None else Formula("or", "", (formula, first)), False
+
+
+def _build_words_formula(wanted: SearchTerm, *, is_for_logs: bool) -> tuple[Formula | None, bool]:
+    if not wanted.words:
         return None, False
     if is_for_logs and wanted.is_phrase:
         words = [word.text for word in wanted.words[: limits.MATCH_TOKENS_MAX]]

@@ -60,6 +60,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, Pendi
 from cratepy.sql.analyze.expression.inexact_values import warn_of_collations
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.scales import note_scales
+from cratepy.sql.analyze.expression.token_calls import add_custom_analyzers
 from cratepy.sql.analyze.query.applies import empty_row, filter_with_applies, read_ids, with_applies
 from cratepy.sql.analyze.query.asof_joins import build_asof_join
 from cratepy.sql.analyze.query.file_functions import calls_file_function, file_scan, split_hidden_columns
@@ -515,6 +516,7 @@ def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: 
     types = [argument.type for argument in arguments]
     chosen = registry.resolve_table_function(name, types, shown=format_syntax_node(call))
     cast = tuple(cast_to(context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True))
+    cast = add_custom_analyzers(context, chosen.function, cast)
     names = column_names(table, [column for column, _ in chosen.columns])
     columns = tuple(
         OutputColumn(context.next_id(), n, kind) for n, (_, kind) in zip(names, chosen.columns, strict=True)

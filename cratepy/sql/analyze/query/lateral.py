@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import SQLParseError
 from cratepy.functions import registry
+from cratepy.functions.analysis.text_tokens import TEXT_TOKENS
 from cratepy.functions.table_functions import POSITION, ordinality_of
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.relations import Item, Project, ProjectSet, Values
@@ -87,7 +88,8 @@ def _list_columns(
     """Return the columns of the only set-returning call of ``a``, whose value is ``row``. Ordinality adds a call."""
     call = a.sets[0].expression
     assert isinstance(call, Call)
-    declared = registry.resolve_table_function(call.function, [argument.type for argument in call.arguments]).columns
+    given = call.arguments[:-1] if call.function == TEXT_TOKENS else call.arguments  # See ``add_custom_analyzers``.
+    declared = registry.resolve_table_function(call.function, [argument.type for argument in given]).columns
     values: list[Expression] = [row]
     if len(declared) > 1:
         values = [Call("subscript", (row, Literal(name, TEXT)), kind) for name, kind in declared]

@@ -1,0 +1,76 @@
+"""Chooses how an analyzer gets from a text to its words: which spellings it unites, and which tokenizer splits them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from cratepy.errors import UnsupportedFeature
+from cratepy.functions.analysis import first_tokenizers
+from cratepy.functions.analysis.settings import Settings, boolean_setting, list_setting, with_version
+from cratepy.functions.analysis.tokenizers import TOKENIZER_ALIASES, TOKENIZERS, Tokenizer, count_log_tokens
+from cratepy.functions.analysis.words.normalization import LOWER_CASES
+from cratepy.functions.analysis.words.spelling import Spelling
+from cratepy.functions.analysis.words.unspaced import PAIRED_SCRIPTS, PairTokenizer
+from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, AnalyzerDefinition
+
+_STANDARD_TOKENIZERS: Final = frozenset({"standard", "classic", "thai", "uax_url_email"})
+_LANGUAGE_TOKENIZERS: Final = _STANDARD_TOKENIZERS | {"logs", "letter", "lowercase"}
+_EXACT_TOKENIZERS: Final = frozenset({"keyword", "whitespace", "path_hierarchy", "simple_pattern", "simple_pattern_split"})
+#: What a zero-width non-joiner means: it separates the parts of a Persian word, and makes a vowel of Sorani's heh.
+_NON_JOINERS: Final = {"persian_normalization": ("\u200c", " "), "sorani_normalization": ("\u0647\u200c", "\u06d5")}
+
+
+class Splitter(NamedTuple):
+    """The function that returns the words of a text. Most tokenizers return pieces of the respelled text."""
+
+    respell: Callable[[str], str]
+    tokenize: Tokenizer
+    is_first_version: bool
+
+    def __call__(self, text: str) -> list[str]:
+        return self.tokenize(text if text.isascii() else self.respell(text))
+
+    def count_log_tokens(self, text: str) -> list[int]:
+        """Return the number of tokens that ``logs`` makes of each word of the ``standard`` tokenizer."""
+        return (first_tokenizers.count_log_tokens if self.is_first_version else count_log_tokens)(self.respell(text))
+
+
+def build_tokenizer(definition: AnalyzerDefinition) -> Splitter:
+    """Build the function that splits a string for an analyzer. Raise UnsupportedFeature for an unknown tokenizer."""
+    kind = tokenizer_kind(definition)
+    if kind not in TOKENIZERS:
+        raise UnsupportedFeature(f"tokenizer '{kind}' is not supported")
+    settings = with_version(definition.tokenizer_settings, definition.version)
+    if definition.version == FIRST_ANALYZER_VERSION:
+        return Splitter(str, first_tokenizers.TOKENIZERS.get(kind, TOKENIZERS[kind])(settings), is_first_version=True)
+    filters = {
+        dict(given).get("type", name): with_version(given, definition.version)
+        for name, given in definition.token_filters
+    }
+    tokenize = TOKENIZERS[kind](settings)
+    if kind in _STANDARD_TOKENIZERS and (pairs := filters.get("cjk_bigram")):
+        ignored = list_setting(pairs, "ignored_scripts", "")
+        scripts = "".join(members for name, members in PAIRED_SCRIPTS.items() if name not in ignored)
+        tokenize = PairTokenizer(tokenize, scripts, boolean_setting(pairs, "output_unigrams", False))
+    return Splitter(_choose_spelling(kind, filters), tokenize, is_first_version=False)
+
+
+def tokenizer_kind(definition: AnalyzerDefinition) -> str:
+    """Return the name of the built-in tokenizer that an analyzer uses. A custom tokenizer names it as its ``type``."""
+    name = dict(definition.tokenizer_settings).get("type", definition.tokenizer)
+    return TOKENIZER_ALIASES.get(name, name)
+
+
+def _choose_spelling(kind: str, filters: dict[str, Settings]) -> Callable[[str], str]:
+    if kind in _EXACT_TOKENIZERS and filters.keys().isdisjoint(("lowercase", "asciifolding", "stemmer", "snowball")):
+        return str  # The tokens are identifiers, which are compared exactly.
+    language = filters.get("lowercase", {}).get("language", "").lower()
+    ignores_case = (kind == "lowercase" or "lowercase" in filters) and language not in LOWER_CASES
+    return Spelling(
+        # Any further filter may know a language, and then needs the letters that it tells apart.
+        cases="none" if not ignores_case else "dotted" if filters.keys() - {"lowercase"} else "all",
+        ignores_typography=kind in _LANGUAGE_TOKENIZERS,
+        keeps_ascii_words=kind == "logs",
+        replacements=tuple(pair for name, pair in _NON_JOINERS.items() if name in filters),
+    )

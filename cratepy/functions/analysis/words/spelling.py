@@ -1,0 +1,121 @@
+"""Gives texts that look alike the same characters, before a tokenizer splits them.
+
+``é`` may be one character or two, an apostrophe straight or curly, and a word may hide a soft hyphen. A user cannot see
+which, so a search must not depend on it. ASCII never changes.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+import unicodedata
+from collections.abc import Callable, Iterable
+from typing import Final, Literal, NamedTuple
+
+import regex
+
+from cratepy.types.normal_forms import normalize
+
+#: Invisible characters that do not end a word: soft hyphens, joiners, marks of direction and variation selectors.
+#: They are Unicode's default ignorables. Tags are left out, because they tell the flags of regions apart.
+_INVISIBLE: Final = (
+    "\u00ad\u034f\u061c\u17b4\u17b5\u180b-\u180f\u200c-\u200f\u202a-\u202e\u2060-\u206f\ufe00-\ufe0f\ufeff"
+    "\U000e0100-\U000e01ef"
+)
+_APOSTROPHES: Final = "\u2018\u2019\u02bc\uff07"
+_WIDE_ASCII: Final = range(0xFF01, 0xFF5F)
+_NARROW_KATAKANA: Final = range(0xFF66, 0xFFA0)
+#: All letters that share their capital with another letter are in this range.
+_CASED: Final = range(0x80, 0x2000)
+#: Older texts write these Malayalam and Bengali letters as a consonant, a virama and a joiner.
+_JOINED_LETTERS: Final = {
+    "\u09a4\u09cd\u200d": "\u09ce",
+    **{f"{consonant}\u0d4d\u200d": letter for consonant, letter in zip("ണനരലളക", "ൺൻർൽൾൿ", strict=True)},
+}
+
+
+class Spelling(NamedTuple):
+    """The differences that an analyzer ignores. Calling it rewrites a text, always into Unicode's normal form C."""
+
+    #: ``dotted`` turns ``İ`` into ``I``, whose lower case has no extra dot. ``all`` also unites the small letters that
+    #: share a capital, such as the two Greek sigmas.
+    cases: Literal["none", "dotted", "all"] = "none"
+    #: True to ignore the kind of apostrophe, the width of characters, and invisible characters.
+    ignores_typography: bool = False
+    #: True if no new run of ASCII letters and digits may arise, because the word filters of blocks list those runs.
+    keeps_ascii_words: bool = False
+    #: Replacements that come first, for a language in which an invisible character has a meaning.
+    replacements: tuple[tuple[str, str], ...] = ()
+
+    def __call__(self, text: str) -> str:
+        return text if text.isascii() else _compile(self)(text)
+
+    def may_change(self, text: str, alphabet: str) -> bool:
+        """Return False if no part of a long text changes. ``alphabet`` has its distinct characters beyond ASCII."""
+        apart = " ".join(alphabet)
+        if self(apart) != apart or "\u0307" in alphabet:
+            return True
+        return not unicodedata.is_normalized("NFC", text)
+
+
+STANDARD_SPELLING: Final = Spelling("all", ignores_typography=True)
+#: The spelling of the ``logs`` analyzer, and of ``search`` without an index.
+LOGS_SPELLING: Final = STANDARD_SPELLING._replace(keeps_ascii_words=True)
+
+
+def add_spellings(words: Iterable[str]) -> set[str]:
+    """Return the words of a setting, and the forms in which a filter may meet them."""
+    return {form for word in words for form in (word, compose(word), Spelling(ignores_typography=True)(word))}
+
+
+def compose(text: str) -> str:
+    """Return the text in Unicode's normal form C."""
+    return text if unicodedata.is_normalized("NFC", text) else normalize("NFC", text)
+
+
+@functools.cache
+def _compile(spelling: Spelling) -> Callable[[str], str]:
+    table = _list_replacements(spelling)
+    if not table:
+        return compose
+    sequences = [(old, new) for old, new in table.items() if len(old) > 1]
+    last_characters = "".join(old[-1] for old in table)
+    find_unusual = re.compile(f"[{last_characters}{_INVISIBLE * spelling.ignores_typography}]").findall
+    # A joiner before a picture makes one emoji of two.
+    invisible = rf"(?:(?!\u200d\p{{ExtPict}})[{_INVISIBLE}])++"
+    kept = f"(?<=[A-Za-z0-9]){invisible}(?=[A-Za-z0-9])(*SKIP)(*FAIL)|" * spelling.keeps_ascii_words
+    replace_invisible = regex.compile(f"{kept}{invisible}").sub
+
+    def respell(text: str) -> str:
+        text = compose(text)
+        if not (unusual := set(find_unusual(text))):
+            return text
+        for old, new in sequences:
+            if old[-1] in unusual:
+                text = text.replace(old, new)
+        for character in table.keys() & unusual:
+            text = text.replace(character, table[character])
+        if spelling.ignores_typography and not table.keys() >= unusual:
+            text = replace_invisible("", text)
+        return compose(text)
+
+    return respell
+
+
+def _list_replacements(spelling: Spelling) -> dict[str, str]:
+    table = dict(spelling.replacements)
+    if spelling.cases != "none":
+        table |= {"\u0130": "I", "i\u0307": "i"}
+    if spelling.cases == "all":
+        for letter in filter(str.islower, map(chr, _CASED)):
+            if len(usual := letter.upper().lower()) == 1 and usual != letter:
+                table[letter] = usual
+    if spelling.ignores_typography:
+        table |= _JOINED_LETTERS | dict.fromkeys(_APOSTROPHES, "'") | _list_usual_widths(_NARROW_KATAKANA)
+        if not spelling.keeps_ascii_words:
+            table |= _list_usual_widths(_WIDE_ASCII)
+    return table
+
+
+def _list_usual_widths(points: Iterable[int]) -> dict[str, str]:
+    return {chr(point): unicodedata.normalize("NFKC", chr(point)) for point in points}
