@@ -218,7 +218,8 @@ clients: $(COMPILED) client-tools  ## drivers, ORMs, migration tools, data frame
 
 .drivers/postgresql-%/bin/initdb:
 	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs PostgreSQL $*." >&2; exit 1; }
-	@micromamba create --yes --quiet --prefix $(CURDIR)/.drivers/postgresql-$* --override-channels --channel conda-forge postgresql=$*
+	@micromamba create --yes --quiet --prefix $(CURDIR)/.drivers/postgresql-$* --override-channels --channel conda-forge postgresql=$* \
+		$(if $(filter 18,$*),pgvector)
 
 .drivers/telegraf: $(wildcard tests/clients/agents/telegraf/*)
 	@cd tests/clients/agents/telegraf && go build -o $(CURDIR)/$@ .
