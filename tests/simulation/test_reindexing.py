@@ -95,7 +95,7 @@ def test_an_index_keeps_its_version_until_a_rebuild_which_an_absent_node_makes_u
         await wait_members(world, 3)
         await wait_all_started(world)
         await wait_until(lambda: list_stored(*world.living) == {2})
-        # NEW assert [await count_hits(living) for living in world.living] == [[2, 2]] * 3
+        assert [await count_hits(living) for living in world.living] == [[2, 2]] * 3
 
     run_scenario(script)
 
@@ -113,10 +113,10 @@ def test_idle_cold_and_restored_partitions_follow_their_table_without_the_statem
         with mock.patch.object(WriteService, "update_indexes", return_value=()):
             assert "Cold partitions keep" in await read_notices(node, "REINDEX TABLE t")
         await wait_until(lambda: list_stored(node) == {2})
-        # NEW assert await count_hits(node) == [2, 1]
+        assert await count_hits(node) == [2, 1]
         await cluster.move(1, "LOCAL")
         await wait_until(lambda: list_stored(node) == {2})
-        # NEW assert await count_hits(node) == [2, 2]
+        assert await count_hits(node) == [2, 2]
         ((shown,),) = await fetch(node, "SHOW CREATE TABLE t")
         await cluster.sql("DROP TABLE t", shown, f"RESTORE SNAPSHOT r.s TABLE t PARTITION (day = 2) {WAIT}")
         await wait_until(lambda: list_stored(node) == {2})

@@ -53,7 +53,7 @@ def test_each_segment_is_searched_with_its_own_version_while_rows_change() -> No
 
     shard.merge(pause=delete_rows)
     assert (list_versions(shard), search(shard)) == ([2, 1, 2], "bcdfgh")
-    # NEW assert search(shard, "women") == "bcgh"
+    assert search(shard, "women") == "bcgh"
     shard.optimize(max_num_segments=1)
     assert (list_versions(shard), search(shard)) == ([2], "bcdfgh")
 
