@@ -40,6 +40,7 @@ from cratepy.functions.scalar import (
     operators,
     output,
     ranges,
+    vectors,
 )
 from cratepy.functions.scalar.arrays import building, comparisons, dimensions, reductions, searching
 from cratepy.functions.scalar.binary import bit_strings, bytea, encodings, hashes
@@ -123,6 +124,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *operators.DECLARATIONS,
     *output.DECLARATIONS,
     *ranges.DECLARATIONS,
+    *vectors.DECLARATIONS,
     # Numbers
     *arithmetic.DECLARATIONS,
     *division.DECLARATIONS,

@@ -29,7 +29,7 @@ def test_no_valid_statement_of_postgresql_is_a_syntax_error() -> None:
         ("CREATE TABLE t (a int) INHERITS (u)", "INHERITS in a table's definition"),
         ("DELETE FROM t WHERE CURRENT OF c", "WHERE CURRENT OF"),
         ("SELECT * FROM ROWS FROM (f())", "ROWS FROM"),
-        (f"SELECT {'1, ' * 100} a <-> b", "The operator <->"),
+        (f"SELECT {'1, ' * 100} a <<= b", "The operator <<="),
     ],
 )
 def test_the_refusal_names_the_construct(text: str, name: str) -> None:

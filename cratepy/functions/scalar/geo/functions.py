@@ -1,27 +1,20 @@
-"""Implements latitude, longitude, distance, geohash, within, intersects, area and vector_similarity.
+"""Implements latitude, longitude, distance, geohash, within, intersects and area.
 
 A point is ``[longitude, latitude]`` and a shape is GeoJSON. The functions follow CrateDB's.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-import numpy as np
-import pyarrow as pa
-
-from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.geo.area import area
 from cratepy.functions.scalar.geo.date_line import SPLIT_AT_DATE_LINE, split_at_date_line
 from cratepy.functions.scalar.geo.points import coordinate_kernel, distance, distance_kernel, geohash, geohash_kernel
 from cratepy.functions.scalar.geo.shape_kernels import area_kernel, relation_kernel, split_kernel
 from cratepy.functions.signatures import ArrowMaker, Declaration, signatures
-from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType
-from cratepy.types.values import float32
 
 if TYPE_CHECKING:
     from cratepy.functions.scalar.geo.shape_relations import Planar
@@ -62,29 +55,6 @@ def _intersects_row(_arguments: tuple[DataType, ...], _result: DataType) -> Call
     return lambda left, right: left_of(left).intersects(right_of(right))
 
 
-def _vector_similarity(left: list[float], right: list[float]) -> float:
-    """Return 1 / (1 + squared Euclidean distance), which is how Lucene scores vectors."""
-    if len(left) != len(right):
-        raise SQLParseError("Vectors must have same length")
-    return float32(1 / (1 + math.fsum((a - b) ** 2 for a, b in zip(left, right, strict=True))))
-
-
-def _vector_similarities(left: pa.Array, right: pa.Array) -> pa.Array:
-    """Return ``1 / (1 + squared Euclidean distance)`` for each pair of vectors, or NULL if one is NULL."""
-    is_known = pc.and_(left.is_valid(), right.is_valid())
-    if is_known.false_count:
-        left, right = left.filter(is_known), right.filter(is_known)
-    if not left.value_lengths().equals(right.value_lengths()):
-        raise SQLParseError("Vectors must have same length")
-    with np.errstate(all="ignore"):
-        squares = np.subtract(np.asarray(left.flatten()), np.asarray(right.flatten()), dtype=np.float64)
-        squares *= squares
-        lengths, sums = np.asarray(left.value_lengths()), np.zeros(len(left))
-        sums[lengths > 0] = np.add.reduceat(squares, (lengths.cumsum() - lengths)[lengths > 0])
-    found = pa.array((1 / (1 + sums)).astype(np.float32))
-    return pc.replace_with_mask(pa.nulls(len(is_known), pa.float32()), is_known, found)
-
-
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="latitude",
@@ -103,12 +73,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("geo_point,geo_point -> double"),
         row=distance,
         arrow=_for_all_types(distance_kernel),
-    ),
-    Declaration(
-        name="vector_similarity",
-        signatures=signatures("float_vector,float_vector -> real"),
-        row=_vector_similarity,
-        arrow=lambda _arguments, _result: _vector_similarities,
     ),
     Declaration(
         name="within",

@@ -30,9 +30,11 @@ _COMPARISONS: Final = {
 _PREDICATE_WORDS: Final = frozenset(
     {"is", "in", "between", "like", "ilike", "not", "operator", "isnull", "notnull", "collate", "similar", "overlaps"}
 )
+#: The operators of pgvector, which are other names of functions.
+_DISTANCES: Final = {"<->": "l2_distance", "<=>": "cosine_distance", "<#>": "vector_negative_inner_product"}
 _LEVELS: Final[tuple[frozenset[str], ...]] = (
     frozenset({"&&"}),
-    frozenset({"||", "->", "->>", "#>", "#>>", "?", "<<", ">>"}),
+    frozenset({"||", "->", "->>", "#>", "#>>", "?", "<<", ">>", *_DISTANCES}),
     frozenset({"&", "|", "#"}),
     frozenset({"+", "-"}),
     frozenset({"*", "/", "%"}),
@@ -287,7 +289,10 @@ def _parse_binary(cursor: Cursor, lowest: int, first: Node | None = None) -> Nod
         ):
             operator += cursor.advance()
         right = _parse_shift_operand(cursor) if operator in _SHIFTS else _parse_binary(cursor, level + 1)
-        node = tree.Binary(operator, node, right)
+        if operator in _DISTANCES:
+            node = tree.Function(("pg_catalog", _DISTANCES[operator]), (node, right), label="?column?")
+        else:
+            node = tree.Binary(operator, node, right)
 
 
 def _parse_shift_operand(cursor: Cursor) -> Node:
