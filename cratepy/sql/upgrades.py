@@ -72,6 +72,7 @@ CONSTRUCTS: Final = {
     "{} WITHIN GROUP": Capability.LEVEL_13_FUNCTIONS,
     "The operator #- with a computed path": Capability.LEVEL_13_FUNCTIONS,
     "date_part with a field that is not a constant": Capability.LEVEL_13_FUNCTIONS,
+    "This use of the analyzer {}": Capability.ANALYZER_VERSION_2,
     "The analyzer {}": Capability.LOG_WORDS,
     "unnest of a key without a type": Capability.CRATEDB_QUERIES,
     "A regular expression on a named index": Capability.THIRD_REVISION,

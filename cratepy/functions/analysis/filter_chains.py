@@ -80,7 +80,7 @@ class FilterChain:
                     origins += list_passages(sources, [_trace_rewrite(rewrite, sources) for rewrite in rewrites])
                 else:
                     passages.append(step(passage))
-                    origins.append([*sources, *list(sources[-1:]) * (len(passages[-1]) - len(sources))])
+                    origins.append(sources)
         firsts = itertools.accumulate((len(sources) + POSITION_GAP for sources in origins), initial=0)
         return to_tokens(*passages), dict(itertools.chain.from_iterable(map(enumerate, origins, firsts)))
 

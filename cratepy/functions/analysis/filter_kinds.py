@@ -37,8 +37,6 @@ class PerTokenFilter:
     """A token filter that transforms each token independently and drops those that become empty."""
 
     change: Callable[[str], str]
-    #: True if the change never empties a token or puts a space into it.
-    keeps_words: bool = False
 
     def __call__(self, tokens: list[Token]) -> list[Token]:
         change = self.change

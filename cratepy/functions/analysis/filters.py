@@ -32,6 +32,7 @@ from cratepy.functions.analysis.settings import (
 from cratepy.functions.analysis.synonyms import SynonymRules, parse_synonyms
 from cratepy.functions.analysis.tokenizers import Token, gram_sizes
 from cratepy.functions.analysis.word_delimiter import word_delimiter_filter
+from cratepy.functions.analysis.words.spelling import add_spellings
 
 Filter = NativeFilter | TokenFilter | RewritingFilter | SynonymRules
 
@@ -99,13 +100,15 @@ def _keep_filter(settings: Settings) -> TokenFilter:
     """Build a filter that keeps only the tokens listed in ``keep_words``."""
     fold: Callable[[str], str] = str.lower if recent_flag(settings, "keep_words_case", False) else str
     words = set(map(fold, list_setting(settings, "keep_words", "")))
+    words = words if is_first_version(settings) else add_spellings(words)
     return PerTokenFilter(lambda text: text if fold(text) in words else "")
 
 
 def _ngram_filter(settings: Settings, *, is_edge: bool) -> TokenFilter:
     """Build a filter that replaces each token with its n-grams, or with its edge n-grams."""
     low, high = gram_sizes(settings, (1, 2))
-    is_back = is_edge and settings.get("side", "front") == "back"
+    side = settings.get("side", "front") if is_edge else "front"
+    is_back = (side if is_first_version(settings) else side.lower()) == "back"
     keeps_original = recent_flag(settings, "preserve_original", False)
 
     def pieces(text: str) -> Iterator[str]:

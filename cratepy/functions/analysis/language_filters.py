@@ -80,7 +80,7 @@ def elide(articles: Sequence[str]) -> TokenFilter:
         at = min((place for mark in "'\u2019" if (place := text.find(mark)) >= 0), default=-1)
         return text[at + 1 :] if 0 < at < len(text) - 1 and text[:at].lower() in known else text
 
-    return PerTokenFilter(change, keeps_words=True)
+    return PerTokenFilter(change)
 
 
 def _apostrophe(text: str) -> str:

@@ -23,8 +23,8 @@ _INNER_LIST: Final = re.compile(r"[^\d,],[^,]|[^,],[^\d,]")
 
 
 def with_version(settings: Iterable[tuple[str, str]], version: int) -> Settings:
-    """Return what the factory of a component receives: its settings, and the version of its analyzer."""
-    return {**dict(settings), VERSION: str(version)}
+    """Return what the factory of a component receives: its settings, and by default the version of its analyzer."""
+    return {VERSION: str(version), **dict(settings)}
 
 
 def is_first_version(settings: Settings) -> bool:

@@ -16,6 +16,7 @@ from cratepy.errors import BadRequest
 from cratepy.functions.analysis.filter_kinds import RewritingFilter
 from cratepy.functions.analysis.readings import Reading, Rewrite, Terms, charge_rewrite, merge_readings
 from cratepy.functions.analysis.settings import Settings, boolean_setting, list_setting, rules_setting
+from cratepy.functions.analysis.words.spelling import add_spellings
 
 #: The types of characters are sets of bits. A word is never split between two characters that share one.
 _DELIMITER, _LOWER, _UPPER, _DIGIT = 0, 1, 2, 4
@@ -48,7 +49,7 @@ class _WordDelimiter:
         self._splits_on_case = flag("split_on_case_change", True)
         self._splits_on_numerics = flag("split_on_numerics", True)
         self._drops_possessive = flag("stem_english_possessive", True)
-        self._protected = frozenset(list_setting(settings, "protected_words", ""))
+        self._protected = add_spellings(set(list_setting(settings, "protected_words", "")))
         self._types: dict[str, int] = {}
         for character, name in rules_setting(settings, "type_table").items():
             if len(character) != 1 or name not in _TYPES:

@@ -3,6 +3,7 @@
 Tokens have only positions, and a position is the number of the tokenizer's word from which the filters made the token.
 The words are therefore searched for in the text, one after the other. Character filters are applied to each run of
 non-blank characters separately, and a word in a run whose length they change is located as that whole run.
+If filters move positions, as synonyms of several words do, they tell which words each position comes from.
 """
 
 from __future__ import annotations
@@ -64,7 +65,9 @@ def locate_tokens(text: str, definition: AnalyzerDefinition) -> Iterator[Located
         )
         words = tokenize(joined)
         reserve("highlight", 0, work_bytes=_WORD_WORK_BYTES * len(words))
-        tokens = analyzer.filter_words(words)
+        tokens, origins = (
+            analyzer.chain.trace_words(words) if analyzer.chain.has_rewrites else (analyzer.filter_words(words), None)
+        )
     spans = restore_spans(
         tokenize.locate(joined) if isinstance(tokenize, PairTokenizer) else _find_words(joined, words, kind)
     )
@@ -72,6 +75,8 @@ def locate_tokens(text: str, definition: AnalyzerDefinition) -> Iterator[Located
         spans = _translate_spans(spans, runs, filtered)
     offsets = array.array("q", itertools.chain.from_iterable(spans))
     starts, ends = offsets[::2], offsets[1::2]
+    if origins is not None:
+        return (LocatedToken(term, at, starts[origins[at][0]], ends[origins[at][1]]) for term, at in tokens)
     filters = {dict(settings).get("type", name) for name, settings in definition.token_filters}
     is_joining = "shingle" in filters or (is_first_version and "cjk_bigram" in filters)
     return (

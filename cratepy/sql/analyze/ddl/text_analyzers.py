@@ -21,7 +21,10 @@ from cratepy.functions.analysis.analyzers import (
     TOKENIZER_NAMES,
     check_analyzer,
     extend_builtin,
+    find_analyzer,
 )
+from cratepy.functions.analysis.declared_settings import describe_ignored_settings
+from cratepy.functions.analysis.query_analyzers import is_valid
 from cratepy.functions.analysis.tokenizers import TOKENIZER_ALIASES
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.cluster.commands import CreateAnalyzer, DropAnalyzer
@@ -32,6 +35,7 @@ from cratepy.sql.parse import statement_tree, tree
 Settings = tuple[tuple[str, str], ...]
 Component = tuple[str, Settings]
 
+_ENTRIES_SHOWN_MAX: Final = 10
 #: The built-in kinds of each component category, keyed by the category's name in error messages.
 _KINDS: Final[dict[str, Collection[str]]] = {
     "tokenizer": (*TOKENIZER_NAMES, *TOKENIZER_ALIASES),
@@ -48,10 +52,24 @@ def create_analyzer(context: Context, node: statement_tree.CreateAnalyzerNode) -
         raise SQLParseError(f"Cannot override builtin analyzer '{node.name}'")
     try:
         analyzer = _build_definition(context, node)
-        check_analyzer(analyzer)
+        newest = find_analyzer(node.name, [analyzer])
+        assert newest is not None
+        check_analyzer(newest)
     except BadRequest as error:
         raise SQLParseError(error.message) from error
+    if not is_valid(analyzer):
+        context.require("This use of the analyzer {}", node.name)
+    context.notices += _describe_empty_synonyms(newest)
     return CreateAnalyzer(analyzer)
+
+
+def _describe_empty_synonyms(analyzer: AnalyzerDefinition) -> list[str]:
+    """Return a notice if the analyzer leaves nothing of some entries of its synonym rules, such as ``&``."""
+    from cratepy.functions.analysis.index_analyzers import get_analyzer  # imports tantivy
+
+    entries = get_analyzer(analyzer).empty_synonyms
+    shown = ", ".join(map(repr, entries[:_ENTRIES_SHOWN_MAX])) + ", …" * (len(entries) > _ENTRIES_SHOWN_MAX)
+    return [f"These synonyms have no effect, because the analyzer leaves no word of them: {shown}"] if entries else []
 
 
 def _build_definition(context: Context, node: statement_tree.CreateAnalyzerNode) -> AnalyzerDefinition:
@@ -68,6 +86,11 @@ def _build_definition(context: Context, node: statement_tree.CreateAnalyzerNode)
         if node.tokenizer is None:
             raise UnsupportedFeature("Tokenizer missing from non-extended analyzer")
         extended = AnalyzerDefinition(name=node.name)
+    context.notices += [
+        f"The setting {name} has no effect, because the analyzer does not extend a built-in one"
+        for name, value in settings
+        if (name, value) != ("type", "custom")
+    ]
     tokenizer = None if node.tokenizer is None else _resolve_component(context, "tokenizer", node.tokenizer)
     token_filters = _resolve_components(context, "token-filter", node.token_filters)
     char_filters = _resolve_components(context, "char-filter", node.char_filters)
@@ -101,13 +124,12 @@ def _resolve_component(context: Context, category: str, written: statement_tree.
     """Resolve a tokenizer or filter to its built-in kind and its settings."""
     settings = dict(_evaluate_settings(context, written.settings))
     kind = settings.pop("type", None)
-    if kind is not None:
-        if kind not in _KINDS[category]:
-            raise SQLParseError(f"Non-existing built-in {category} type '{kind}'")
-        return kind, tuple(settings.items())
-    if written.name not in _KINDS[category]:
-        raise SQLParseError(f"Non-existing {category} '{written.name}'")
-    return written.name, tuple(settings.items())
+    if kind is not None and kind not in _KINDS[category]:
+        raise SQLParseError(f"Non-existing built-in {category} type '{kind}'")
+    if kind is None and (kind := written.name) not in _KINDS[category]:
+        raise SQLParseError(f"Non-existing {category} '{kind}'")
+    context.notices += describe_ignored_settings(category, kind, settings)
+    return kind, tuple(settings.items())
 
 
 def _evaluate_settings(context: Context, written: tuple[tuple[str, tree.Node], ...]) -> Settings:
