@@ -11,25 +11,24 @@ it gives back are split one by one.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.analysis.splitting import Splitter, build_tokenizer, tokenizer_kind
+from cratepy.functions.analysis.tokenizers import ESCAPE, TOKEN_CHARS_MAX, blank_colors
 from cratepy.functions.analysis.words.code_points import separate_texts
+from cratepy.functions.analysis.words.column_spelling import replace_frequent_characters
 from cratepy.functions.analysis.words.unspaced import PairTokenizer
 from cratepy.model.catalog.full_text import AnalyzerDefinition
-from cratepy.functions.analysis.tokenizers import ESCAPE, TOKEN_CHARS_MAX, blank_colors
+from cratepy.types.string_arrays import take_strings
 
 #: The classes of bytes. A "mid" mark stays inside a word between two letters (``a:b``), two digits (``1,5``), or both.
 _SEPARATOR, _LETTER, _DIGIT, _MID_LETTER, _MID_NUMBER, _MID_BOTH, _JOINER, _HARD = range(8)
 _BLANK: Final = 32
 #: The number of bytes of text that are processed at a time.
 _SLICE_BYTES: Final = 1 << 18
-#: These share their first byte with plain letters, but are signs, or letters that may be respelled.
-_ODD_CHARACTERS: Final = tuple(character.encode() for character in "\u00d7\u00f7\u0130\u0131\u017f")
 #: With fewer characters in the hard rows, calling NumPy costs more than it saves. With more, it takes too much memory.
 _BATCH_CHARS: Final = range(1_000, 4_000_000)
 
@@ -100,6 +99,12 @@ def _separate_slice(array: pa.Array, offsets: np.ndarray, tokenizer: ColumnToken
     content = memoryview(data_buffer)[int(offsets[0]) : int(offsets[-1])].tobytes()
     if not content:
         return [None if text is None else "" for text in array.to_pylist()]
+    if (
+        not content.isascii()
+        and (plain := replace_frequent_characters(array, content, tokenizer.split.respell)) is not array
+    ):
+        offsets = np.frombuffer(plain.buffers()[1], dtype=np.int32)[plain.offset : plain.offset + rows + 1]
+        content = memoryview(plain.buffers()[2])[int(offsets[0]) : int(offsets[-1])].tobytes()
     offsets = offsets - offsets[0]
     kinds: np.ndarray = np.frombuffer(content.translate(tokenizer.classes), dtype=np.uint8)
     words: np.ndarray = np.frombuffer(bytearray(content.translate(tokenizer.blanked)), dtype=np.uint8)
@@ -114,7 +119,8 @@ def _separate_slice(array: pa.Array, offsets: np.ndarray, tokenizer: ColumnToken
         hard.append(_isolated_underscores(special[found == _JOINER], kinds, begins_row))
     if not content.isascii():
         data: np.ndarray = np.frombuffer(content, dtype=np.uint8)
-        hard += [np.flatnonzero((data[:-1] == odd[0]) & (data[1:] == odd[1])) for odd in _ODD_CHARACTERS]
+        # The multiplication and division signs share their first byte with letters.
+        hard.append(np.flatnonzero((data[:-1] == 0xC3) & ((data[1:] == 0x97) | (data[1:] == 0xB7))))
     if int(np.diff(offsets).max()) > TOKEN_CHARS_MAX:
         hard.append(_offsets_in_long_words(words, begins_row))
     hard_rows = np.unique(offsets.searchsorted(np.concatenate(hard), side="right") - 1).tolist() if hard else []
@@ -134,8 +140,7 @@ def _separate_slice(array: pa.Array, offsets: np.ndarray, tokenizer: ColumnToken
     for row in hard_rows:
         raw[row] = None
     texts = [None if text is None else text.decode() for text in raw]
-    cuts = offsets.tolist()
-    originals = [content[cuts[row] : cuts[row + 1]].decode() for row in hard_rows]
+    originals = take_strings(array, np.array(hard_rows, np.int64)).to_pylist()
     for row, separated in zip(hard_rows, _separate_hard_texts(originals, tokenizer), strict=True):
         texts[row] = separated
     return texts
@@ -149,7 +154,9 @@ def _separate_hard_texts(texts: list[str], tokenizer: ColumnTokenizer) -> list[s
     if not tokenizer.has_inner_marks:
         texts = list(map(blank_colors, texts))
     found = separate_texts(texts, has_inner_marks=tokenizer.has_inner_marks, word_chars_max=TOKEN_CHARS_MAX)
-    return [" ".join(split.tokenize(text)) if words is None else words for text, words in zip(texts, found, strict=True)]
+    return [
+        " ".join(split.tokenize(text)) if words is None else words for text, words in zip(texts, found, strict=True)
+    ]
 
 
 def _blank_outer_marks(at: np.ndarray, kinds: np.ndarray, words: np.ndarray, begins_row: np.ndarray) -> None:

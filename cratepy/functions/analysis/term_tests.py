@@ -29,6 +29,7 @@ from cratepy.functions.analysis.search_terms import (
 )
 from cratepy.functions.analysis.tokenizers import COLORS, ESCAPE
 from cratepy.functions.analysis.words.boundaries import compile_once
+from cratepy.functions.analysis.words.column_spelling import respell_column
 from cratepy.functions.analysis.words.spelling import LOGS_SPELLING
 from cratepy.functions.kernel_utils import constant_value_of, null_mask, to_mask, to_numbers
 from cratepy.functions.scalar.text.patterns import compile_any_length, match_with_limits
@@ -222,20 +223,13 @@ def _mark_odd_cases(texts: Texts) -> np.ndarray:
 
 def _match_regex(texts: Texts, regex: str) -> np.ndarray:
     """Return a mask of the texts that contain a term's regular expression."""
-    strings, alphabet = texts.shorten_colors().strings, ""
+    texts = texts.shorten_colors()
+    strings, alphabet = texts.strings, ""
     if not texts.data.isascii():
-        alphabet = _list_non_ascii(joined := texts.data.decode())
-        if LOGS_SPELLING.may_change(joined, alphabet):
-            respelled = list(map(LOGS_SPELLING, strings.to_pylist()))
-            strings, alphabet = pa.array(respelled, pa.large_string()), _list_non_ascii("".join(respelled))
+        strings, alphabet = respell_column(strings, texts.data, LOGS_SPELLING)
     if len(regex) > limits.REGEX_PATTERN_CHARS_MAX:
         return np.array([_search(regex, text) for text in strings.to_pylist()], bool)
     return to_mask(pc.match_substring_regex(strings, _spell_for_re2(regex, alphabet)))
-
-
-def _list_non_ascii(text: str) -> str:
-    points = np.frombuffer(text.encode("utf-32-le"), "<u4")
-    return "".join(map(chr, np.flatnonzero(np.bincount(points[points >= len(_ASCII)])).tolist()))
 
 
 def _spell_for_re2(regex: str, alphabet: str) -> str:

@@ -8,6 +8,8 @@ from hypothesis import strategies as st
 
 from cratepy.functions.analysis.analyzers import find_analyzer
 from cratepy.functions.analysis.column_tokenizer import build_column_tokenizer, separate_column_words
+from cratepy.functions.analysis.words.column_spelling import respell_column
+from cratepy.functions.analysis.words.spelling import LOGS_SPELLING
 
 _TOKENIZERS = [
     build_column_tokenizer(find_analyzer(name, (), version)) for version in (1, 2) for name in ("standard", "logs")
@@ -77,3 +79,12 @@ def test_punctuation_does_not_join_the_words_of_adjacent_rows() -> None:
         "1 ",
         "2",
     ]
+
+
+@settings(max_examples=200, deadline=None)
+@given(st.lists(st.text("aiIıİςé’ｶﾞ\u0307\u0301\u0316\u0323\u00ad\u095b\u0bc6\u0bbe\u1100\u1161\u11a8", max_size=5)))
+def test_the_spelling_of_a_column_is_that_of_its_texts(texts: list[str]) -> None:
+    texts = [*texts, "a\u0316\u0316\u0301"]
+    respelled, alphabet = respell_column(pa.array(texts), "".join(texts).encode(), LOGS_SPELLING)
+    assert respelled.to_pylist() == list(map(LOGS_SPELLING, texts))
+    assert all(character.isascii() or character in alphabet for text in respelled.to_pylist() for character in text)

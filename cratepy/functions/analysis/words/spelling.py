@@ -50,13 +50,6 @@ class Spelling(NamedTuple):
     def __call__(self, text: str) -> str:
         return text if text.isascii() else _compile(self)(text)
 
-    def may_change(self, text: str, alphabet: str) -> bool:
-        """Return False if no part of a long text changes. ``alphabet`` has its distinct characters beyond ASCII."""
-        apart = " ".join(alphabet)
-        if self(apart) != apart or "\u0307" in alphabet:
-            return True
-        return not unicodedata.is_normalized("NFC", text)
-
 
 STANDARD_SPELLING: Final = Spelling("all", ignores_typography=True)
 #: The spelling of the ``logs`` analyzer, and of ``search`` without an index.
