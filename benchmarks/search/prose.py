@@ -34,10 +34,10 @@ def write_texts(count: int) -> Iterator[str]:
         yield " ".join(words[ranks.astype(int)])
 
 
-def choose_words(turn: int) -> str:
+def choose_words(turn: int, *, variant: int = 0) -> str:
     """Return a common, a middling and a rare word, of which about a third of the texts have one."""
     words = list_words()
-    return f"{words[turn * 7 % 16]} {words[40 + turn]} {words[1_000 + turn]}"
+    return f"{words[turn * 7 % 16]} {words[40 + turn]} {words[1_000 + turn + variant]}"
 
 
 def misspell(word: str) -> str:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
+import operator
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -64,16 +65,22 @@ def _load(versions: Versions, table: str, count: int, *, shards: int) -> Claim:
         (key, " ".join(text.split()[:6]), text, draw(50), draw(10_000), f"tag-{draw(1_000)}")
         for key, text in enumerate(write_texts(count))
     )
-    return versions.load(f"{table}: indexing", table, rows, is_merged=True)
+    claim = versions.load(f"{table}: indexing", table, rows, is_merged=True)
+    # The first search would otherwise pay for decompressing the texts.
+    for turn in range(20):
+        versions.sql(f"SELECT * FROM {table} WHERE MATCH(body, '{choose_words(turn)}') ORDER BY _score DESC LIMIT 100")
+    return claim
 
 
-def _choose_text(turn: int) -> list[str]:
-    return [choose_words(turn)]
+def _search(title: str, sql: str, aim: float = UNCHANGED, check: Callable[[Rows, Rows], bool] = operator.eq) -> Query:
+    """Return a search for three words. Each title has other ones, or it would find an earlier one's hits cached."""
+    variant = random.Random(title).randrange(4_000)
+    return Query(title, sql, lambda turn: [choose_words(turn, variant=variant)], aim, check)
 
 
 def _rank(table: str, title: str, condition: str, *, order: str = _TOP_TEN, aim: float = UNCHANGED) -> Query:
     sql = f"SELECT _score, id, name, body FROM {table} WHERE {condition} {order}"
-    return Query(title, sql, _choose_text, aim, _have_same_ranking)
+    return _search(title, sql, aim, _have_same_ranking)
 
 
 def _list_plain_searches(table: str) -> list[Query]:
@@ -86,9 +93,9 @@ def _list_plain_searches(table: str) -> list[Query]:
         _rank(table, "either of two MATCH", "MATCH(name, $1) OR MATCH(body, $1)"),
         _rank(table, "ties broken by key", "MATCH(body, ?)", order="ORDER BY _score DESC, id LIMIT 10"),
         replace(_rank(table, "a phrase", "MATCH(body, ?) USING phrase"), arguments=pairs.__getitem__),
-        Query("the number of hits", f"SELECT count(*) {matching}", _choose_text),
-        Query("hits by shop", f"SELECT shop, count(*) {matching} GROUP BY shop", _choose_text, check=have_same_rows),
-        Query("the cheapest hits", f"SELECT id, name, body {matching} ORDER BY cents, id LIMIT 10", _choose_text),
+        _search("the number of hits", f"SELECT count(*) {matching}"),
+        _search("hits by shop", f"SELECT shop, count(*) {matching} GROUP BY shop", check=have_same_rows),
+        _search("the cheapest hits", f"SELECT id, name, body {matching} ORDER BY cents, id LIMIT 10"),
     ]
 
 
@@ -122,10 +129,9 @@ def _list_filtered_searches(table: str) -> list[Query]:
         rank("filter with an expression", "MATCH(body, ?) AND (cents + shop) % 20 = 0"),
         rank("filter on two MATCH", "(MATCH(name, $1) OR MATCH(body, $1)) AND shop < 10"),
         rank("filter, by price with scores", cheap, order=cheapest),
-        Query(
+        _search(
             "filter, by price",
             f"SELECT id, name, body FROM {table} WHERE {in_shop} {cheapest}",
-            _choose_text,
             FILTER_AIM,
         ),
     ]

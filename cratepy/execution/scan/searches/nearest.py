@@ -44,11 +44,10 @@ class NearestSearch:
         if target is not None and self._measure is Measure.COSINE and not target.any():
             raise BadRequest("knn_match cannot search by the cosine for a vector of zeros, which has no direction")
 
-    def find(self, numbering: RowNumbering, candidates: BitMap) -> ScoredRows:
-        """Return the nearest of the candidates, with their similarities."""
-        if self._target is None or not candidates:
+    def find(self, numbering: RowNumbering, allowed: list[BlockRows]) -> ScoredRows:
+        """Return the nearest of the allowed rows, with their similarities."""
+        if self._target is None or not allowed:
             return NO_SCORED_ROWS
-        allowed = list(numbering.split(candidates))
         blocks, masks = [rows.block for rows in allowed], list(map(_to_mask, allowed))
         has_index = any(list_graphs(block.live.segment.vector_files, self._source, self._measure) for block in blocks)
         reason = "" if has_index else "no segment is large enough to have an index"
@@ -68,15 +67,16 @@ class NearestSearch:
 def apply_nearest(selection: ShardSelection, searches: list[NearestSearch]) -> None:
     """Give a selection its neighbours, and keep only those of each ``knn_match`` that all rows must satisfy."""
     selection.apply_required_texts(needs_all_scores=False)
+    plan, numbering, required = selection.plan, selection.numbering, []
+    blocks = list(numbering.split(selection.rows)) if plan.required_texts else numbering.blocks
     for search in searches:
         source = search.match.source
-        candidates = selection.filter(selection.rows, conditions=selection.plan.candidates[source])
-        selection.neighbours[source] = search.find(selection.numbering, candidates)
-    selection.tested.clear()  # A vector index looks at few of the candidates.
-    for search in searches:
+        selection.neighbours[source] = search.find(numbering, selection.filter_blocks(blocks, plan.candidates[source]))
         if search.match.is_required:
-            selection.rows = selection.rows & to_bitmap(selection.neighbours[search.match.source].numbers)
-            selection.decided |= selection.plan.before_nearest
+            required.append(to_bitmap(selection.neighbours[source].numbers))
+    if required:
+        selection.rows = BitMap.intersection(*required)
+        selection.decided |= plan.before_nearest
 
 
 def _to_mask(rows: BlockRows) -> np.ndarray | None:

@@ -22,7 +22,6 @@ class RowNumbering:
         else:
             starts = [search.find_start(rows.block) for rows in blocks]
         self._starts = {id(rows.block): start for rows, start in zip(blocks, starts, strict=False)}
-        self.all_rows = self.join(blocks)
 
     def number(self, rows: BlockRows) -> np.ndarray:
         """Return the numbers of some rows of one block."""
@@ -43,7 +42,7 @@ class RowNumbering:
         return joined
 
     def split(self, selected: BitMap) -> Iterator[BlockRows]:
-        """Yield the rows of each block that has any. They must be among ``all_rows``."""
+        """Yield the rows of each block that has any. They must be among those of ``blocks``."""
         for rows in self.blocks if selected else ():
             block, start = rows.block, self._starts[id(rows.block)]
             count = selected.range_cardinality(start, start + block.stored.row_count)

@@ -19,6 +19,7 @@ from pyroaring import BitMap
 from cratepy import limits
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.scan.block_rows import BlockRows, check_columns
 from cratepy.execution.scan.block_scan import BlockScan, choose_shards_to_search
 from cratepy.execution.scan.index_scans import build_match_queries
 from cratepy.execution.scan.indexes.interface import ScanRequest
@@ -27,8 +28,9 @@ from cratepy.execution.scan.searches.best_scores import select_best
 from cratepy.execution.scan.searches.conditions import SearchPlan
 from cratepy.execution.scan.searches.first_rows import is_score, keep_first, plan_probes, probe_first
 from cratepy.execution.scan.searches.nearest import NearestSearch, apply_nearest
-from cratepy.execution.scan.searches.selection import ShardSelection
+from cratepy.execution.scan.searches.selection import COMPARED_ROWS_PER_HIT, ShardSelection, read_rows
 from cratepy.functions.evaluate import limit_end
+from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, may_try, take_path
@@ -84,6 +86,7 @@ def read_first_matches(
 def _open_selections(request: ScanRequest, shards: Sequence[Shard], engine: Engine) -> list[ShardSelection]:
     """Return a selection for each shard in which the indexes of segments and shards leave any row."""
     plan, searches = request.program.analyze(SearchPlan), []
+    required: Sequence[TextQuery] = ()
     if plan.texts:
         by_source = build_match_queries(request.program.plan, request.context)
         wanted = SearchRequest(
@@ -91,17 +94,33 @@ def _open_selections(request: ScanRequest, shards: Sequence[Shard], engine: Engi
             required=plan.required_texts,
             sources=("_score",) if plan.score_ids else (),
         )
+        required = wanted.queries[: wanted.required]
         shards = choose_shards_to_search(shards, request.bounds.ranges)
         searches = [shard.open_search(wanted) for shard in shards]
         request.text_matches = [search.match_all() for search in searches]
     scan = BlockScan(request, shards)
-    selections = [
-        ShardSelection(request, blocks, searches[index] if searches else None, engine)
-        for index in range(len(shards))
-        if (blocks := scan.list_shard(index))
-    ]
+    selections = []
+    for index, shard in enumerate(shards):
+        if required and request.program.conditions and _has_few_hits(shard, required, rows=searches[index].row_count):
+            blocks = _list_whole_blocks(request.program, shard, request.text_matches[index])
+        else:
+            blocks = scan.list_shard(index)
+        if blocks:
+            selections.append(ShardSelection(request, blocks, searches[index] if searches else None, engine))
     scan.notes.publish()
     return selections
+
+
+def _has_few_hits(shard: Shard, required: Sequence[TextQuery], *, rows: int) -> bool:
+    """Return True if testing the hits costs less than asking the other indexes about all rows of a large shard."""
+    is_large = rows > limits.SEGMENT_BLOCK_ROWS and shard.cold is None
+    return is_large and min(map(shard.estimate_hits, required)) * COMPARED_ROWS_PER_HIT < rows
+
+
+def _list_whole_blocks(program: ScanProgram, shard: Shard, matches: Matches) -> Sequence[BlockRows]:
+    blocks = shard.blocks_of(matches)
+    check_columns(program.plan, blocks)
+    return [BlockRows(block, program.plan.columns, program.whole.schema, number) for number, block in enumerate(blocks)]
 
 
 def _count_first_rows(plan: SearchPlan, context: StatementContext) -> int | None:
@@ -138,7 +157,6 @@ def _read(
 ) -> FragmentInput:
     """Return rows that pass the conditions ``decided``, without the columns that only those conditions read."""
     rest = request.program.narrow(decided)
-    pairs = zip(selections, found, strict=False)
-    batches = [batch for selection, rows in pairs for batch in selection.read(rest.plan.columns, rows)]
+    batches = read_rows(rest.plan.columns, list(zip(selections, found, strict=False)))
     request.context.tally.add_rows(sum(len(selection.tested) for selection in selections))
     return FragmentInput(rest.columns, [batches], remaining_scan=rest.plan if decided else None)

@@ -6,7 +6,7 @@ text, the cheapest rows, or all rows. A test reads only its own columns, and onl
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import Final
 
@@ -18,13 +18,13 @@ from cratepy import limits
 from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.rows.batch_expressions import evaluate_items
-from cratepy.execution.scan.block_rows import BlockRows, find_decided, read_column, row_count
+from cratepy.execution.scan.block_rows import CELL_ROWS_MAX, BlockRows, find_decided, read_column, row_count
 from cratepy.execution.scan.indexes.comparisons import Comparisons, plan_comparisons
 from cratepy.execution.scan.indexes.interface import ScanRequest
 from cratepy.execution.scan.indexes.term_tests import plan_term_tests
 from cratepy.execution.scan.searches.conditions import SearchPlan
 from cratepy.execution.scan.searches.numbering import RowNumbering
-from cratepy.model.plan.expressions import Call, Column, Expression, Literal, conjuncts, disjuncts
+from cratepy.model.plan.expressions import TRUE, Call, Column, Expression, Literal, conjuncts, disjuncts
 from cratepy.model.plan.relations import NEAREST, Item, ScanColumn, TextMatch
 from cratepy.model.plan.walk import column_ids
 from cratepy.storage.text.row_search import (
@@ -40,6 +40,7 @@ from cratepy.types.arrow import arrow_type
 
 #: A comparison tests about this many rows in the time that the text index takes to list one hit.
 COMPARED_ROWS_PER_HIT: Final = 128
+_DOCUMENTS: Final = ("_doc", "_raw")
 
 
 class ShardSelection:
@@ -52,8 +53,8 @@ class ShardSelection:
         self.plan = request.program.analyze(SearchPlan)
         self.search = search
         self.numbering = RowNumbering(blocks, search)
-        #: The rows that may be in the result, and the conditions that all of them pass.
-        self.rows, self.decided = self.numbering.all_rows, find_decided(blocks)
+        #: The conditions that all of ``rows`` pass.
+        self.decided = find_decided(blocks)
         #: The result of each ``knn_match``, by its source.
         self.neighbours: dict[str, ScoredRows] = {}
         #: The rows that have reached the filter.
@@ -61,6 +62,11 @@ class ShardSelection:
         self._has_applied_texts = not self.plan.required_texts
         self._scores = NO_SCORED_ROWS
         self._scored = BitMap()
+
+    @cached_property
+    def rows(self) -> BitMap:
+        """Return the rows that may be in the result."""
+        return self.numbering.join(self.numbering.blocks)
 
     @cached_property
     def comparisons(self) -> Comparisons:
@@ -73,8 +79,9 @@ class ShardSelection:
     # --- narrowing all rows ------------------------------------------------------------------------------------------
 
     def apply_comparisons(self) -> None:
-        self.rows = self._compare(self.rows, self.decided)
-        self.decided |= self.comparisons.conditions
+        if self.comparisons.conditions & ~self.decided:
+            self.rows = self.numbering.join(map(self.comparisons.select, self.numbering.split(self.rows)))
+            self.decided |= self.comparisons.conditions
 
     def apply_required_texts(self, *, needs_all_scores: bool) -> None:
         """Keep the rows that match. If the hits are many, the comparisons come first, so that fewer are listed."""
@@ -96,29 +103,45 @@ class ShardSelection:
             return self.add_scores(self.search.score(among)) & among
         return self.search.select(among)
 
-    def filter(self, among: BitMap, *, skipped: int = 0, conditions: Sequence[Expression] | None = None) -> BitMap:
+    def filter(self, among: BitMap, *, skipped: int = 0) -> BitMap:
         """Return the rows that pass the scan's conditions, except those in the mask ``skipped``.
 
-        The rows must match the required texts. ``conditions`` stand in for those of the scan, one for each.
+        The rows must match the required texts.
         """
         self.tested |= among
-        skipped |= self.decided
-        if not among or self._request.is_filter_decided(skipped):
+        if not among or self._request.is_filter_decided(skipped | self.decided):
             return among
-        among = self._compare(among, skipped)
-        skipped |= self.comparisons.conditions
-        if (terms := self._request.remember(plan_term_tests)) is not None and terms.conditions & ~skipped:
-            among = self.numbering.join(map(terms.select, self.numbering.split(among)))
-            skipped |= terms.conditions
-        for index, condition in enumerate(conditions or self._request.program.conditions):
-            if not skipped >> index & 1:
-                among = self._select(condition, among)
-        return among
+        blocks = self.numbering.split(among)
+        return self.numbering.join(self.filter_blocks(blocks, self._request.program.conditions, skipped=skipped))
 
-    def _compare(self, among: BitMap, skipped: int) -> BitMap:
-        if not self.comparisons.conditions & ~skipped:
-            return among
-        return self.numbering.join(map(self.comparisons.select, self.numbering.split(among)))
+    def filter_blocks(
+        self, blocks: Iterable[BlockRows], conditions: Sequence[Expression], *, skipped: int = 0
+    ) -> list[BlockRows]:
+        """Do what :meth:`filter` does without a bitmap, with a stand-in for each of the scan's conditions."""
+        skipped |= self.decided
+        for tests in (self.comparisons, self._request.remember(plan_term_tests)):
+            if tests is not None and tests.conditions & ~skipped:
+                blocks = map(tests.select, blocks)
+                skipped |= tests.conditions
+        kept = [rows for rows in blocks if rows.row_count]
+        for index, condition in enumerate(conditions):
+            for part in () if skipped >> index & 1 else conjuncts(condition):
+                if part != TRUE:
+                    kept = self._test_blocks(part, kept)
+        return kept
+
+    def _test_blocks(self, condition: Expression, blocks: Sequence[BlockRows]) -> list[BlockRows]:
+        ids = column_ids(condition)
+        if not ids.isdisjoint([*self.plan.flags, *self.plan.score_ids]):
+            return list(self.numbering.split(self._select(condition, self.numbering.join(blocks))))
+        columns, kept = [self.plan.columns[key] for key in sorted(ids)], []
+        for group in _group_blocks(blocks):
+            batch = _make_batch(columns, [self._read_column(column, group) for column in columns], row_count(group))
+            mask = np.asarray(self._evaluate_batch(condition, batch).fill_null(False))
+            for rows in group:
+                kept.append(rows.keep(mask[: rows.row_count]))
+                mask = mask[rows.row_count :]
+        return [rows for rows in kept if rows.row_count]
 
     def _select(self, condition: Expression, among: BitMap) -> BitMap:
         """Return the rows for which a condition is true. An operand sees only the rows that are still undecided."""
@@ -177,27 +200,29 @@ class ShardSelection:
     def evaluate(self, expression: Expression, rows: BitMap) -> Iterator[pa.Array]:
         """Yield the values of an expression for some rows, in their order."""
         for batch in self.read([self.plan.columns[key] for key in sorted(column_ids(expression))], rows):
-            if not isinstance(expression, Column):
-                batch = evaluate_items(self._engine, (Item(0, "", expression),), batch, self._request.context)
-            yield batch.column(0)
+            yield self._evaluate_batch(expression, batch)
+
+    def _evaluate_batch(self, expression: Expression, batch: pa.RecordBatch) -> pa.Array:
+        if not isinstance(expression, Column):
+            batch = evaluate_items(self._engine, (Item(0, "", expression),), batch, self._request.context)
+        return batch.column(0)
 
     def read(self, columns: Sequence[ScanColumn], rows: BitMap) -> Iterator[pa.RecordBatch]:
         """Yield columns of some rows: one batch for each block, or a single one for a few rows."""
         if not rows:
             return
-        schema = pa.schema([(f"c{column.id}", arrow_type(column.type)) for column in columns])
-        computed = [self._compute_column(column, rows) for column in columns]
-        blocks, start = list(self.numbering.split(rows)), 0
-        for group in [blocks] if len(rows) <= limits.LEADING_ROWS_MAX else [[block] for block in blocks]:
+        computed = [self.compute_column(column, rows) for column in columns]
+        start = 0
+        for group in _group_blocks(list(self.numbering.split(rows))):
             count = row_count(group)
             arrays = [
                 self._read_column(column, group) if whole is None else whole.slice(start, count)
                 for column, whole in zip(columns, computed, strict=True)
             ]
-            yield batch_of(schema, arrays, count)
+            yield _make_batch(columns, arrays, count)
             start += count
 
-    def _compute_column(self, column: ScanColumn, rows: BitMap) -> pa.Array | None:
+    def compute_column(self, column: ScanColumn, rows: BitMap) -> pa.Array | None:
         """Return a score or a flag, or None for any other column."""
         if column.id in self.plan.score_ids:
             return pa.array(self.compute_scores(rows))
@@ -208,7 +233,7 @@ class ShardSelection:
         return pa.array(flags)
 
     def _read_column(self, column: ScanColumn, blocks: Sequence[BlockRows]) -> pa.Array:
-        if column.source not in ("_doc", "_raw") or self.search is None:
+        if column.source not in _DOCUMENTS or self.search is None:
             return read_column(blocks, column, row_count(blocks))
         source, read = column.source, self.search.read_documents
         return pa.concat_arrays(
@@ -217,3 +242,24 @@ class ShardSelection:
                 for rows in blocks
             ]
         )
+
+
+def read_rows(columns: Sequence[ScanColumn], found: Sequence[tuple[ShardSelection, BitMap]]) -> list[pa.RecordBatch]:
+    """Read some rows of each shard. A few go into one batch, because an array costs more than its values."""
+    count = sum(len(rows) for _, rows in found)
+    if not 0 < count <= CELL_ROWS_MAX or any(column.source in _DOCUMENTS for column in columns):
+        return [batch for selection, rows in found for batch in selection.read(columns, rows)]
+    blocks, arrays = [block for selection, rows in found for block in selection.numbering.split(rows)], []
+    for column in columns:
+        parts = [selection.compute_column(column, rows) for selection, rows in found if rows]
+        arrays.append(read_column(blocks, column, count) if parts[0] is None else pa.concat_arrays(parts))
+    return [_make_batch(columns, arrays, count)]
+
+
+def _group_blocks(blocks: Sequence[BlockRows]) -> list[Sequence[BlockRows]]:
+    """Return the blocks of each batch."""
+    return [blocks] if 0 < row_count(blocks) <= limits.LEADING_ROWS_MAX else [[rows] for rows in blocks]
+
+
+def _make_batch(columns: Sequence[ScanColumn], arrays: list[pa.Array], count: int) -> pa.RecordBatch:
+    return batch_of(pa.schema([(f"c{column.id}", arrow_type(column.type)) for column in columns]), arrays, count)

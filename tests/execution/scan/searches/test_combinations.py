@@ -119,3 +119,43 @@ def test_a_page_has_the_rows_of_the_whole_order_and_reads_few_others(tmp_path):
         assert len({row for page in range(25) for row in await fetch(node, sql.format(7 * page))}) == 7 * 25
 
     run_local_script(script, tmp_path / "node")
+
+
+def test_a_large_shard_gives_the_same_rows_for_rare_and_common_words(tmp_path):
+    """Its several blocks make the search skip the other indexes for a rare word, and look up rows for a common one."""
+
+    async def script(node):
+        await node.sql("CREATE TABLE t (id int, price int, body text INDEX USING FULLTEXT) CLUSTERED INTO 1 SHARDS")
+        words = "repeat('oak ', g % 3) || repeat('elm ', g % 5 / 3) || 'n' || g % 999"
+        await node.sql(f"INSERT INTO t SELECT g, g * 7919 % 5003, {words} FROM generate_series(1, 70000) g")
+        await node.sql("OPTIMIZE TABLE t WITH (max_num_segments = 1)")
+        await node.sql("DELETE FROM t WHERE id % 101 = 0")
+        await node.sql("REFRESH TABLE t")
+        for text in ("body, 'n7')", "(body 2), 'oak elm')", "body, 'oak elm') USING phrase"):
+            source = f"FROM t WHERE MATCH({text}"
+            everything = await fetch(node, f"SELECT price, id, _score {source} ORDER BY 1, 2")
+            assert await fetch(node, f"SELECT price, id {source} ORDER BY 1, 2 LIMIT 5") == [
+                r[:2] for r in everything[:5]
+            ]
+            price = everything[0][0]
+            found = await fetch(node, f"SELECT price, id, _score {source} AND price = {price} ORDER BY 3 DESC LIMIT 30")
+            assert sorted(found) == [pytest.approx(row) for row in everything if row[0] == price]
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_readers_condition_never_meets_the_rows_that_a_view_hides(tmp_path):
+    async def script(node):
+        await node.sql(
+            "CREATE TABLE t (n int, body text INDEX USING FULLTEXT, v float_vector(1)) CLUSTERED INTO 1 SHARDS"
+        )
+        await node.sql("INSERT INTO t VALUES (0, 'oak', [0]), (9, 'oak elm', [1]), (1, 'oak elm', [2])")
+        await node.sql("REFRESH TABLE t")
+        for visible, count in (("n % 10 > 0", 1), ("MATCH(body, 'elm')", 2), ("MATCH(body, 'elm') OR n > 5", 2)):
+            await node.sql(
+                f"CREATE OR REPLACE VIEW some_rows WITH (security_barrier) AS SELECT * FROM t WHERE {visible}"
+            )
+            sql = f"SELECT n FROM some_rows WHERE 9 / n > 1 AND knn_match(v, [0], {count}) AND MATCH(body, 'oak')"
+            assert await fetch(node, sql) == [(1,)]
+
+    run_local_script(script, tmp_path)
