@@ -120,6 +120,7 @@ class Scan(msgspec.Struct, frozen=True, tag_field="$", tag="scan", kw_only=True,
     limit: int | None = None
     matches: tuple[TextMatch, ...] = ()
     #: The sources of matches of which every row that passes the filter satisfies at least one. The filter implies this.
+    #: Only nodes of release 0.5.0 need it to run the scan.
     any_of: tuple[str, ...] = ()
     best: TopKLimit | None = None
     #: (column source, index source) of text columns that have an index of whole values.
