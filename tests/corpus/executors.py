@@ -27,7 +27,8 @@ from cratepy.execution.external import service
 from cratepy.execution.rows import executor
 from cratepy.execution.rows.batch_expressions import evaluate_items
 from cratepy.execution.rows.executor import Input, RowInput, Rows, rows_of_batch
-from cratepy.execution.scan import key_reads, nearest
+from cratepy.execution.scan import key_reads
+from cratepy.execution.scan.searches import selection
 from cratepy.execution.writes.rows import row_expressions
 from cratepy.limits import MIB
 from cratepy.model.plan.plans import StatementContext
@@ -66,7 +67,7 @@ class BothExecutors:
         for holder in (local_operators, key_reads, fast_path):
             assert hasattr(holder, "try_run_in_python"), f"{holder} calls try_run_in_python no more"
             holder.try_run_in_python = self.try_run_in_python  # type: ignore[attr-defined]
-        for holder in (row_expressions, nearest, service):
+        for holder in (row_expressions, selection, service):
             assert hasattr(holder, "evaluate_items"), f"{holder} calls evaluate_items no more"
             holder.evaluate_items = self.evaluate  # type: ignore[attr-defined]
 
