@@ -18,7 +18,7 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.vector_measures import Measure, parse_measure
 
 #: Copies of about so many numbers stay in the processor's cache.
-_SLICE_NUMBERS: Final = 32_768
+_SLICE_NUMBERS: Final = 131_072
 
 #: Computes a number for each row of two matrices of doubles. One of them may have a single row.
 _Formula = Callable[[np.ndarray, np.ndarray], np.ndarray]

@@ -124,7 +124,8 @@ def _measure_bare_graphs(graphs: list[Graph], segment: Segment, source: str, len
 
     chance, fraction = np.random.default_rng(0), 4 * PROBES / _count_vectors(segment, source)
     probes = {probe.tobytes(): probe for matrix in read() for probe in matrix[chance.random(len(matrix)) < fraction]}
-    return measure_effort(graphs, np.array(list(probes.values())), read()) if probes else 0
+    effort = measure_effort(graphs, np.array(list(probes.values())), read()) if probes else 0
+    return math.ceil(effort)  # These probes are linked, which makes their neighbours easier to find.
 
 
 def _count_vectors(segment: Segment, source: str) -> int:

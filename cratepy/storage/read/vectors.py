@@ -17,7 +17,7 @@ from cratepy.storage.read.vector_indexes import (
 )
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
-from cratepy.storage.vectors.graphs import CANDIDATES_MIN
+from cratepy.storage.vectors.graphs import CANDIDATES
 from cratepy.storage.vectors.matrices import compute_distances, compute_norms, find_smallest, normalize
 from cratepy.types.vector_measures import Measure
 
@@ -137,9 +137,9 @@ def _search_index(blocks: Sequence[_Selected], query: _Query) -> list[Neighbour]
     segment = blocks[0].block.live.segment
     assert isinstance(segment, Segment), "buffered rows have no index"
     allowed_rows = sum(selected.count_rows() for selected in blocks)
-    candidates = max(2 * count * segment.rows // allowed_rows, CANDIDATES_MIN)
+    expected = 2 * count * segment.rows // allowed_rows
     affordable = min(allowed_rows // _CANDIDATE_COST, limits.NEAREST_ROWS_MAX)
-    if candidates > affordable:
+    if max(expected, CANDIDATES) > affordable:
         return []
     try:
         graphs = open_graphs(segment, source, len(target), measure)
@@ -161,14 +161,13 @@ def _search_index(blocks: Sequence[_Selected], query: _Query) -> list[Neighbour]
                 flags[mask] = selected.allows(stored)
         return flags
 
-    efforts = [graph.effort for graph in graphs]
-    while all(efforts) and candidates * max(efforts) <= affordable:
-        found = [graph.search(target, count, candidates * graph.effort, is_allowed) for graph in graphs]
+    while all(graph.effort and graph.count_candidates(expected) <= affordable for graph in graphs):
+        found = [graph.search(target, count, graph.count_candidates(expected), is_allowed) for graph in graphs]
         distances = np.concatenate([near.distances for near in found])
         nearest = find_smallest(distances, count)
         rows, distances = np.concatenate([near.rows for near in found])[nearest], distances[nearest]
         if len(rows) == count and distances.max() <= min(near.horizon for near in found):
             parts = (selected.list_neighbours(stored, distances[mask]) for selected, mask, stored in split(rows))
             return list(itertools.chain.from_iterable(parts))
-        candidates *= _WIDENING
+        expected = _WIDENING * max(expected, CANDIDATES // 2)
     return []

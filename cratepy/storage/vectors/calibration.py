@@ -10,21 +10,20 @@ from typing import Final
 
 import numpy as np
 
-from cratepy.storage.vectors.graphs import CANDIDATES_MIN, Graph
+from cratepy.storage.vectors.graphs import CANDIDATES, Graph
 from cratepy.storage.vectors.matrices import normalize
 from cratepy.types.vector_measures import Measure
 
 #: The number of rows whose neighbours are searched.
 PROBES: Final = 64
 _NEIGHBOURS: Final = 10
-#: This is above the 0.95 that users should see, because the probes are only a sample.
-_RECALL_MIN: Final = 0.975
-_EFFORTS: Final = (1, 2, 4, 8, 16)
+#: The recall at which each effort is enough. It is above the 0.95 that users should see, since the probes are a sample.
+_EFFORTS: Final = {0.5: 0.995, **dict.fromkeys((1, 2, 4, 8, 16), 0.975)}
 #: Distances within this fraction of each other count as equal, because a graph computes with single precision.
 _TOLERANCE: Final = 1e-5
 
 
-def measure_effort(graphs: Sequence[Graph], probes: np.ndarray, matrices: Iterable[np.ndarray]) -> int:
+def measure_effort(graphs: Sequence[Graph], probes: np.ndarray, matrices: Iterable[np.ndarray]) -> float:
     """Return the least effort with which the graphs find the neighbours of the probes, or 0 if there is none.
 
     ``matrices`` together have the vectors of the graphs, among which are the probes.
@@ -32,13 +31,13 @@ def measure_effort(graphs: Sequence[Graph], probes: np.ndarray, matrices: Iterab
     measure = graphs[0].measure
     probes = normalize(probes) if measure is Measure.DOT_PRODUCT else probes
     limits = _find_limits(probes, matrices, measure)
-    for effort in _EFFORTS:
+    for effort, recall in _EFFORTS.items():
         missed = 0
         for probe, limit in zip(probes, limits, strict=True):
-            found = [graph.search(probe, _NEIGHBOURS, effort * CANDIDATES_MIN, _allow_all) for graph in graphs]
+            found = [graph.search(probe, _NEIGHBOURS, int(effort * CANDIDATES), _allow_all) for graph in graphs]
             if np.isfinite(limit):
                 missed += max(_NEIGHBOURS - sum(int((near.distances <= limit).sum()) for near in found), 0)
-        if missed <= (1 - _RECALL_MIN) * _NEIGHBOURS * len(probes):
+        if missed <= (1 - recall) * _NEIGHBOURS * len(probes):
             return effort
     return 0
 

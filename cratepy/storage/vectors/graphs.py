@@ -12,17 +12,17 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from cratepy.storage.vectors.matrices import compute_distances, find_smallest
+from cratepy.storage.vectors.matrices import compare_all, compute_distances, find_smallest
 from cratepy.types.vector_measures import Measure
 
-#: The least number of candidates that a search keeps while walking a graph. More improve recall but take longer.
-CANDIDATES_MIN: Final = 128
+#: The number of candidates that a search keeps at an effort of 1. More improve recall but take longer.
+CANDIDATES: Final = 128
 #: The number of candidates while adding a vector. Doubling it doubles the build time and barely improves searches.
 _BUILD_CANDIDATES: Final = 64
 #: A search misses many rows that belong among its last candidates, so only this fraction of them is trusted.
 _TRUSTED_FRACTION: Final = 0.7
 #: The effort, the scale, the number of unlinked rows and the number of groups.
-_HEADER: Final = struct.Struct("<qdqq")
+_HEADER: Final = struct.Struct("<ddqq")
 #: A leader's row, the range of its followers among the unlinked rows, and its Euclidean distance from the farthest.
 GROUP: Final = np.dtype([("leader", "<i8"), ("start", "<i8"), ("size", "<i8"), ("radius", "<f8")])
 
@@ -53,17 +53,21 @@ class Graph(NamedTuple):
     #: The linked vectors are divided by this. usearch computes 1 - product, in which small products would be lost.
     scale: float = 1
     #: The factor by which a search must multiply its candidates, or 0 if none gives a good recall.
-    effort: int = 1
+    effort: float = 1
     #: Keeps the bytes alive of which ``linked`` is a view.
     data: memoryview | None = None
+
+    def count_candidates(self, expected: int) -> int:
+        """Return the candidates for a search whose rows should be among the ``expected`` nearest."""
+        return int(max(CANDIDATES * self.effort, expected * max(self.effort, 1)))
 
     def search(self, target: np.ndarray, count: int, candidates: int, is_allowed: RowTest) -> Found:
         """Return up to ``count`` allowed rows near ``target``, which has length 1 unless the measure is Euclidean."""
         rows, distances, horizon = self._walk(target, candidates)
-        compared = np.arange(self.groups["start"][0] if len(self.groups) else len(self.rows))
+        compared = slice(self.groups["start"][0] if len(self.groups) else None)
         rows = np.concatenate([rows, self.rows[compared]])
-        distances = np.concatenate([distances, compute_distances(self.vectors, compared, target, self.measure)])
-        kept = np.flatnonzero(is_allowed(rows))
+        distances = np.concatenate([distances, compare_all(self.vectors[compared], target, self.measure)])
+        (kept,) = is_allowed(rows).nonzero()
         kept = kept[find_smallest(distances[kept], count)]
         if not len(self.groups):
             return Found(rows[kept], distances[kept], horizon)

@@ -33,14 +33,15 @@ def normalize(matrix: np.ndarray) -> np.ndarray:
 def compute_distances(matrix: np.ndarray, positions: np.ndarray, target: np.ndarray, measure: Measure) -> np.ndarray:
     """Return the distances of some rows from ``target``. For the cosine, all vectors must have length 1."""
     if 2 * len(positions) > len(matrix):
-        return _compare_all(matrix, target, measure)[positions].astype(np.float64)
+        return compare_all(matrix, target, measure)[positions].astype(np.float64)
     distances = np.empty(len(positions))
     for part in slice_rows(len(positions), len(target)):
-        distances[part] = _compare_all(matrix[positions[part]], target, measure)
+        distances[part] = compare_all(matrix[positions[part]], target, measure)
     return distances
 
 
-def _compare_all(matrix: np.ndarray, target: np.ndarray, measure: Measure) -> np.ndarray:
+def compare_all(matrix: np.ndarray, target: np.ndarray, measure: Measure) -> np.ndarray:
+    """Return the distances of all rows from ``target``, with single precision."""
     if measure is Measure.DOT_PRODUCT:
         return -np.einsum("ij,j->i", matrix, target)
     distances = np.empty(len(matrix), np.float32)

@@ -85,7 +85,7 @@ def test_the_index_finds_the_neighbours(tmp_path, monkeypatch, kind, measure):
     assert measure_recall(shard, measure, numbers % 3 == 2, uses_index=False) == 1
     assert measure_recall(shard, measure, numbers >= ROWS // 2) >= 0.95
     # The graph itself has to be good: neither more candidates nor an exact search may make up for it.
-    monkeypatch.setattr(vectors, "_CANDIDATE_COST", ROWS // graphs.CANDIDATES_MIN)
+    monkeypatch.setattr(vectors, "_CANDIDATE_COST", ROWS // graphs.CANDIDATES)
     monkeypatch.delattr(vectors, "_search_exact")
     assert measure_recall(shard, measure, numbers >= 0) >= 0.95
 
