@@ -50,12 +50,37 @@ class FilterChain:
 
     def __init__(self, filters: Sequence[ChainedFilter]) -> None:
         self._steps = list(_build_steps(filters))
+        self._caches = [step for step in self._steps if isinstance(step, _WordCache)]
         #: True if a text may have several readings, or positions that are not the numbers of its words.
         self.has_rewrites = any(isinstance(step, RewritingFilter) for step in self._steps)
+        #: True if a filter puts alternatives of a word at its position.
+        self.may_stack = self.has_rewrites or any(cache.expand for cache in self._caches)
+        #: True if the terms at a position depend only on the word there.
+        self.is_word_by_word = len(self._caches) == len(self._steps)
         self._start: Callable[[Sequence[str]], Reading] = lambda words: list(zip(words))
         if self._steps and isinstance(self._steps[0], _WordCache):
             self._start = self._steps[0]
             del self._steps[0]
+
+    def filter_word(self, word: str) -> Terms:
+        """Return the terms of a word, for a chain that works word by word."""
+        terms: str | Terms = word
+        for cache in self._caches:
+            terms = cache[terms]
+        return (terms,) if isinstance(terms, str) else terms
+
+    def sample_positions(self, words: Sequence[str]) -> Iterable[tuple[str | Terms, Terms]]:
+        """Return the terms that unrelated words are likely to get, after the word if it alone decides, else twice."""
+        if self.is_word_by_word:
+            return zip(words, map(self.filter_word, words), strict=True)
+        reading = self._start(words)
+        for step in self._steps:
+            if isinstance(step, _WordCache):
+                reading = step(reading)
+            elif isinstance(step, RewritingFilter):
+                made = (other for rewrite in step.find(reading) for other in rewrite.readings)
+                reading = list(itertools.chain(reading, *made))
+        return zip(reading, reading, strict=True)
 
     def list_passages(self, words: Sequence[str]) -> list[Reading]:
         """Return the passages that an index holds of a text."""
@@ -120,12 +145,12 @@ class _WordCache(dict[str | Terms, Terms]):
 
     def __init__(self, changes: Sequence[Callable[[str], str]], expand: Callable[[str], Iterable[str]] | None) -> None:
         self._changes = changes
-        self._expand = expand
+        self.expand = expand
         self._bytes = 0
 
     def __call__(self, words: Iterable[str | Terms]) -> Reading:
         found = map(self.__getitem__, words)
-        return list(found) if self._expand is None else collect_cached_terms(found)
+        return list(found) if self.expand is None else collect_cached_terms(found)
 
     def __missing__(self, key: str | Terms) -> Terms:
         terms: Terms
@@ -136,7 +161,9 @@ class _WordCache(dict[str | Terms, Terms]):
                     terms = ()
                     break
             else:
-                terms = (word,) if self._expand is None else tuple(collect_within_budget(self._expand(word), len))
+                terms = (word,)
+                if self.expand is not None and (made := self.expand(word)) != terms:
+                    terms = tuple(collect_within_budget(made, len))
         else:
             terms = tuple(itertools.chain.from_iterable(self(key)))
         self[key] = terms
@@ -180,12 +207,14 @@ def _wrap_native_filters(filters: Sequence[ChainedFilter]) -> Iterator[TokenFilt
 
 def _call_native(filters: Sequence[NativeFilter]) -> Callable[[str], str]:
     analyze = build_native_analyzer(tantivy.Tokenizer.raw(), filters).analyze
+    if {token_filter.kind for token_filter in filters} - {"ascii_fold"} == {"lowercase"}:
+        return lambda word: word.lower() if word.isascii() else "".join(analyze(word))
     return lambda word: "".join(analyze(word))
 
 
 def _keep_original(token_filter: NativeFilter) -> StackingFilter:
     change = _call_native([token_filter])
-    return StackingFilter(lambda word: dict.fromkeys((change(word), word)))
+    return StackingFilter(lambda word: dict.fromkeys((change(word), word)), growth=5)  # One letter may fold to four.
 
 
 def runs_in_tantivy(token_filter: ChainedFilter) -> bool:

@@ -48,6 +48,8 @@ class StackingFilter:
     """A token filter that replaces each token, independently, with any number of tokens at the same position."""
 
     expand: Callable[[str], Iterable[str]]
+    #: The most characters that it makes for each character of a token.
+    growth: float
 
     def __call__(self, tokens: list[Token]) -> list[Token]:
         made = (Token(text, token.position) for token in tokens for text in self.expand(token.text))

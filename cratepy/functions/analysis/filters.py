@@ -118,7 +118,7 @@ def _ngram_filter(settings: Settings, *, is_edge: bool) -> TokenFilter:
         if keeps_original and not low <= len(text) <= high:
             yield text
 
-    return StackingFilter(pieces)
+    return StackingFilter(pieces, keeps_original + (high - low + 1 if is_edge else sum(range(low, high + 1))))
 
 
 def _shingle_filter(settings: Settings) -> TokenFilter:

@@ -35,4 +35,5 @@ def first_synonym_filter(settings: Settings) -> StackingFilter:
             known.update(dict.fromkeys(targets))
             count += len(known)
             check_synonym_count(len(table), count)
-    return StackingFilter(lambda text: table.get(text.lower() if ignore_case else text, (text,)))
+    growth = max((sum(map(len, found)) / len(word) for word, found in table.items()), default=0)
+    return StackingFilter(lambda text: table.get(text.lower() if ignore_case else text, (text,)), 1 + growth)

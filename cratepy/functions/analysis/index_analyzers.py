@@ -18,25 +18,27 @@ import bisect
 import functools
 import hashlib
 import itertools
-from collections.abc import Iterable, Iterator, Sequence
+import math
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, cast
 
 import pyarrow as pa
 import tantivy
+from msgspec.structs import replace
 
+from cratepy.functions.analysis import budget
 from cratepy.functions.analysis.analyzers import may_be_costly
 from cratepy.functions.analysis.budget import AnalysisTooCostly, bounded_analysis
 from cratepy.functions.analysis.char_filters import build_char_filter
 from cratepy.functions.analysis.column_tokenizer import build_column_tokenizer, separate_column_words
 from cratepy.functions.analysis.filter_chains import ChainedFilter, FilterChain, build_native_analyzer, runs_in_tantivy
-from cratepy.functions.analysis.filter_kinds import CharFilter, NativeFilter
-from cratepy.functions.analysis.filters import SKIPPED_BY_SYNONYMS, build_token_filter, filter_kind
-from cratepy.functions.analysis.index_values import DROP_FILLERS, GAP, Value, encode_passages, encode_tokens
+from cratepy.functions.analysis.filter_kinds import CharFilter, NativeFilter, StackingFilter
+from cratepy.functions.analysis.filters import COSTLY_FILTERS, SKIPPED_BY_SYNONYMS, build_token_filter, filter_kind
 from cratepy.functions.analysis.readings import Reading, merge_readings, to_tokens
 from cratepy.functions.analysis.settings import with_version
 from cratepy.functions.analysis.splitting import build_tokenizer, tokenizer_kind
 from cratepy.functions.analysis.synonyms import SynonymRules, build_synonym_filter
-from cratepy.functions.analysis.tokenizers import Token
+from cratepy.functions.analysis.tokenizers import Token, gram_sizes
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.resources.work_budget import leave_event_loop
 
@@ -44,6 +46,8 @@ from cratepy.resources.work_budget import leave_event_loop
 ANALYZERS_CACHED_MAX: Final = 256
 #: The factor by which an index build extends the regex timeout that applied when the text was written.
 ANALYSIS_BUILD_PATIENCE: Final = 4.0
+#: The most characters that normalizing makes of one (18 of U+FDFA), and as many again if the original is kept.
+_NORMALIZATION_GROWTH: Final = 36
 #: The tokenizers whose tokens never contain spaces.
 _WORD_TOKENIZERS: Final = frozenset(
     {"standard", "classic", "thai", "logs", "letter", "lowercase", "whitespace", "uax_url_email"}
@@ -85,17 +89,15 @@ class Analyzer:
         self.may_be_costly = may_be_costly(definition)
         #: True if a word such as ``10.0.0.1`` becomes several tokens, which a query has to find next to each other.
         self.splits_words = kind == "logs"
-        self._column_tokenizer = None if self.char_filters else build_column_tokenizer(definition)
-        #: True if tantivy applies the token filters, and whether it applies them to the whole text as one token.
-        self._is_native = kind in (*_WORD_TOKENIZERS, "keyword") and all(map(runs_in_tantivy, filters))
-        self._is_whole = self._is_native and kind == "keyword"
-        native = cast(list[NativeFilter], filters) if self._is_native else []
-        #: The tantivy analyzer to register for fields that use this analyzer.
-        self.native = (
-            build_native_analyzer(tantivy.Tokenizer.raw(), native)
-            if self._is_whole
-            else build_native_analyzer(tantivy.Tokenizer.whitespace(), [DROP_FILLERS, *native])
-        )
+        self.column_tokenizer = None if self.char_filters else build_column_tokenizer(definition)
+        self._growth = _bound_growth(definition, filters)
+        is_native = kind in (*_WORD_TOKENIZERS, "keyword") and all(map(runs_in_tantivy, filters))
+        #: The token filters if tantivy applies them, and otherwise None.
+        self.native_filters = cast(list[NativeFilter], filters) if is_native else None
+        #: True if tantivy applies them to the whole text as one token.
+        self.is_whole = is_native and kind == "keyword"
+        base = tantivy.Tokenizer.raw() if self.is_whole else tantivy.Tokenizer.whitespace()
+        self.native = build_native_analyzer(base, self.native_filters or ())
 
     def _build_filters(self, definition: AnalyzerDefinition) -> list[ChainedFilter]:
         """Build the token filters, analyzing the rules of each synonym filter with what comes before it."""
@@ -129,69 +131,40 @@ class Analyzer:
 
     # --- indexing ----------------------------------------------------------------------------------------------------
 
-    def column_values(self, array: pa.Array) -> Iterable[Value | None]:
-        """Return the value to pass to tantivy for each row of a string column, and None for NULL.
-
-        The values may be made on demand, because those of a whole block could take a hundred times its memory.
-        """
-        texts = self._prepare(array)
-        if self._is_native and self._column_tokenizer:
-            return texts
-        return (None if text is None else self._encode_row([text]) for text in texts)
-
-    def row_values(self, rows: Sequence[Sequence[str]]) -> Iterable[Value | None]:
-        """Return the value to pass to tantivy for each row's texts, and None for a row without any."""
-        return (self._encode_row(texts) if texts else None for texts in self._prepare_rows(rows))
-
     def check(self, rows: Sequence[Sequence[str]]) -> Iterator[tuple[int, AnalysisTooCostly]]:
-        """Yield the number and the error of each row whose texts exceed the limits, and so could not be indexed.
-
-        This builds no tokens, and the index later finds the filtered words in the cache.
-        """
-        for row, texts in enumerate(self._prepare_rows(rows)):
+        """Yield the number and the error of each row whose texts exceed the limits, and so could not be indexed."""
+        doubtful = [row for row, texts in enumerate(rows) if not self.is_surely_cheap(texts)]
+        for row, texts in zip(doubtful, self.prepare_rows([rows[row] for row in doubtful]), strict=True):
             try:
                 with bounded_analysis():
-                    for words in map(self._split_prepared, texts):
-                        if not self._is_native:
+                    for words in map(self.split_prepared, texts):
+                        if self.native_filters is None:
                             self.chain.list_passages(words)
             except AnalysisTooCostly as error:
                 yield row, error
 
-    def _prepare(self, array: pa.Array) -> list[Any]:
+    def is_surely_cheap(self, texts: Sequence[str]) -> bool:
+        """Return True if the length of a row's texts shows that their analysis stays within the limits."""
+        return not self.may_be_costly or (sum(map(len, texts)) + 1) * self._growth <= budget.ANALYSIS_TOKENS_MAX
+
+    def prepare_column(self, array: pa.Array) -> list[Any]:
         """Return the texts of a column. If the tokenizer can split it at once, only blanks separate their words."""
-        if self._column_tokenizer:
-            return separate_column_words(array, self._column_tokenizer)
+        if self.column_tokenizer:
+            return separate_column_words(array, self.column_tokenizer)
         return list(array.to_pylist())
 
-    def _prepare_rows(self, rows: Sequence[Sequence[str]]) -> Iterator[list[str]]:
-        prepared = iter(self._prepare(pa.array([text for texts in rows for text in texts], pa.string())))
+    def prepare_rows(self, rows: Sequence[Sequence[str]]) -> Iterator[list[str]]:
+        prepared = iter(self.prepare_column(pa.array([text for texts in rows for text in texts], pa.string())))
         return (list(itertools.islice(prepared, len(texts))) for texts in rows)
 
-    def _split_prepared(self, text: str) -> list[str]:
-        if not self._column_tokenizer:
+    def split_prepared(self, text: str) -> list[str]:
+        if not self.column_tokenizer:
             return self._split_text(text)
         return text.split() if text.isascii() else list(filter(None, text.split(" ")))
 
-    def _encode_row(self, texts: Sequence[str]) -> Value | None:
-        """Return the value for the prepared texts of a row, or None if their analysis exceeds the limits."""
-        try:
-            if not self.may_be_costly:
-                return self._encode_texts(texts)
-            with bounded_analysis(patience=ANALYSIS_BUILD_PATIENCE):
-                return self._encode_texts(texts)
-        except AnalysisTooCostly:
-            return None
-
-    def _encode_texts(self, texts: Sequence[str]) -> Value:
-        if self._is_whole and len(texts) == 1:
-            return _as_term(self.split.respell(self._apply_char_filters(texts[0])))
-        if self._is_native and not self._is_whole:
-            return GAP.join(texts if self._column_tokenizer else map(" ".join, map(self._split_text, texts)))
-        passages: list[Reading] = []
-        for text in texts:
-            words = self._split_prepared(text)
-            passages += self.chain.list_passages(list(map(_as_term, words)) if self._is_whole else words)
-        return encode_tokens(passages) if self._is_whole else encode_passages(passages)
+    def make_whole_term(self, text: str) -> str:
+        """Return what the token filters receive of a text that is one token."""
+        return _as_term(self.split.respell(self._apply_char_filters(text)))
 
     # --- single texts ------------------------------------------------------------------------------------------------
 
@@ -202,9 +175,9 @@ class Analyzer:
 
     def filter_words(self, words: list[str]) -> list[Token]:
         """Apply the token filters to the tokenizer's words."""
-        if not self._is_native or not words:
+        if self.native_filters is None or not words:
             return to_tokens(*self.chain.list_passages(words))
-        value = _as_term(words[0]) if self._is_whole else " ".join(words)
+        value = _as_term(words[0]) if self.is_whole else " ".join(words)
         return [Token(token.text, token.position) for token in self.native.pre_tokenize(value).tokens]
 
     def query_words(self, text: str) -> list[list[list[Token]]]:
@@ -264,6 +237,22 @@ def get_analyzer(definition: AnalyzerDefinition) -> Analyzer:
     Creating one with stop words or a stemmer costs more than using it.
     """
     return Analyzer(definition)
+
+
+def _bound_growth(definition: AnalyzerDefinition, filters: Sequence[ChainedFilter]) -> float:
+    """Return the most characters that all steps make of one character. It is infinite if only trying can tell."""
+    growth: float = _NORMALIZATION_GROWTH
+    others = replace(definition, token_filters=())
+    if tokenizer_kind(definition) in ("ngram", "edge_ngram"):
+        low, high = gram_sizes(dict(definition.tokenizer_settings), (1, 2))
+        growth *= 1 + sum(range(low, high + 1))
+        others = replace(others, tokenizer="keyword", tokenizer_settings=())
+    for (name, settings), made in zip(definition.token_filters, filters, strict=True):
+        if isinstance(made, StackingFilter):
+            growth *= 1 + made.growth
+        elif filter_kind(name, dict(settings)) in (*COSTLY_FILTERS, "fingerprint"):
+            return math.inf
+    return math.inf if may_be_costly(others) else growth
 
 
 def _to_phrases(readings: Sequence[Reading]) -> list[list[Token]]:

@@ -1,42 +1,186 @@
-"""Converts analyzed texts into the values that tantivy indexes.
+"""Converts the texts of a field into the values that tantivy indexes.
 
-A string with blanks between its terms is several times faster to index than a list of tokens. It serves wherever each
-position has at most one term, and no term has a blank. A filler, which tantivy drops, stands for an empty position.
+tantivy indexes a string three times as fast as a list of tokens, so the terms of a row are spelled as a string wherever
+its own filters can restore them. Blanks separate the positions. A filler, which tantivy drops, stands for an empty
+position and joins the terms of one position, where the filter for compound words takes them apart again. With ``|`` as
+the filler, "the TV stand" may become ``| tv|television stand``. A row that cannot be spelled is passed as tokens.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import contextlib
+import itertools
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
+import pyarrow as pa
 import tantivy
 
+from cratepy.functions.analysis.budget import AnalysisTooCostly, bounded_analysis
+from cratepy.functions.analysis.filter_chains import FILTERED_WORDS_BYTES_MAX, FilterChain, build_native_analyzer
 from cratepy.functions.analysis.filter_kinds import NativeFilter
-from cratepy.functions.analysis.readings import POSITION_GAP, Reading
+from cratepy.functions.analysis.index_analyzers import ANALYSIS_BUILD_PATIENCE, Analyzer
+from cratepy.functions.analysis.readings import POSITION_GAP, Reading, Terms
+from cratepy.limits import MIB
+from cratepy.runtime.loop_priority import give_way
 
-#: Our tokenizers of words take this control character for a blank, and tantivy takes it for a word.
+#: The characters at the start of a field in which the terms that share positions are looked for.
+SAMPLE_CHARS_MAX: Final = 4 * MIB
+#: The states of the automaton of those terms. tantivy holds the interpreter's lock for a microsecond for each.
+COMPOUND_STATES_MAX: Final = 100_000
+
+#: Our tokenizers of words take these control characters for blanks, and tantivy takes them for letters.
 _FILLER: Final = "\x1f"
-DROP_FILLERS: Final = NativeFilter("stop", words=(_FILLER,))
-#: Separates two texts of a row.
-GAP: Final = f" {_FILLER}" * POSITION_GAP + " "
+_UNSPELLABLE: Final = "\x1e"
+_GAP: Final = f" {_FILLER}" * POSITION_GAP + " "
+#: The memory of a remembered spelling and its word, without their characters.
+_SPELLING_BYTES: Final = 140
 
 #: A string or a ``tantivy.PreTokenizedString``.
 Value = Any
+#: The texts of each of some rows.
+Rows = Sequence[Sequence[str]]
 
 
-def encode_passages(passages: Sequence[Reading]) -> Value:
-    """Return the cheapest value for the passages of a row, for a field that splits at blanks and only drops fillers."""
-    lines = []
-    for passage in passages:
-        terms = [term for same in passage for term in same]
-        empty_count = passage.count(())
-        if len(terms) + empty_count > len(passage) or " " in (joined := "".join(terms)) or not joined.isprintable():
-            return encode_tokens(passages)
-        lines.append(" ".join([same[0] if same else _FILLER for same in passage] if empty_count else terms))
-    return GAP.join(lines)
+class FieldEncoder:
+    """Makes the values of one field for one build of an index.
+
+    They are made on demand, because those of a whole block could take a hundred times its memory.
+    """
+
+    def __init__(self, analyzer: Analyzer, samples: Iterable[Rows]) -> None:
+        """``samples`` has the field's rows in batches. They are read only as far as needed, and affect only speed."""
+        self._analyzer = analyzer
+        #: The tantivy analyzer to register for the field.
+        self.native = analyzer.native
+        if analyzer.native_filters is None:
+            self._spellings = _Spellings(analyzer.chain, self._list_new_words(samples))
+            self.native = self._spellings.native
+        elif not analyzer.is_whole:
+            filters = [NativeFilter("stop", words=(_FILLER,)), *analyzer.native_filters]
+            self.native = build_native_analyzer(tantivy.Tokenizer.whitespace(), filters)
+        #: True if a prepared text is already its value.
+        self._is_prepared = analyzer.native_filters is not None and analyzer.column_tokenizer is not None
+
+    def encode_column(self, array: pa.Array) -> Iterable[Value | None]:
+        """Return the value for each row of a string column, and None for NULL."""
+        texts = self._analyzer.prepare_column(array)
+        return texts if self._is_prepared else (None if text is None else self._encode_row([text]) for text in texts)
+
+    def encode_rows(self, rows: Rows) -> Iterable[Value | None]:
+        """Return the value for each row, and None for one without texts."""
+        encode = _GAP.join if self._is_prepared else self._encode_row
+        return (encode(texts) if texts else None for texts in self._analyzer.prepare_rows(rows))
+
+    def _encode_row(self, texts: Sequence[str]) -> Value | None:
+        """Return the value for the prepared texts of a row, or None if their analysis exceeds the limits."""
+        try:
+            if self._analyzer.is_surely_cheap(texts):
+                return self._encode_texts(texts, counts_tokens=False)
+            with bounded_analysis(patience=ANALYSIS_BUILD_PATIENCE):
+                return self._encode_texts(texts, counts_tokens=True)
+        except AnalysisTooCostly:
+            return None
+
+    def _encode_texts(self, texts: Sequence[str], *, counts_tokens: bool) -> Value:
+        analyzer, chain = self._analyzer, self._analyzer.chain
+        if analyzer.is_whole:
+            terms = list(map(analyzer.make_whole_term, texts))
+            return (
+                terms[0] if len(terms) == 1 else _encode_tokens([[chain.filter_word(term)] for term in terms if term])
+            )
+        lines = list(map(analyzer.split_prepared, texts))
+        if analyzer.native_filters is not None:
+            return _GAP.join(map(" ".join, lines))
+        if chain.is_word_by_word and not counts_tokens:
+            spelled = self._spellings.spell(lines)
+            return _encode_tokens(self._list_passages(lines)) if spelled is None else spelled
+        passages = self._list_passages(lines)
+        return self._spellings.spell(passages) or _encode_tokens(passages)
+
+    def _list_passages(self, lines: Iterable[Sequence[str]]) -> list[Reading]:
+        return [passage for words in lines for passage in self._analyzer.chain.list_passages(words)]
+
+    def _list_new_words(self, samples: Iterable[Rows]) -> Iterator[list[str]]:
+        """Yield the words of each text at the start of the field that no text before it has."""
+        seen: set[str] = set()
+        chars = 0
+        for rows in samples:
+            for text in itertools.chain.from_iterable(self._analyzer.prepare_rows(rows)):
+                if (chars := chars + len(text)) > SAMPLE_CHARS_MAX or len(seen) > COMPOUND_STATES_MAX:
+                    return
+                give_way()
+                words = list(itertools.filterfalse(seen.__contains__, self._analyzer.split_prepared(text)))
+                seen.update(words)
+                yield words
 
 
-def encode_tokens(passages: Sequence[Reading]) -> Value:
+class _Spellings(dict[str | Terms, str]):
+    """Remembers how a word of the tokenizer, or the terms of one position, are spelled for tantivy."""
+
+    def __init__(self, chain: FilterChain, samples: Iterable[Sequence[str]]) -> None:
+        self._chain = chain
+        self._bytes = 0
+        #: The terms that tantivy can take out of a compound. It has to know them before it indexes the first row.
+        self._parts: set[str] = set()
+        if chain.may_stack:
+            with contextlib.suppress(AnalysisTooCostly), bounded_analysis():
+                self._learn_parts(samples)
+        self._initials = {part[0] for part in self._parts}
+        builder = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.whitespace())
+        if self._parts:
+            # Building the automaton takes quadratic time if nearly all its states end a term, as with edge n-grams.
+            padding = _UNSPELLABLE * (len(self._parts) // 4 + 1)
+            builder = builder.filter(tantivy.Filter.split_compound([padding, _FILLER, *self._parts]))
+        self.native = builder.filter(tantivy.Filter.custom_stopword([_FILLER])).build()
+
+    def _learn_parts(self, samples: Iterable[Sequence[str]]) -> None:
+        parts, states = self._parts, 0
+        for words in samples:
+            for key, terms in self._chain.sample_positions(words):
+                if len(terms) > 1 and _is_plain(terms):
+                    for term in itertools.filterfalse(parts.__contains__, terms):
+                        states += 1 if term[:-1] in parts else len(term.encode())
+                        if states > COMPOUND_STATES_MAX:
+                            return
+                        parts.add(term)
+                    self._remember(key, _FILLER.join(terms))
+
+    def spell(self, passages: Iterable[Iterable[str | Terms]]) -> str | None:
+        """Return the string for the passages of a row, or None if tantivy could not restore its terms."""
+        spelled = _GAP.join([" ".join(map(self.__getitem__, passage)) for passage in passages])
+        return None if _UNSPELLABLE in spelled else spelled
+
+    def __missing__(self, key: str | Terms) -> str:
+        terms = self._chain.filter_word(key) if isinstance(key, str) else key
+        if self._parts.issuperset(terms):
+            spelling = _FILLER.join(terms) or _FILLER
+        elif len(terms) > 1 or not _is_plain(terms) or self._looks_compound(terms[0]):
+            spelling = _UNSPELLABLE
+        else:
+            spelling = terms[0]
+        self._remember(key, spelling)
+        return spelling
+
+    def _looks_compound(self, term: str) -> bool:
+        """Return True if tantivy would take a term apart, as it does with "tvtv" if "tv" has synonyms."""
+        return term[0] in self._initials and len(self.native.analyze(term)) > 1
+
+    def _remember(self, key: str | Terms, spelling: str) -> None:
+        self[key] = spelling
+        self._bytes += _SPELLING_BYTES + len(key if isinstance(key, str) else "".join(key)) + len(spelling)
+        if self._bytes > FILTERED_WORDS_BYTES_MAX:
+            self._bytes = 0
+            self.clear()
+
+
+def _is_plain(terms: Terms) -> bool:
+    """Return True if no term is empty, or has a blank or a control character."""
+    joined = "".join(terms)
+    return all(terms) and " " not in joined and joined.isprintable()
+
+
+def _encode_tokens(passages: Sequence[Reading]) -> Value:
     """Return a value that tantivy indexes without analyzing it. All character offsets are 0."""
     make = tantivy.Token
     tokens = []

@@ -114,7 +114,11 @@ def build_synonym_filter(
             node.keeps_original |= reading in targets
     trie = _Trie(root, fold)
     if all(len(reading) == 1 for readings in analyzed.values() for reading in readings):
-        return StackingFilter(trie.replace_term)
+        growths = (
+            sum(len(term) for (terms,) in node.targets or () for term in terms) / len(word)
+            for word, node in root.children.items()
+        )
+        return StackingFilter(trie.replace_term, 1 + max(growths, default=0))
     return RewritingFilter(trie.find_rewrites)
 
 

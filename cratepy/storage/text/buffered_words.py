@@ -161,7 +161,7 @@ def _make_speller(definition: AnalyzerDefinition) -> Callable[[pa.Array], tuple[
 
 def _spell_tokens(analyzer: Analyzer, texts: pa.Array) -> tuple[_Tokens, int]:
     """Return the tokens of some texts, and their size."""
-    lines: list[str] = analyzer.column_values(texts.fill_null("") if texts.null_count else texts)  # type: ignore[assignment]
+    lines: list[str] = analyzer.prepare_column(texts.fill_null("") if texts.null_count else texts)
     if not (joined := " \n ".join(lines)).isascii():
         # Python and tantivy disagree about the lower case of some letters.
         joined = " \n ".join(line if line.isascii() else " ".join(analyzer.native.analyze(line)) for line in lines)

@@ -24,7 +24,6 @@ from typing import Any, Final
 import msgspec
 import tantivy
 
-from cratepy.functions.analysis.index_analyzers import get_analyzer
 from cratepy.functions.analysis.index_values import Value
 from cratepy.limits import MIB
 from cratepy.model.catalog.schema import TableDefinition
@@ -37,7 +36,7 @@ from cratepy.storage.segment.segment import LiveSegment, Segment, segment_name
 from cratepy.storage.segment.segment_writing import write_file
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors
-from cratepy.storage.text.fields import TextField, field_values, text_fields
+from cratepy.storage.text.fields import TextField, field_values, make_encoder, text_fields
 from cratepy.storage.text.formats import (
     EXTENSIONS,
     META,
@@ -175,18 +174,18 @@ def _build(
     rows = sum(block.row_count for block in blocks)
     builder = tantivy.SchemaBuilder()
     builder.add_tie_breaker_field(TIE_FIELD)
-    analyzers = [get_analyzer(field.analyzer) for field in fields]
+    encoders = [make_encoder(field, blocks) for field in fields]
     for field in fields:
         builder.add_text_field(field.source, stored=False, tokenizer_name=field.source, index_option="position")
     index = tantivy.Index(builder.build(), str(scratch))
     index.config_reader("manual")  # By default, a background thread opens the files of each commit.
-    for field, made in zip(fields, analyzers, strict=True):
+    for field, made in zip(fields, encoders, strict=True):
         index.register_tokenizer(field.source, made.native)
     writer = index.writer(_HEAP_BYTES, num_threads=1)
     try:
         for block in blocks:
             check()
-            columns = [field_values(field, made, block) for field, made in zip(fields, analyzers, strict=True)]
+            columns = [field_values(field, made, block) for field, made in zip(fields, encoders, strict=True)]
             _add_rows(writer, [field.source for field in fields], columns)
         writer.commit()
     finally:

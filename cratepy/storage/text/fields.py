@@ -15,8 +15,8 @@ import pyarrow as pa
 
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.analyzers import find_analyzer, may_be_costly
-from cratepy.functions.analysis.index_analyzers import Analyzer, get_analyzer
-from cratepy.functions.analysis.index_values import Value
+from cratepy.functions.analysis.index_analyzers import get_analyzer
+from cratepy.functions.analysis.index_values import FieldEncoder, Value
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.support.records import dataclass
@@ -97,15 +97,25 @@ def _indexed_column(definition: TableDefinition, path: str) -> IndexedColumn | N
     return IndexedColumn(f"c{column.oid}", parts)
 
 
-def field_values(field: TextField, field_analyzer: Analyzer, block: HasColumns) -> Iterable[Value | None]:
+def make_encoder(field: TextField, blocks: Iterable[HasColumns]) -> FieldEncoder:
+    """Return the encoder with which to index a field of these blocks."""
+    samples = (_texts_of_rows(_read_columns(field, block), block.row_count) for block in blocks)
+    return FieldEncoder(get_analyzer(field.analyzer), samples)
+
+
+def field_values(field: TextField, encoder: FieldEncoder, block: HasColumns) -> Iterable[Value | None]:
     """Return the value to index in a field for each row of a block, or None for a row without text."""
-    arrays = [(column, block.column(column.source)) for column in field.columns]
-    present = [(column, array) for column, array in arrays if array is not None]
+    present = _read_columns(field, block)
     if not present:
         return [None] * block.row_count
     if len(present) == 1 and not present[0][0].path and present[0][1].type == pa.string():
-        return field_analyzer.column_values(present[0][1])
-    return field_analyzer.row_values(_texts_of_rows(present, block.row_count))
+        return encoder.encode_column(present[0][1])
+    return encoder.encode_rows(_texts_of_rows(present, block.row_count))
+
+
+def _read_columns(field: TextField, block: HasColumns) -> list[tuple[IndexedColumn, pa.Array]]:
+    """Return the columns of a field that a block stores."""
+    return [(column, array) for column in field.columns if (array := block.column(column.source)) is not None]
 
 
 def refused_rows(
@@ -132,7 +142,10 @@ def _texts_of_rows(columns: Sequence[tuple[IndexedColumn, pa.Array]], count: int
     rows: list[list[str]] = [[] for _ in range(count)]
     for column, array in columns:
         for texts, value in zip(rows, array.to_pylist(), strict=True):
-            texts.extend(_texts(_at_path(value, column.path)))
+            if isinstance(value, str) and not column.path:
+                texts.append(value)
+            else:
+                texts.extend(_texts(_at_path(value, column.path)))
     return rows
 
 
