@@ -51,4 +51,5 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     has_element_texts: bool = True  # ``search`` puts an array into an object to pass it to ``field_text``.
     has_jsonb_extremes: bool = True  # ``array_min`` and ``array_max`` read undeclared keys as characters.
     has_cratedb_queries: bool = True  # Stored SQL cannot use output names within the expressions of ORDER BY.
+    has_plain_scores: bool = True  # A column without a full-text index adds nothing to the score of a MATCH.
     has_analyzer_versions: bool = True  # REINDEX leaves full-text indexes as they are.

@@ -159,6 +159,7 @@ def make_target(level: int) -> Target:
         has_element_texts=level >= Capability.ELEMENT_TEXTS,
         has_jsonb_extremes=level >= Capability.JSONB_EXTREMES,
         has_cratedb_queries=level >= Capability.CRATEDB_QUERIES,
+        has_plain_scores=level >= Capability.PLAIN_SCORES,
         has_analyzer_versions=level >= Capability.ANALYZER_VERSION_2,
     )
 

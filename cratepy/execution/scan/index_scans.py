@@ -161,7 +161,7 @@ def _build_match_query(match: TextMatch, text: str, context: StatementContext) -
         ]
         # A NULL boost counts as no boost.
         columns = tuple(
-            IndexedSource(column.source, 1.0 if factor is None else factor)
+            IndexedSource(column.source, 1.0 if factor is None else factor, column.is_plain)
             for column, factor in zip(columns, factors, strict=True)
         )
     return MatchQuery(sources=columns, text=text, kind=match.kind, options=options)

@@ -84,9 +84,15 @@ class MatchOptions:
 
     def is_similar(self, word: str, term: str) -> bool:
         """Return True if a word of the query finds this term, with the edits that are allowed for it."""
-        return term.startswith(word[: self.prefix_length]) and _is_within_edit_distance(
-            word, term, self.edits(word), has_transpositions=self.has_transpositions
-        )
+        return bool(self.select_similar(word, [term]))
+
+    def select_similar(self, word: str, terms: Sequence[str]) -> list[str]:
+        """Return the terms that a word of the query finds."""
+        from rapidfuzz import distance, process
+
+        measure = distance.OSA.distance if self.has_transpositions else distance.Levenshtein.distance
+        near = process.extract(word, terms, scorer=measure, score_cutoff=self.edits(word), limit=None)
+        return [term for term, _, _ in near if term.startswith(word[: self.prefix_length])]
 
 
 def match_options(kind: str | None, options: Sequence[tuple[str, str]]) -> MatchOptions:
@@ -222,26 +228,11 @@ def minimum_count(specification: str, clauses: int) -> int:
     return max(0, min(wanted, clauses))
 
 
-def _is_within_edit_distance(word: str, other: str, edits: int, *, has_transpositions: bool) -> bool:
-    """Return True if the edit distance between two strings is at most ``edits``, optionally counting a swap of
-    neighbours as one edit.
-    """
-    if abs(len(word) - len(other)) > edits:
-        return False
-    # Levenshtein's table, row by row: row[j] is the distance between word[:i] and other[:j]. ``before`` is the previous
-    # row, and ``last`` the one before that, which a swap needs.
-    before: list[int] = []
-    row = list(range(len(other) + 1))
-    for i, char in enumerate(word, 1):
-        before, last, row = row, before, [i]
-        for j, against in enumerate(other, 1):
-            cost = min(before[j] + 1, row[j - 1] + 1, before[j - 1] + (char != against))
-            if has_transpositions and i > 1 and j > 1 and char == other[j - 2] and word[i - 2] == against:
-                cost = min(cost, last[j - 2] + 1)
-            row.append(cost)
-        if min(row) > edits:
-            return False
-    return row[-1] <= edits
+def count_slips(word: str, term: str) -> int:
+    """Return the edit distance by which terms are ranked. A swap of neighbours always counts as one."""
+    from rapidfuzz.distance import OSA
+
+    return OSA.distance(word, term)
 
 
 def describe_ignored_options(kind: str, names: Sequence[str]) -> list[str]:

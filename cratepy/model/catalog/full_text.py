@@ -24,6 +24,8 @@ class IndexedSource(msgspec.Struct, frozen=True, cache_hash=True):
 
     source: str
     boost: float = 1.0
+    #: True for a column without a full-text index. It only adds to the scores, and a filter selects its rows.
+    is_plain: bool = False
 
 
 class MatchQuery(msgspec.Struct, frozen=True, cache_hash=True, tag_field="$", tag="match", kw_only=True):

@@ -118,6 +118,7 @@ class Capability(IntEnum):
     DECLARED_SCHEMAS = 27  # Keeps the foreign keys and written precisions of columns, and renames types as master.
     UNIQUE_CONSTRAINTS = 27  # Keeps unique indexes, and refuses their duplicates as a primary.
     STATEMENT_TOTALS = 27  # Answers ``statements/totals`` and ``statements/reset``.
+    PLAIN_SCORES = 28  # Scores the columns of a MATCH that have no full-text index.
     ANALYZER_VERSION_2 = 28  # Keeps the version of the analyzer of an index, and has the second one.
     VECTOR_MEASURES = 28  # Searches vectors by the cosine and the dot product, and takes 4,096 dimensions.
 

@@ -15,6 +15,7 @@ tantivy, so a test pins their bytes.
 
 from __future__ import annotations
 
+import itertools
 import json
 import struct
 import zlib
@@ -154,15 +155,22 @@ def replace_token_counts(data: memoryview, tokens: Mapping[int, int]) -> tuple[i
     return end, _encode_footer(data[:end])
 
 
+def split_fields(data: memoryview) -> dict[int, memoryview]:
+    """Return the section of each field in a verified ``.term``, ``.idx``, ``.pos`` or ``.fieldnorm`` file."""
+    starts, end = _locate_fields(data), _find_footer(data) - _U32.size
+    bounds = itertools.pairwise([*starts.values(), end - _U32.unpack_from(data, end)[0]])
+    return {field: data[first:last] for field, (first, last) in zip(starts, bounds, strict=True)}
+
+
 def _locate_fields(data: memoryview) -> dict[int, int]:
-    """Return the start of each field's section in a verified ``.idx`` file."""
+    """Return the start of each field's section in a verified file."""
     end = _find_footer(data) - _U32.size
-    count, at = _decode_number(data, end - _U32.unpack_from(data, end)[0])
+    count, at = decode_number(data, end - _U32.unpack_from(data, end)[0])
     starts, start = {}, 0
     for _ in range(count):
-        distance, at = _decode_number(data, at)
+        distance, at = decode_number(data, at)
         starts[_U32.unpack_from(data, at)[0]] = start = start + distance
-        _, at = _decode_number(data, at + _U32.size)
+        _, at = decode_number(data, at + _U32.size)
     return starts
 
 
@@ -172,7 +180,7 @@ def _encode_number(number: int) -> bytes:
     return bytes([*leading, last | 128])
 
 
-def _decode_number(data: memoryview, start: int) -> tuple[int, int]:
+def decode_number(data: memoryview, start: int) -> tuple[int, int]:
     """Return the number at a position, and the position after it."""
     end = next(at for at in range(start, len(data)) if data[at] & 128) + 1
     return sum((data[at] & 127) << 7 * (at - start) for at in range(start, end)), end

@@ -37,6 +37,29 @@ class Hits:
     scores: np.ndarray | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class ListedHits:
+    """Stands in for a query that tantivy cannot run. It has the scored live rows of each segment that has any."""
+
+    by_segment: dict[int, Hits]
+
+    @property
+    def count(self) -> int:
+        return sum(len(hits.rows) for hits in self.by_segment.values())
+
+    def keep_best(self, count: int) -> dict[int, Hits]:
+        """Return so many hits with the highest scores. Of equal ones, the earlier rows are kept."""
+        if count >= self.count:
+            return dict(self.by_segment)
+        scores = {ordinal: np.asarray(hits.scores) for ordinal, hits in sorted(self.by_segment.items())}
+        best, found = np.sort(np.argsort(-np.concatenate(list(scores.values())), kind="stable")[:count]), {}
+        for ordinal, here in scores.items():
+            if len(kept := best[(best >= 0) & (best < len(here))]):
+                found[ordinal] = Hits(self.by_segment[ordinal].rows[kept], here[kept])
+            best -= len(here)
+        return found
+
+
 #: (negated score, segment ordinal, row), so that the best hit sorts first.
 BestHit = tuple[float, int, int]
 
@@ -46,7 +69,7 @@ def hit_count(group: SearchableGroup, query: Any) -> int:
 
     Deleted rows count unless the group's searcher skips them (``honours_deletes``).
     """
-    return int(group.searcher.search(query, limit=1).count)
+    return query.count if isinstance(query, ListedHits) else int(group.searcher.search(query, limit=1).count)
 
 
 def matching_rows(
@@ -63,6 +86,8 @@ def matching_rows(
     count = hit_count(group, query) if count is None else count
     if not count:
         return {}
+    if isinstance(query, ListedHits):
+        return {ordinal: hits.rows for ordinal, hits in query.by_segment.items()}
     documents = group.documents
     listed = min(count, documents - count) if group.honours_deletes else count
     if (covered := _cover(group, query, wanted, hits=count, budget=listed)) is not None:
@@ -126,6 +151,8 @@ def scored_rows(
     count = hit_count(group, query) if count is None else count
     if not count:
         return {}
+    if isinstance(query, ListedHits):
+        return query.keep_best(count)
     query = _cover(group, query, wanted, hits=count, budget=count) or query
     hits = group.searcher.search(query, limit=count, count=False).hits
     scores = np.fromiter((hit[0] for hit in hits), dtype=np.float32, count=len(hits))
@@ -144,6 +171,12 @@ def scored_rows(
 
 def top_k_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: Any, limit: int) -> list[BestHit]:
     """Return the ``limit`` best-scoring live rows as (negated score, segment ordinal, row), best first."""
+    if isinstance(query, ListedHits):
+        return sorted(
+            (-score, ordinal, row)
+            for ordinal, found in query.keep_best(limit).items()
+            for score, row in zip(np.asarray(found.scores).tolist(), found.rows.tolist(), strict=True)
+        )
     documents = group.documents
     dead = 0 if group.honours_deletes else sum(segments[ordinal].deleted for ordinal in group.ordinals)
     # tantivy allocates for the full limit even if there are fewer documents, and a huge limit aborts the process.

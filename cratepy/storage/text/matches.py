@@ -17,9 +17,10 @@ import numpy as np
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
 from cratepy.storage.segment.segment import LiveSegment
+from cratepy.storage.text.combining import EVERYTHING, NOTHING, BuiltQuery
 from cratepy.storage.text.failures import translating_errors
-from cratepy.storage.text.hits import hit_count, matching_rows, rows_within
-from cratepy.storage.text.queries import EVERYTHING, NOTHING, BuiltQuery, has_pattern
+from cratepy.storage.text.hits import ListedHits, hit_count, matching_rows, rows_within
+from cratepy.storage.text.queries import has_pattern
 from cratepy.storage.text.view import SearchableGroup
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ class Matches:
     """The rows of a fixed list of segments that match a search. Usable on any thread."""
 
     def __init__(self, segments: Sequence[LiveSegment], queries: tuple[TextQuery, ...] | None) -> None:
-        """``queries`` identify the search in the cache. They are None if a row's match depends on other rows."""
+        """``queries`` identify the search in the cache. They are None if their meaning can change."""
         self._stored = segments
         self.segments: Sequence[SearchableSegment] = segments
         #: The mask of the matches among the live rows of each range of the buffer, by the id of the range.
@@ -70,7 +71,8 @@ class Matches:
             return
         blocks = sum(len(self.segments[ordinal].segment.blocks) for ordinal in ordinals)
         count = self._count_hits(group, query)
-        if group.honours_deletes and group.tie_bases and count >= _BLOCK_HITS_MIN * blocks and not self._has_pattern:
+        is_divisible = not self._has_pattern and not isinstance(query, ListedHits)
+        if group.honours_deletes and group.tie_bases and count >= _BLOCK_HITS_MIN * blocks and is_divisible:
             lister: _ListRows = partial(rows_within, group, query, is_common=2 * count > group.documents)
         else:
             list_all = cache(partial(matching_rows, group, self._stored, query, count))

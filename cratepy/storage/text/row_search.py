@@ -18,11 +18,11 @@ from pyroaring import BitMap
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.text.combining import EVERYTHING, NOTHING, Always, BuiltQuery
 from cratepy.storage.text.failures import translating_errors
 from cratepy.storage.text.fetching import ColumnFetcher
-from cratepy.storage.text.hits import Hits, count_cover_cost, hit_count, matching_rows, scored_rows
+from cratepy.storage.text.hits import Hits, ListedHits, count_cover_cost, hit_count, matching_rows, scored_rows
 from cratepy.storage.text.matches import Matches
-from cratepy.storage.text.queries import EVERYTHING, NOTHING, Always, BuiltQuery
 from cratepy.storage.text.view import SearchableGroup
 from cratepy.support.records import dataclass
 
@@ -108,7 +108,9 @@ class RowSearch:
         found: dict[int, Hits] = {}
         for part in self._parts:
             hits: dict[int, Hits] = {}
-            if part.group is not None and not isinstance(part.ranking, Always):
+            if isinstance(part.ranking, ListedHits):
+                hits = part.ranking.by_segment
+            elif part.group is not None and not isinstance(part.ranking, Always):
                 count = self._count(part.group, part.ranking)
                 wanted = self._split_if_few(among, count)
                 with translating_errors("the search failed"):

@@ -45,11 +45,12 @@ def extend_view(
         added.append(LiveSegment(segment, live.deletes, live.generation))
     maker = ViewMaker(_FILES, scratch, on_evicted=on_evicted)
     try:
-        groups = maker.make(tuple(added)).groups
+        new = maker.make(tuple(added))
     finally:
         maker.close()
-    moved = (replace(group, ordinals=tuple(len(view.segments) + at for at in group.ordinals)) for group in groups)
-    return TextView((*view.segments, *added), (*view.groups, *moved), view.without_index)
+    moved = (replace(group, ordinals=tuple(len(view.segments) + at for at in group.ordinals)) for group in new.groups)
+    without_index = (*view.without_index, *(len(view.segments) + at for at in new.without_index))
+    return TextView((*view.segments, *added), (*view.groups, *moved), without_index)
 
 
 def _write_block(block: BufferedBlock, scratch: Path, number: int, layout: Layout, cache: ColumnCache) -> Segment:

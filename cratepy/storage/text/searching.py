@@ -14,24 +14,22 @@ from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
-import tantivy
 
 from cratepy.model.catalog.full_text import MatchQuery
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.segment.blocks import Layout, make_batch
+from cratepy.storage.text.combining import EVERYTHING, NOTHING, Always, BuiltQuery, Combiner, apply_boost
 from cratepy.storage.text.fetching import ColumnFetcher
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.hits import BestHit, Hits, matching_rows, scored_rows, top_k_rows
 from cratepy.storage.text.matches import Matches
-from cratepy.storage.text.queries import EVERYTHING, NOTHING, Always, BuiltQuery, QueryBuilder, is_self_contained
+from cratepy.storage.text.queries import QueryBuilder, is_self_contained
 from cratepy.storage.text.row_search import GroupQueries, RowSearch
 from cratepy.storage.text.top_k import SCORE
 from cratepy.storage.text.view import SearchableGroup, TextView
 from cratepy.support.records import dataclass
 
 MATCH_PREFIX: Final = "_match_"
-_MUST: Final = tantivy.Occur.Must
-_SHOULD: Final = tantivy.Occur.Should
 
 
 QueryBuilders = Sequence[tuple[SearchableGroup | None, QueryBuilder]]
@@ -78,20 +76,11 @@ def query_builders(view: TextView, layout: Layout) -> QueryBuilders:
     definition = layout.definition
     known = {field.source: field.analyzer for field in text_fields(definition)}
     builders: list[tuple[SearchableGroup | None, QueryBuilder]] = [
-        (
-            group,
-            QueryBuilder(
-                searcher=group.searcher,
-                schema=group.schema,
-                indexed={source: field.analyzer for source, field in group.fields.items()},
-                known=known,
-                custom=definition.analyzers,
-            ),
-        )
+        (group, QueryBuilder(view, group, layout, {name: meta.analyzer for name, meta in group.fields.items()}, known))
         for group in view.groups
     ]
     if view.without_index or not builders:
-        builders.append((None, QueryBuilder(None, None, {}, known, definition.analyzers)))
+        builders.append((None, QueryBuilder(view, None, layout, {}, known)))
     return builders
 
 
@@ -114,11 +103,12 @@ class _Search:
         queries = request.queries
         matches = tuple(i for i, query in enumerate(queries) if isinstance(query, MatchQuery))
         self._scored = matches if request.scored is None else request.scored
+        is_scored = request.limit is not None or SCORE in request.sources
         self._groups = [
             _Group(
                 group,
                 view.without_index if group is None else group.ordinals,
-                tuple(builder.make(query) for query in queries),
+                tuple(builder.make(query, is_scored=is_scored) for query in queries),
             )
             for group, builder in builders
         ]
@@ -310,9 +300,7 @@ class _Search:
             return NOTHING, constant
         if not must:
             return EVERYTHING, constant
-        if len(must) == 1:
-            return must[0], constant
-        return tantivy.Query.boolean_query([(_MUST, built) for built in must]), constant
+        return Combiner(part.group, self._segments).require_all(must), constant
 
     def _score_query(self, part: _Group) -> tuple[BuiltQuery, float]:
         """Return one query that enforces the required queries and sums the scored ones, and the constant to add to its
@@ -324,19 +312,18 @@ class _Search:
         required, constant = self._required_query(part)
         if required is NOTHING:
             return NOTHING, constant
-        clauses = []
+        must, optional = list[BuiltQuery](), list[BuiltQuery]()
         for ordinal, built in enumerate(part.built):
             if isinstance(built, Always):
                 continue
             if ordinal in self._scored:
-                clauses.append((_MUST if ordinal < count else _SHOULD, built))
+                (must if ordinal < count else optional).append(built)
             elif ordinal < count:
-                clauses.append((_MUST, tantivy.Query.const_score_query(built, 0.0)))
-        if not clauses:
-            return EVERYTHING, constant
-        if len(clauses) == 1:
-            return clauses[0][1], constant
-        return tantivy.Query.boolean_query(clauses), constant
+                must.append(apply_boost(built, 0.0))
+        combiner = Combiner(part.group, self._segments)
+        if must:
+            return combiner.require_all(must, optional), constant
+        return combiner.require_some(optional) if optional else EVERYTHING, constant
 
     def _matching(self, part: _Group, ordinal: int) -> dict[int, np.ndarray | None]:
         """Return the rows that match query ``ordinal``, by segment.

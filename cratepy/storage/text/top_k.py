@@ -16,8 +16,10 @@ from cratepy.storage.operations import SearchRequest
 from cratepy.storage.segment.blocks import Layout, column_reader
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.text.combining import Always, BuiltQuery
 from cratepy.storage.text.failures import translating_errors
-from cratepy.storage.text.queries import Always, BuiltQuery, QueryBuilder
+from cratepy.storage.text.hits import ListedHits
+from cratepy.storage.text.queries import QueryBuilder
 from cratepy.storage.text.view import SearchableGroup
 
 SCORE: Final = "_score"
@@ -35,7 +37,7 @@ def top_k_query(
     """Return the segment group and the tantivy query if the request qualifies for the top-k fast path.
 
     That needs a single required query, default scoring, one searcher that covers all segments and skips deleted rows,
-    and no requested column in ``_NO_COLUMNS``. Otherwise, or if the query builds to NOTHING or EVERYTHING, return None.
+    and no requested column in ``_NO_COLUMNS``. Otherwise, or if tantivy does not run the query, return None.
     """
     if len(makers) != 1 or request.required != 1 or len(request.queries) != 1 or request.scored is not None:
         return None
@@ -43,7 +45,7 @@ def top_k_query(
     if group is None or not group.honours_deletes or not _NO_COLUMNS.isdisjoint(request.sources):
         return None
     query = maker.make(request.queries[0])
-    return None if isinstance(query, Always) else (group, query)
+    return None if isinstance(query, (Always, ListedHits)) else (group, query)
 
 
 def top_k_hits(group: SearchableGroup, query: BuiltQuery, limit: int) -> list[Hit]:

@@ -50,6 +50,7 @@ from cratepy.storage.text.formats import (
     encode_deletes_file,
     encode_view_meta,
 )
+from cratepy.storage.text.postings import IndexFiles
 from cratepy.storage.text.scratch import view_directory
 from cratepy.support.records import dataclass
 
@@ -67,6 +68,8 @@ class SearchableGroup:
     schema: Any
     #: The files that the searcher has mapped, which count as in use for as long as it lives.
     links: tuple[Link, ...]
+    #: The same files for each segment, for what the searcher cannot be asked.
+    files: tuple[IndexFiles, ...]
     #: The metadata, including the analyzer, of each indexed source.
     fields: dict[str, FieldMeta]
     #: The positions of the segments in the shard's segment list.
@@ -242,6 +245,7 @@ def _group(
         searcher=searcher,
         schema=directory.schema,
         links=directory.list_links(),
+        files=tuple(directory.mapped[segments[ordinal].segment.number] for ordinal in metas),
         fields={field.source: field for field in widest.fields},
         ordinals=tuple(metas),
         tie_bases=tie_bases,
@@ -282,6 +286,7 @@ class _ViewDirectory:
         self._on_evicted = on_evicted
         #: The links to the files of each segment, by segment number.
         self._links: dict[int, list[Link]] = {}
+        self.mapped: dict[int, IndexFiles] = {}
         #: A call for each linked file that can be evicted, which delays that.
         self.touches: tuple[Callable[[], None], ...] = ()
         self._directory = directory
@@ -343,6 +348,7 @@ class _ViewDirectory:
             file, target = find_entry(segment, f"{PREFIX}{extension}"), self._path / f"{stem}.{extension}"
             links.append(link := segment.source.link(segment.number, file, target, on_evicted))
             self.touches += () if link.touch is None else (link.touch,)
+        self.mapped[segment.number] = IndexFiles(self._path, stem)
 
     def list_links(self) -> tuple[Link, ...]:
         return tuple(itertools.chain.from_iterable(self._links.values()))
@@ -364,7 +370,7 @@ class _ViewDirectory:
         for number, (_, opstamp) in before.items():
             stem = f"{number:032x}"
             if number not in self._linked:
-                del self._links[number]
+                del self._links[number], self.mapped[number]
                 for extension in EXTENSIONS:
                     (self._path / f"{stem}.{extension}").unlink()
             if opstamp and (number not in self._linked or self._linked[number][1] != opstamp):
@@ -374,7 +380,7 @@ class _ViewDirectory:
         """Release the index and delete the view's directory, and its parent if that is then empty."""
         self._index = None
         shutil.rmtree(self._path, ignore_errors=True)
-        self._links, self.touches = {}, ()
+        self._links, self.mapped, self.touches = {}, {}, ()
         parent = self._path.parent
         if parent.is_dir() and not any(parent.iterdir()):
             parent.rmdir()

@@ -467,11 +467,11 @@ def test_the_hits_of_a_block_are_listed_once_and_follow_deletes(tmp_path, monkey
             assert {word: _matching_ids(shard, match(word)) for word in "ab"} == wanted
 
 
-def test_the_hits_of_expanded_words_are_not_kept(tmp_path, monkeypatch):
+def test_a_new_completion_does_not_displace_the_hits_of_another(tmp_path, monkeypatch):
     monkeypatch.setattr("cratepy.storage.text.matches._CACHED_HITS_MIN", 0)
     shard = shard_of(tmp_path, {"old": "abc"})
     query = msgspec.structs.replace(match("a"), kind="phrase_prefix", options=(("max_expansions", "1"),))
     assert _matching_ids(shard, query) == ["old"]
     shard.write(insert({"new": (0, "aaa")}))
     shard.refresh()
-    assert _matching_ids(shard, query) == found(shard, query) == ["new"]
+    assert _matching_ids(shard, query) == found(shard, query) == ["old", "new"]

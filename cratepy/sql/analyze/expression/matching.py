@@ -26,6 +26,7 @@ from cratepy.functions.analysis.similar_values import IS_SIMILAR
 from cratepy.functions.analysis.snippets import DEFAULT_LENGTH, HIGHLIGHT, Search, Searches
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexedSource, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.subcolumns import Subcolumn, subcolumns_of
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn, is_null_literal
 from cratepy.model.plan.relations import (
     NEAREST,
@@ -44,7 +45,7 @@ from cratepy.model.plan.relations import (
     children,
     with_children,
 )
-from cratepy.model.plan.walk import operators, subexpressions
+from cratepy.model.plan.walk import has_columns, operators, subexpressions
 from cratepy.model.settings.values import text_value
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, compare, negate_if
@@ -119,11 +120,38 @@ def analyze_match(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
     for analyzer in filter(None, map(_find_target_analyzer, indexed)):
         a.context.notices += describe_missing_stemmer(analyzer)
     if indexed:
-        predicates.append(_add_fulltext_match(a, indexed, term, kind, options, late))
+        scored = targets if a.context.target.has_plain_scores else indexed
+        predicates.append(_add_fulltext_match(a, scored, term, kind, options, late))
+    elif a.context.target.has_plain_scores and _has_ranking_boost(a, node) and not has_columns(term):
+        _add_fulltext_match(a, targets, a.call("coalesce", [term, Literal("", TEXT)], node), kind, options, late)
     result = predicates[0]
     for predicate in predicates[1:]:
         result = Call("op_or", (result, predicate), BOOLEAN)
     return result
+
+
+def _has_ranking_boost(a: ExpressionAnalyzer, node: tree.MatchNode) -> bool:
+    """Return True if a MATCH of plain columns has a boost that can change the order of the rows.
+
+    Any other is left as a comparison, which a key or an index can answer.
+    """
+    is_boosted = any(boost for _, boost in node.columns) or any(name.lower() == "boost" for name, _ in node.options)
+    return is_boosted and (len(node.columns) > 1 or a.filter_operands != {id(node)})
+
+
+def _find_plain_source(target: _Target) -> str:
+    """Return the name by which a scan reads the column or sub-column."""
+    parts, keys = _split_subscripts(target.node)
+    columns = {f"c{column.oid}": column for column in target.definition.columns}
+    if isinstance(target.source, TableSource):
+        name = target.source.real_name(parts[-1])
+        base = next(source for source, column in columns.items() if column.name == name)
+    else:
+        scanned = _trace_to_scan(target.source.built, target.column_id)
+        assert scanned is not None
+        base = scanned[1]
+    is_declared = not keys or any(subcolumn.path == keys for subcolumn in subcolumns_of(columns[base]))
+    return Subcolumn(base, keys, TEXT, is_declared=is_declared).source
 
 
 def _match_whole_value(
@@ -173,9 +201,8 @@ def _add_fulltext_match(
         source="",
         name=f"MATCH(({shown}), {expression_text(term)}) USING {kind} WITH ({{{settings}}})",
         columns=tuple(
-            IndexedSource(t.index, t.boost if isinstance(t.boost, float) else 1.0)
+            IndexedSource(t.index or _find_plain_source(t), t.boost if isinstance(t.boost, float) else 1.0, not t.index)
             for t in targets
-            if t.index is not None
         ),
         text=term,
         kind=kind,

@@ -142,6 +142,9 @@ def _prune_scan(scan: Scan, needed: Ids) -> Relation:
         plain = [column for column in scan.columns if not column.source.startswith((MATCH_SOURCE_PREFIX, "_score"))]
         kept = _select_needed(tuple(free[:1] or plain or scan.columns), needed)
     sources = required.union(column.source for column in kept)
+    if "_score" in sources:
+        # No filter reads a match of plain columns. It exists only for its scores.
+        sources.update(match.source for match in scan.matches if all(column.is_plain for column in match.columns))
     matches = tuple(match for match in scan.matches if match.source in sources)
     if len(matches) < len(scan.matches):
         scan = msgspec.structs.replace(scan, matches=matches)

@@ -101,7 +101,7 @@ def test_a_subquery_as_the_term_has_its_value_in_the_scan() -> None:
 def test_a_column_without_a_fulltext_index_is_compared() -> None:
     assert matches("select id from d where match(tag, 'x')") == []
     (match,) = matches("select id from d where match((title, tag), 'x')")
-    assert match.columns == (IndexedSource(TITLE),)
+    assert match.columns == (IndexedSource(TITLE), IndexedSource("c4", is_plain=True))
 
 
 @pytest.mark.parametrize(

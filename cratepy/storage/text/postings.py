@@ -1,0 +1,143 @@
+"""Reads where a term occurs in the rows of a segment, from tantivy's files. Its Python binding gives no positions.
+
+  a term in .idx   length of the skip list | skip list | rows and counts of each full block | other rows | their counts
+  a term in .pos   number of full blocks | the bit width of each | those blocks | other positions
+
+A full block has 128 bit-packed numbers, and other numbers have a variable length. Rows, and the positions within a row,
+are stored as differences. Source: tantivy 0.27, ``postings``, ``positions`` and ``fieldnorm``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.storage.text.formats import decode_number, split_fields
+from cratepy.storage.text.term_dictionary import TermDictionary, TermEntry
+
+#: An *occurrence* is one integer: a row, shifted left by this many bits, plus a position in that row.
+ROW_SHIFT: Final = 32
+
+_BLOCK: Final = 128
+_NUMBER_BYTES_MAX: Final = 5
+_TOKEN_COUNT_BYTES: Final = 8
+_SKIP: Final = np.dtype([("last", "<u4"), ("row_bits", "u1"), ("count_bits", "u1"), ("total", "<u4"), ("best", "V2")])
+#: The number of tokens that each byte of a ``.fieldnorm`` file stands for. Large ones have four significant bits.
+_LENGTHS: Final = np.array([code if code < 32 else 24 + (8 + code % 8 << code // 8 - 4) for code in range(256)])
+_NONE: Final[np.ndarray] = np.empty(0, np.int64)
+
+
+class IndexFiles:
+    """The mapped files of one segment's text index. They stay readable after they have been removed."""
+
+    def __init__(self, directory: Path, stem: str) -> None:
+        self._files: dict[str, memoryview] = {}
+        self._fields: dict[int, FieldIndex | None] = {}
+        for extension in ("term", "idx", "pos", "fieldnorm"):
+            with pa.memory_map(f"{directory}/{stem}.{extension}") as file:
+                self._files[extension] = memoryview(file.read_buffer()).cast("B")
+
+    def open_field(self, number: int) -> FieldIndex | None:
+        """Return the index of the field with this number, or None if the segment has no terms in it."""
+        if number not in self._fields:
+            sections = {kind: found for kind, data in self._files.items() if (found := split_fields(data).get(number))}
+            self._fields[number] = FieldIndex(sections) if len(sections) == len(self._files) else None
+        return self._fields[number]
+
+
+class FieldIndex:
+    """The index of one field in one segment, including its deleted rows."""
+
+    def __init__(self, sections: Mapping[str, memoryview]) -> None:
+        self.dictionary = TermDictionary(sections["term"])
+        self.token_count = int.from_bytes(sections["idx"][:_TOKEN_COUNT_BYTES], "little")
+        self._postings = sections["idx"][_TOKEN_COUNT_BYTES:]
+        self._positions = sections["pos"]
+        self._lengths: np.ndarray = np.frombuffer(sections["fieldnorm"], np.uint8)
+
+    def read_lengths(self, rows: np.ndarray) -> np.ndarray:
+        """Return the number of tokens in each row, rounded as for tantivy's own scores."""
+        return _LENGTHS.take(self._lengths[rows])
+
+    def read_occurrences(self, term: TermEntry, wanted: np.ndarray) -> np.ndarray:
+        """Return the ascending occurrences of a term in some ascending rows. Only their blocks are decoded."""
+        rows, counts, ends = self._read_postings(term, wanted)
+        kept = np.flatnonzero(wanted.take(wanted.searchsorted(rows), mode="clip") == rows)
+        if not len(kept):
+            return _NONE
+        rows, counts = rows[kept], counts[kept]
+        bounds = counts.cumsum()
+        steps = self._read_steps(term, np.arange(bounds[-1]) + (ends[kept] - bounds).repeat(counts))
+        sums = steps.cumsum()
+        occurrences: np.ndarray = sums + ((rows << ROW_SHIFT) - (sums - steps)[bounds - counts]).repeat(counts)
+        return occurrences
+
+    def _read_postings(self, term: TermEntry, wanted: np.ndarray) -> tuple[np.ndarray, ...]:
+        """Return the term's rows in the blocks of the wanted ones, and how often it occurs in each and up to each."""
+        data, at = self._postings, term.postings_start
+        block_count, rest = divmod(term.row_count, _BLOCK)
+        if not block_count:
+            numbers = _read_numbers(data, at, 2 * rest)
+            return numbers[:rest].cumsum(), numbers[rest:], numbers[rest:].cumsum()
+        size, at = decode_number(data, at)
+        skips = np.frombuffer(data, _SKIP, block_count, at)
+        last_rows, totals = skips["last"].astype(np.int64), skips["total"].cumsum(dtype=np.int64)
+        # Each entry of the skip list has two packed blocks: that of the rows, and that of the counts.
+        packed = _PackedBlocks(data, at + size, np.column_stack([skips["row_bits"] & 31, skips["count_bits"]]).ravel())
+        blocks = np.bincount(last_rows.searchsorted(wanted))[:block_count].nonzero()[0][:, None]
+        rows = (packed.read(2 * blocks, np.arange(_BLOCK)) + 1).cumsum(axis=1)
+        counts = packed.read(2 * blocks + 1, np.arange(_BLOCK)) + 1
+        ends = counts.cumsum(axis=1)
+        numbers = _read_numbers(data, packed.end, 2 * rest) if rest and wanted[-1] > last_rows[-1] else _NONE
+        return (
+            np.append(rows + (last_rows[blocks] - rows[:, -1:]), last_rows[-1] + numbers[:rest].cumsum()),
+            np.append(counts, numbers[rest:]),
+            np.append(ends + (totals[blocks] - ends[:, -1:]), totals[-1] + numbers[rest:].cumsum()),
+        )
+
+    def _read_steps(self, term: TermEntry, indexes: np.ndarray) -> np.ndarray:
+        """Return the differences of positions that have these ascending indexes among all of the term."""
+        data = self._positions
+        block_count, at = decode_number(data, term.positions_start)
+        if not block_count:
+            return _read_numbers(data, at, indexes[-1] + 1).take(indexes)
+        packed = _PackedBlocks(data, at + block_count, np.frombuffer(data, np.uint8, block_count, at))
+        split = indexes.searchsorted(block_count * _BLOCK)
+        steps, others = packed.read(*np.divmod(indexes[:split], _BLOCK)), indexes[split:] - block_count * _BLOCK
+        return np.append(steps, _read_numbers(data, packed.end, others[-1] + 1)[others]) if len(others) else steps
+
+
+class _PackedBlocks:
+    """Consecutive full blocks. Each deals its numbers to four lanes, whose words of 32 bits take turns."""
+
+    def __init__(self, data: memoryview, start: int, widths: np.ndarray) -> None:
+        self._widths = widths.astype(np.int64)
+        ends = 4 * self._widths.cumsum()
+        self._starts = ends - 4 * self._widths
+        self.end = start + 4 * int(ends[-1])
+        self._words: np.ndarray = np.frombuffer(data[start : self.end] or bytes(4), "<u4")
+
+    def read(self, blocks: np.ndarray, indexes: np.ndarray) -> np.ndarray:
+        """Return the numbers at these indexes of these blocks. The two arrays are broadcast."""
+        widths, last = self._widths[blocks], len(self._words) - 1
+        bits = (indexes >> 2) * widths
+        at = self._starts[blocks] + (indexes & 3) + (bits >> 5 << 2)
+        pairs = self._words[np.minimum(at + 4, last)].astype(np.int64) << 32 | self._words[np.minimum(at, last)]
+        numbers: np.ndarray = pairs >> (bits & 31) & (1 << widths) - 1
+        return numbers
+
+
+def _read_numbers(data: memoryview, start: int, count: int) -> np.ndarray:
+    """Decode some numbers with seven bits in each byte, lowest first. The last byte of each has its high bit set."""
+    encoded = np.frombuffer(data[start : start + count * _NUMBER_BYTES_MAX], np.uint8)
+    ends = (encoded >= 128).nonzero()[0][:count]
+    numbers: np.ndarray = encoded[ends].astype(np.int64) - 128
+    if ends[-1] >= count:
+        sizes = ends - np.append(-1, ends[:-1])
+        for back in range(1, sizes.max()):
+            numbers = np.where(sizes > back, numbers << 7 | encoded[ends - back], numbers)
+    return numbers
