@@ -98,6 +98,7 @@ _SEARCHES = (
     ("ร้านนี้wifi", "wifi", "wifi", "wif"),
     ("ＷＩＤＥ", "ｗｉｄｅ", "ＷＩＤＥ", "ｗｉｄ"),
     ("20 m² frei", "m²", "m²", "m³"),
+    ("ℹ\ufe0f info", "info", "info", "\u200e"),
 )
 
 

@@ -83,7 +83,7 @@ class SearchTerm:
     #: The same for finding all occurrences in a text that has its colors. RE2 cannot run it.
     repeatable_regex: str
     words: tuple[_Word, ...]
-    #: True if the words are those of version 1 of the analyzers.
+    #: True if the words are those of version 1 of the analyzers, and neither the term nor a text is respelled.
     is_first_version: bool
     #: True if the term has no punctuation, and no wildcards within it, so that its words say everything about it.
     has_only_words: bool
@@ -100,6 +100,10 @@ class SearchTerm:
     def may_be_in_number(self) -> bool:
         """Return False if the anchor has a letter that cannot occur in a number."""
         return not self.anchor.strip(b"0123456789e")
+
+    def respell(self, text: str) -> str:
+        """Return a text in the spelling that the expressions expect."""
+        return text if self.is_first_version else LOGS_SPELLING(text)
 
     def make_patterns(self, *, are_words_joined: bool) -> tuple[list[str], bool]:
         """Return expressions that each match an indexed word of a text with the term, and whether they suffice.
@@ -129,6 +133,8 @@ def analyze_term(text: str, *, has_wildcards: bool, is_first_version: bool = Fal
     """
     if not text.isascii():
         leave_event_loop()  # Patterns may have to be compiled.
+        # Nothing would be left of a term of invisible characters, so it is compared as it is.
+        is_first_version |= not LOGS_SPELLING(text).replace("*", "").strip()
     split = first_tokenizers.split_logs if is_first_version else split_logs
     written, text = text, text if is_first_version else LOGS_SPELLING(text)
     # The literal pieces are at the even indexes.
@@ -141,8 +147,9 @@ def analyze_term(text: str, *, has_wildcards: bool, is_first_version: bool = Fal
         for number, word in enumerate(found):
             is_first = number == 0 and piece.startswith(word)
             is_last = number == len(found) - 1 and piece.endswith(word)
-            is_unspaced = not word.isascii() and starts_with(_UNSPACED, word)
-            is_open_before = is_first and (follows_wildcard or is_unspaced)
+            is_unspaced = not _is_spaced(word[0]) and starts_with(_UNSPACED, word)
+            follows_mark = number == 0 and not piece.isascii() and starts_with(EXTENDERS, piece)
+            is_open_before = (is_first and (follows_wildcard or is_unspaced)) or follows_mark
             words.append(_Word(word, is_open_before, is_last and (precedes_wildcard or is_unspaced)))
     pieces = [piece for piece in parts[::2] if piece]
     # A wildcard at either end is left out of the expression. It only removes the need for a word boundary there.

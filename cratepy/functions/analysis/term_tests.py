@@ -28,9 +28,8 @@ from cratepy.functions.analysis.search_terms import (
     analyze_term,
 )
 from cratepy.functions.analysis.tokenizers import COLORS, ESCAPE
-from cratepy.functions.analysis.words.boundaries import compile_once
+from cratepy.functions.analysis.words.boundaries import find_all
 from cratepy.functions.analysis.words.column_spelling import respell_column
-from cratepy.functions.analysis.words.spelling import LOGS_SPELLING
 from cratepy.functions.kernel_utils import constant_value_of, null_mask, to_mask, to_numbers
 from cratepy.functions.scalar.text.patterns import compile_any_length, match_with_limits
 from cratepy.functions.signatures import Declaration, signatures
@@ -71,7 +70,7 @@ def has_term(value: Any, text: str, has_wildcards: bool) -> bool:
     term = get_term(text, has_wildcards)
     if has_wildcards and "*" in text.strip("*"):  # Only RE2 needs no backtracking for this.
         return bool(match_values(pa.array(_list_scalars(value), pa.string()), term, is_json=False).any())
-    return any(_search(term.regex, LOGS_SPELLING(re.sub(COLORS, ESCAPE, scalar))) for scalar in _list_scalars(value))
+    return any(_search(term.regex, term.respell(re.sub(COLORS, ESCAPE, scalar))) for scalar in _list_scalars(value))
 
 
 def _make_row_function(types: tuple[DataType, ...], _result: DataType) -> Callable[..., bool]:
@@ -173,7 +172,7 @@ def _list_candidate_scalars(documents: Texts, term: SearchTerm) -> Iterator[Text
 def _match_texts(texts: Texts, term: SearchTerm) -> np.ndarray:
     """Return a mask of the texts that have a term."""
     if not term.anchor:
-        return _match_regex(texts, term.regex)
+        return _match_regex(texts, term)
     found: np.ndarray = np.zeros(len(texts.rows), bool)
     # These texts are undecided, and need the regular expression.
     is_open = _mark_odd_cases(texts)
@@ -190,7 +189,7 @@ def _match_texts(texts: Texts, term: SearchTerm) -> np.ndarray:
         holders = holders[neighbors == _UNKNOWN]
     is_open[holders] = True
     if is_open.any():
-        found[is_open] = _match_regex(texts.keep(is_open), term.regex)
+        found[is_open] = _match_regex(texts.keep(is_open), term)
     return found
 
 
@@ -221,12 +220,12 @@ def _mark_odd_cases(texts: Texts) -> np.ndarray:
     return mask
 
 
-def _match_regex(texts: Texts, regex: str) -> np.ndarray:
+def _match_regex(texts: Texts, term: SearchTerm) -> np.ndarray:
     """Return a mask of the texts that contain a term's regular expression."""
-    texts = texts.shorten_colors()
+    texts, regex = texts.shorten_colors(), term.regex
     strings, alphabet = texts.strings, ""
     if not texts.data.isascii():
-        strings, alphabet = respell_column(strings, texts.data, LOGS_SPELLING)
+        strings, alphabet = respell_column(strings, texts.data, term.respell)
     if len(regex) > limits.REGEX_PATTERN_CHARS_MAX:
         return np.array([_search(regex, text) for text in strings.to_pylist()], bool)
     return to_mask(pc.match_substring_regex(strings, _spell_for_re2(regex, alphabet)))
@@ -237,14 +236,14 @@ def _spell_for_re2(regex: str, alphabet: str) -> str:
     spellings = {r"\Z": r"\z"}
     for name in CHARACTER_CLASSES:
         if name in regex:
-            members = _list_ascii_members(name) + "".join(compile_once(name).findall(alphabet))
+            members = _list_ascii_members(name) + "".join(find_all(name, alphabet))
             spellings[name] = f"[{members}]" if members else "(?:)"  # Only marks can be absent, and they are optional.
     return re.sub(_CLASS_OR_ESCAPE, lambda token: spellings.get(token[0], token[0]), regex)
 
 
 @functools.cache
 def _list_ascii_members(name: str) -> str:
-    return re.escape("".join(compile_once(name).findall(_ASCII)))
+    return re.escape("".join(find_all(name, _ASCII)))
 
 
 def _make_kernel(types: tuple[DataType, ...], _result: DataType) -> Callable[..., pa.Array | None] | None:

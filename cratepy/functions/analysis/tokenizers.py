@@ -6,17 +6,22 @@ They behave like Lucene's. ``standard`` follows Unicode's word boundaries (see `
 
 from __future__ import annotations
 
-import unicodedata
 import re
+import unicodedata
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
-from cratepy.functions.analysis.settings import is_first_version
-from cratepy.functions.analysis.words.boundaries import LETTER_WORD, LOGS_WORD, STANDARD_WORD, compile_once
-from cratepy.functions.analysis.words.unspaced import separate_by_dictionary
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.budget import BoundedRegex, collect_within_budget
-from cratepy.functions.analysis.settings import Settings, boolean_setting, integer_setting, list_setting
+from cratepy.functions.analysis.settings import (
+    Settings,
+    boolean_setting,
+    integer_setting,
+    is_first_version,
+    list_setting,
+)
+from cratepy.functions.analysis.words.boundaries import LETTER_WORD, LOGS_WORD, STANDARD_WORD, find_all
+from cratepy.functions.analysis.words.unspaced import separate_by_dictionary
 from cratepy.resources.work_budget import leave_event_loop
 
 #: Lucene's default ``max_token_length`` in characters.
@@ -65,7 +70,7 @@ def split_standard(text: str) -> list[str]:
 
 def find_standard_words(text: str) -> list[str]:
     """Return the words of ``standard``, however long they are."""
-    return (_STANDARD_ASCII if text.isascii() else compile_once(STANDARD_WORD)).findall(text)
+    return _STANDARD_ASCII.findall(text) if text.isascii() else find_all(STANDARD_WORD, text)
 
 
 def split_logs(text: str) -> list[str]:
@@ -74,7 +79,7 @@ def split_logs(text: str) -> list[str]:
     if text.isascii():
         return split_long_tokens(_LOGS_ASCII.findall(text), LOG_TOKEN_CHARS_MAX)
     leave_event_loop()  # The pattern may have to be compiled.
-    return split_long_tokens(compile_once(LOGS_WORD).findall(text), LOG_TOKEN_CHARS_MAX)
+    return split_long_tokens(find_all(LOGS_WORD, text), LOG_TOKEN_CHARS_MAX)
 
 
 def blank_colors(text: str) -> str:
@@ -90,7 +95,7 @@ def count_log_tokens(text: str) -> list[int]:
 
 def split_letters(text: str) -> list[str]:
     """Split the text into sequences of letters."""
-    return split_long_tokens((_LETTERS_ASCII if text.isascii() else compile_once(LETTER_WORD)).findall(text))
+    return split_long_tokens(_LETTERS_ASCII.findall(text) if text.isascii() else find_all(LETTER_WORD, text))
 
 
 def split_whitespace(text: str) -> list[str]:
@@ -134,7 +139,7 @@ def _url_email_tokenizer(settings: Settings) -> Tokenizer:
 
 def _find_with_addresses(text: str) -> list[str]:
     has_address = "@" in text or "://" in text
-    return compile_once(f"{URL_OR_EMAIL}|{STANDARD_WORD}").findall(text) if has_address else find_standard_words(text)
+    return find_all(f"{URL_OR_EMAIL}|{STANDARD_WORD}", text) if has_address else find_standard_words(text)
 
 
 def _pattern_tokenizer(settings: Settings) -> Tokenizer:

@@ -20,7 +20,7 @@ from cratepy.functions.analysis.filter_kinds import CharFilter
 from cratepy.functions.analysis.html_strip import strip_html
 from cratepy.functions.analysis.index_analyzers import get_analyzer
 from cratepy.functions.analysis.splitting import tokenizer_kind
-from cratepy.functions.analysis.words.boundaries import DIGITS, EXTENDERS, LETTERS, compile_once
+from cratepy.functions.analysis.words.boundaries import DIGITS, EXTENDERS, LETTERS, find_all
 from cratepy.functions.analysis.words.unspaced import PairTokenizer
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.types.memory_checks import reserve
@@ -91,8 +91,8 @@ def respell_traceably(text: str, respell: Callable[[str], str]) -> tuple[str, Ca
     if (respelled := respell(text)) == text:
         return text, lambda spans: spans
     reserve("highlight", 0, work_bytes=2 * _CHARACTER_WORK_BYTES * len(text))
-    for pattern in (compile_once(_PIECES), _RUNS):
-        pieces = [found[0] for found in pattern.finditer(text)]
+    for pattern in (_PIECES, _RUNS.pattern):
+        pieces = find_all(pattern, text)
         if "".join(changed := list(map(respell, pieces))) == respelled:
             break
     return respelled, lambda spans: _translate_spans(spans, pieces, changed)

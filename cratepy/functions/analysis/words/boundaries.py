@@ -62,6 +62,14 @@ def compile_once(pattern: str) -> regex.Pattern[str]:
     return regex.compile(pattern)
 
 
+def find_all(pattern: str, text: str) -> list[str]:
+    """Return the matches of a fixed pattern.
+
+    Unless ``concurrent`` is False, ``regex`` gives up the interpreter's lock for each match, and waits to get it back.
+    """
+    return compile_once(pattern).findall(text, concurrent=False)
+
+
 def starts_with(characters: str, text: str) -> bool:
     """Return True if the text begins with a character of these classes."""
-    return compile_once(f"[{characters}]").match(text) is not None
+    return compile_once(f"[{characters}]").match(text, concurrent=False) is not None

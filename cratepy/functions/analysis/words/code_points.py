@@ -70,7 +70,7 @@ def _classify(points: np.ndarray) -> np.ndarray:
         return kinds
     match = boundaries.compile_once("|".join(f"([{members}])" for members, _ in _CLASSES)).match
     for point in np.unique(points[kinds == _UNKNOWN]).tolist():
-        found = match(chr(point))
+        found = match(chr(point), concurrent=False)
         _kinds[point] = _CLASSES[found.lastindex - 1][1] if found and found.lastindex else _SEPARATOR
     return np.asarray(_kinds.take(points))
 

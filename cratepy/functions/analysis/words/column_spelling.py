@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.analysis.words.boundaries import compile_once
+from cratepy.functions.analysis.words.boundaries import find_all
 from cratepy.types import lazy_compute as pc
 
 #: The Turkish I's, the long s, the final sigma and the curly apostrophe. Only a mark after them affects their spelling.
@@ -67,7 +67,7 @@ def _find_unusual(points: np.ndarray, alphabet: str, respell: Callable[[str], st
 
     pairs = zip(alphabet, respell("\n".join(alphabet)).split("\n"), strict=True)
     alone = locate([old for old, new in pairs if old != new and old not in _FREQUENT_CHARACTERS])
-    if not len(at := locate(compile_once(_DEPENDENT).findall(alphabet))):
+    if not len(at := locate(find_all(_DEPENDENT, alphabet))):
         return alone
     triples = points.take(at[:, None] + np.arange(-2, 1), mode="clip")
     keys = triples.astype(np.int64) @ (1 << _POINT_BITS * np.arange(3))

@@ -89,7 +89,7 @@ def _compile(spelling: Spelling) -> Callable[[str], str]:
         for character in table.keys() & unusual:
             text = text.replace(character, table[character])
         if spelling.ignores_typography and not table.keys() >= unusual:
-            text = replace_invisible("", text)
+            text = replace_invisible("", text, concurrent=False)
         return compose(text)
 
     return respell

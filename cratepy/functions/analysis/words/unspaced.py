@@ -21,7 +21,7 @@ def separate_by_dictionary(text: str) -> str:
     from icu4py.breakers import WordBreaker  # It maps 40 MB of libraries.
 
     runs = compile_once(f"[{SOUTH_EAST}]{{2,{DICTIONARY_RUN_CHARS_MAX}}}")
-    return runs.sub(lambda run: " ".join(WordBreaker(run[0], "th")) + " ", text)
+    return runs.sub(lambda run: " ".join(WordBreaker(run[0], "th")) + " ", text, concurrent=False)
 
 
 class PairTokenizer(NamedTuple):
@@ -63,7 +63,9 @@ class PairTokenizer(NamedTuple):
 
     def _split_runs(self, text: str) -> list[str]:
         """Cut a text into pieces, of which those at odd indexes are in the paired scripts."""
-        return [text] if text.isascii() or not self.scripts else compile_once(f"([{self.scripts}]+)").split(text)
+        if text.isascii() or not self.scripts:
+            return [text]
+        return compile_once(f"([{self.scripts}]+)").split(text, concurrent=False)
 
     def _locate_in_run(self, start: int, end: int) -> Iterator[tuple[int, int]]:
         for at in range(start, end):
