@@ -87,3 +87,19 @@ def test_the_constraints_of_the_newest_version_lose_no_row(
     assert "check early on store.visits" in lists[HARMLESS]
     assert store.execute("SELECT count(*), count(day) FROM store.visits").fetchall() == [(100, 96)]
     assert store.execute("INSERT INTO store.visits (day) VALUES (60) RETURNING next").fetchall() == [(61,)]
+
+
+@pytest.mark.parametrize("shared_postgres", [NEWEST], indirect=True)
+def test_the_vectors_of_pgvector_arrive_with_their_measure(store, postgres_database, import_postgres):
+    postgres_database.execute(
+        """
+        CREATE EXTENSION vector;
+        CREATE TABLE store.items (id int, v vector(2) DEFAULT '[1,1]', half halfvec(3072), unsized vector);
+        INSERT INTO store.items VALUES (1, '[2,1e-7]', array_fill(0.1, '{3072}'), '[1]'), (2, '[90,3e20]', NULL, NULL);
+        CREATE INDEX ON store.items USING hnsw (v vector_cosine_ops) WITH (m = 8)
+        """
+    )
+    assert import_postgres() == 0
+    query = "SELECT id, _score, vector_dims(half), unsized FROM store.items WHERE knn_match(v, '[1,0]', 2) ORDER BY id"
+    assert store.execute(query).fetchall() == [(1, 1, 3072, "[1]"), (2, 0.5, None, None)]
+    assert store.execute("INSERT INTO store.items (id) VALUES (3) RETURNING v").fetchall() == [([1, 1],)]

@@ -68,5 +68,6 @@ def test_the_queries_of_pgvector_run():
             assert await fetch(node, f"SELECT id FROM t ORDER BY {key}, id") == [(number,) for number in ids]
         values = "v <-> [9, 12], v <-> [12, 15], inner_product(v, v), vector_norm(v), vector_dims(v)"
         assert await fetch(node, f"SELECT {values} FROM t WHERE v <=> [3, 4] < 0.01") == [(5, 1, 400, 20, 2)]
+        assert await fetch(node, "SELECT ('[' || id || ',0.5]')::vector::real[] FROM t WHERE id = 3") == [([3, 0.5],)]
 
     run_script(script)

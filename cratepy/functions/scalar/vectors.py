@@ -15,6 +15,8 @@ import pyarrow as pa
 from cratepy.errors import SQLParseError
 from cratepy.functions.kernel_utils import to_mask
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.input_casts import read_argument
 from cratepy.types.vector_measures import Measure, parse_measure
 
 #: Copies of about so many numbers stay in the processor's cache.
@@ -129,5 +131,16 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("float_vector -> integer", protocol_level=28),
         row=len,
         arrow=lambda _arguments, _result: lambda vectors: vectors.value_lengths(),
+    ),
+    Declaration(
+        name="_parse_vector",
+        signatures=signatures("text -> float_vector", protocol_level=28),
+        row=lambda text: read_argument(text, DataType(TypeKind.FLOAT_VECTOR)),
+    ),
+    Declaration(
+        name="_vector_elements",
+        signatures=signatures("float_vector -> real[]", protocol_level=28),
+        row=list,
+        arrow=lambda _arguments, _result: lambda vectors: vectors,
     ),
 )

@@ -54,8 +54,6 @@ _PACKED_DOUBLE_BYTES: Final = 9
 _OBJECT_START, _NULL_START = b"{n"
 #: The ``id()`` of each suggested type whose JSON values need no conversion.
 _UNCONVERTED: Final = frozenset(map(id, (BIGINT, BOOLEAN, DOUBLE, INTEGER, TEXT)))
-#: A parameter can have these kinds although its argument suggests another.
-_READ_FROM_TEXT: Final = frozenset({*JSON_TEXT_KINDS, TypeKind.FLOAT_VECTOR})
 
 
 def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
@@ -108,13 +106,13 @@ def convert_arguments(
 ) -> tuple[Any, ...]:
     """Return one value per parameter, converted to its ``inferred`` type where that is needed.
 
-    Only lists, arguments whose ``suggested`` type is None or numeric (decimal), and arguments for JSON or vectors are
+    Only lists, arguments whose ``suggested`` type is None or numeric (decimal), and arguments for JSON parameters are
     converted. Others are returned unchanged, and surplus ones are dropped. Raises SQLParseError or ConversionError.
     """
     check_parameter_count(len(arguments), len(inferred))
     return tuple(
         read_argument(value, data_type)
-        if _needs_conversion(value, suggestion) or data_type.kind in _READ_FROM_TEXT
+        if _needs_conversion(value, suggestion) or data_type.kind in JSON_TEXT_KINDS
         else value
         for value, suggestion, data_type in zip(arguments, suggested, inferred, strict=False)
     )

@@ -3,7 +3,8 @@ CREATE TABLE events (
     id BIGINT, ts TIMESTAMPTZ, month TIMESTAMPTZ GENERATED ALWAYS AS date_trunc('month', ts),
     body OBJECT AS ("a*/b" TEXT, at TIMESTAMP, title TEXT INDEX USING FULLTEXT, kind TEXT DEFAULT 'plain' NOT NULL),
     note TEXT INDEX USING FULLTEXT WITH (analyzer = 'english'), tiny BYTE, address IP, place GEO_POINT, area GEO_SHAPE,
-    vector FLOAT_VECTOR(2), grid ARRAY(ARRAY(INT)), parts ARRAY(OBJECT(STRICT) AS (n INT)), "user" VARCHAR(5) INDEX OFF,
+    vector FLOAT_VECTOR(2) INDEX USING hnsw WITH (similarity = 'cosine'),
+    grid ARRAY(ARRAY(INT)), parts ARRAY(OBJECT(STRICT) AS (n INT)), "user" VARCHAR(5) INDEX OFF,
     ratio FLOAT, code TEXT CHECK (code ~ 'a.'), twice BIGINT GENERATED ALWAYS AS id * 2,
     PRIMARY KEY (id, month), INDEX words USING FULLTEXT (note, code)
 ) CLUSTERED BY (id) INTO 2 SHARDS PARTITIONED BY (month) WITH (refresh_interval = 0, column_policy = 'dynamic');

@@ -38,6 +38,7 @@ from cratepy.sql.analyze.expression.coercion import (
     cast_to,
     deepen_array,
     keep_key_digits,
+    read_as_vector,
     resolve_type_name,
     to_exact_numeric,
 )
@@ -147,7 +148,9 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
         return cast_to(a.context, operand, target)
     if node.type.name == "vector" and target.kind == TypeKind.FLOAT_VECTOR and not node.is_try:
         # Unlike CrateDB's float_vector, pgvector's type is cast from strings.
-        operand = cast_to(a.context, operand, target) if operand.type.kind == TypeKind.TEXT else operand
+        operand = read_as_vector(a.context, operand, target) if operand.type.kind == TypeKind.TEXT else operand
+    if operand.type.kind == TypeKind.FLOAT_VECTOR and target.element and target.element.is_numeric and not node.is_try:
+        operand = a.call("_vector_elements", [operand], node)
     if isinstance(operand, Parameter) and operand.type == OBJECT and target == TEXT:
         operand = cast_to(a.context, operand, JSON)  # The client may send any JSON value.
     if target.element is not None and isinstance(operand, Literal) and operand.type == TEXT:

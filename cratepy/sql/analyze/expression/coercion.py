@@ -186,7 +186,7 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
         # A parameter that the client declares as JSON need not be an object.
         return context.override_parameter_type(expression, target)
     if isinstance(expression, Parameter) and source.kind == TypeKind.TEXT and target.kind == TypeKind.FLOAT_VECTOR:
-        return context.override_parameter_type(expression, target)  # Clients of pgvector send '[1,2]'.
+        return read_as_vector(context, expression, target)
     if isinstance(expression, Literal):
         return _cast_literal(context, expression, target)
     if not registry.can_cast(source, target, explicit=is_untyped_string(expression, target)):
@@ -200,6 +200,12 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
     if _is_wider(source, target):
         return _relabel_column(expression, target)
     return build_cast(context, expression, target, is_implicit=True)
+
+
+def read_as_vector(context: Context, text: Expression, target: DataType) -> Expression:
+    """Convert a string such as ``'[1,2]'``, which is how the clients of pgvector send a vector."""
+    context.require("pgvector's spelling of a vector")
+    return cast_to(context, Call("_parse_vector", (text,), DataType(TypeKind.FLOAT_VECTOR)), target)
 
 
 def keep_key_digits(context: Context, expression: Expression, target: DataType) -> Expression:
