@@ -14,9 +14,11 @@ from cratepy.functions.analysis.words.spelling import Spelling
 from cratepy.functions.analysis.words.unspaced import PAIRED_SCRIPTS, PairTokenizer
 from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, AnalyzerDefinition
 
-_STANDARD_TOKENIZERS: Final = frozenset({"standard", "classic", "thai", "uax_url_email"})
-_LANGUAGE_TOKENIZERS: Final = _STANDARD_TOKENIZERS | {"logs", "letter", "lowercase"}
-_EXACT_TOKENIZERS: Final = frozenset({"keyword", "whitespace", "path_hierarchy", "simple_pattern", "simple_pattern_split"})
+STANDARD_TOKENIZERS: Final = frozenset({"standard", "classic", "thai", "uax_url_email"})
+_LANGUAGE_TOKENIZERS: Final = STANDARD_TOKENIZERS | {"logs", "letter", "lowercase"}
+_EXACT_TOKENIZERS: Final = frozenset(
+    {"keyword", "whitespace", "path_hierarchy", "simple_pattern", "simple_pattern_split"}
+)
 #: What a zero-width non-joiner means: it separates the parts of a Persian word, and makes a vowel of Sorani's heh.
 _NON_JOINERS: Final = {"persian_normalization": ("\u200c", " "), "sorani_normalization": ("\u0647\u200c", "\u06d5")}
 
@@ -49,7 +51,7 @@ def build_tokenizer(definition: AnalyzerDefinition) -> Splitter:
         for name, given in definition.token_filters
     }
     tokenize = TOKENIZERS[kind](settings)
-    if kind in _STANDARD_TOKENIZERS and (pairs := filters.get("cjk_bigram")):
+    if kind in STANDARD_TOKENIZERS and (pairs := filters.get("cjk_bigram")):
         ignored = list_setting(pairs, "ignored_scripts", "")
         scripts = "".join(members for name, members in PAIRED_SCRIPTS.items() if name not in ignored)
         tokenize = PairTokenizer(tokenize, scripts, boolean_setting(pairs, "output_unigrams", False))

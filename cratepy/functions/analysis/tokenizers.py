@@ -6,6 +6,7 @@ They behave like Lucene's. ``standard`` follows Unicode's word boundaries (see `
 
 from __future__ import annotations
 
+import functools
 import re
 import unicodedata
 from collections.abc import Callable, Mapping
@@ -28,6 +29,8 @@ from cratepy.resources.work_budget import leave_event_loop
 TOKEN_CHARS_MAX: Final = 255
 #: The default minimum and maximum sizes of Lucene's n-gram tokenizers.
 _GRAM_DEFAULTS: Final = {"ngram": (1, 2), "edge_ngram": (1, 2)}
+#: The characters whose class an n-gram tokenizer remembers.
+_CHARACTERS_CACHED_MAX: Final = 4096
 #: The largest difference between max_gram and min_gram. Every position of a string yields about that many tokens.
 _GRAM_SPAN_MAX: Final = 32
 
@@ -226,10 +229,14 @@ def _ngram_tokenizer(name: str, settings: Settings) -> Tokenizer:
         raise BadRequest(f"Unknown token type: '{unknown[0]}', must be one of {sorted(classes)}")
     kept = [classes[item] for item in wanted]
 
+    @functools.lru_cache(_CHARACTERS_CACHED_MAX)
+    def keep(char: str) -> str:
+        return char if any(is_kept(char) for is_kept in kept) else "\0"
+
     def runs(text: str) -> list[str]:
         if not kept:
             return [text]
-        separated = "".join(char if any(is_kept(char) for is_kept in kept) else "\0" for char in text)
+        separated = "".join(map(keep, text))
         return [run for run in separated.split("\0") if run]
 
     def split(text: str) -> list[str]:

@@ -25,6 +25,7 @@ from cratepy.functions.analysis.analyzers import (
 )
 from cratepy.functions.analysis.declared_settings import describe_ignored_settings
 from cratepy.functions.analysis.query_analyzers import is_valid
+from cratepy.functions.analysis.splitting import STANDARD_TOKENIZERS
 from cratepy.functions.analysis.tokenizers import TOKENIZER_ALIASES
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.cluster.commands import CreateAnalyzer, DropAnalyzer
@@ -60,6 +61,8 @@ def create_analyzer(context: Context, node: statement_tree.CreateAnalyzerNode) -
     if not is_valid(analyzer):
         context.require("This use of the analyzer {}", node.name)
     context.notices += _describe_empty_synonyms(newest)
+    if "cjk_bigram" in dict(newest.token_filters) and newest.tokenizer not in STANDARD_TOKENIZERS:
+        context.notices.append(f"The token filter cjk_bigram has no effect after the tokenizer {newest.tokenizer}")
     return CreateAnalyzer(analyzer)
 
 
