@@ -121,6 +121,16 @@ def test_search_finds_and_marks_the_same_with_any_index(tmp_path: Path) -> None:
     run_local_script(script, tmp_path)
 
 
+def test_search_ranks_words_that_the_first_version_lacks(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await node.sql(f"CREATE TABLE t (id INT, body {_INDEX.format('standard')}) CLUSTERED INTO 1 SHARDS")
+        await node.sql("INSERT INTO t VALUES (1, 'ஒரு புதிய புத்தகம்'), (2, 'புத்தகம்'), (3, 'மேசை')")
+        await node.sql("REFRESH TABLE t")
+        assert await node.sql("SELECT id FROM t WHERE search(body, 'புத்தகம்') ORDER BY _score DESC, id") == [(2,), (1,)]
+
+    run_local_script(script, tmp_path)
+
+
 def test_only_an_old_index_without_a_stemmer_gets_a_notice(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await create_old(node, f"CREATE TABLE earlier (cs {_INDEX.format('czech')}) CLUSTERED INTO 1 SHARDS")

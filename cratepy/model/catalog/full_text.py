@@ -45,9 +45,10 @@ class Formula(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """A condition on the words of one index. As JSON, it is the text of a :class:`MatchQuery` of the kind ``formula``.
 
     ``phrase`` finds the words of ``text`` in order, and ``pattern`` a word that matches it as a regular expression.
+    ``first_version`` finds all rows that version 1 of the analyzer has indexed. Only nodes with version 2 know it.
     """
 
-    operator: Literal["phrase", "pattern", "and", "or", "not"]
+    operator: Literal["phrase", "pattern", "first_version", "and", "or", "not"]
     text: str = ""
     operands: tuple[Formula, ...] = ()
 

@@ -22,7 +22,7 @@ from cratepy import limits
 from cratepy.functions.analysis.analyzers import LOGS_ANALYZER, is_builtin
 from cratepy.functions.analysis.index_analyzers import Analyzer, get_analyzer
 from cratepy.functions.analysis.match_options import FORMULA, match_options
-from cratepy.model.catalog.full_text import AnalyzerDefinition, Formula, MatchQuery, TextQuery
+from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, AnalyzerDefinition, Formula, MatchQuery, TextQuery
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.buffer.buffered_segment import BufferedBlock
 from cratepy.storage.segment.word_filter_writing import holds_logs
@@ -96,6 +96,8 @@ def _plan_words(text: str, operator: str, field: TextField) -> WordTest:
 def _plan_formula(formula: Formula, field: TextField) -> WordTest:
     if formula.operator == "phrase":
         return _plan_phrase([token.text for token in get_analyzer(field.analyzer).tokens(formula.text)], field)
+    if formula.operator == "first_version":
+        return WordTest("and" if field.analyzer.version == FIRST_ANALYZER_VERSION else "or")
     if formula.operator != "pattern":
         return WordTest(formula.operator, tuple(_plan_formula(operand, field) for operand in formula.operands))
     if (found := _PATTERN.fullmatch(formula.text)) is None:

@@ -294,6 +294,9 @@ class _MatchBuilder:
             return self._phrases(source, formula.text)
         if formula.operator == "pattern":
             return NOTHING if (searched := self._open(source)) is None else expand_pattern(searched, formula.text)
+        if formula.operator == "first_version":
+            analyzer = self._builder.find_analyzer(source, self._options)
+            return EVERYTHING if analyzer.split.is_first_version else NOTHING
         parts = [self._formula(source, operand) for operand in formula.operands]
         if formula.operator == "or":
             return self._combiner.take_best(parts, 1.0)

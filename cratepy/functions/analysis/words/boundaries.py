@@ -1,8 +1,8 @@
 """Finds words by Unicode Annex 29, "Word boundaries", with the character properties of the ``regex`` package.
 
 As in Lucene, each ideograph and Hiragana character is a word, a run of Thai, Lao, Khmer or Burmese stays together, and
-an emoji is a word. Unlike there, a narrow no-break space, which French puts before ``!``, ends a word, and an underscore
-does not join Katakana.
+an emoji is a word. Unlike there, a narrow no-break space, which French puts before ``!``, ends a word, and an
+underscore does not join Katakana.
 
 The classes below are the contents of ``[…]``. Every way to find words is built from them.
 """

@@ -8,7 +8,7 @@ becomes ``MATCH(body, 'timeout') AND (service = 'api') IS DISTINCT FROM TRUE``.
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -17,7 +17,7 @@ from cratepy.errors import InvalidSearch, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import LOGS_ANALYZER, is_builtin
 from cratepy.functions.analysis.match_options import FORMULA
 from cratepy.functions.analysis.search_terms import SEARCH_RECORD, SearchTerm, analyze_term
-from cratepy.model.catalog.full_text import Formula
+from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, Formula
 from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter
 from cratepy.model.plan.walk import has_columns, subexpressions, transform
 from cratepy.resources.work_budget import spend_steps
@@ -33,6 +33,13 @@ from cratepy.sql.parse.search_syntax import AllOf, AnyOf, Condition, Not, Term, 
 from cratepy.types.data_types import BOOLEAN, TypeKind
 
 _TRUE: Final = Literal(True, BOOLEAN)
+
+
+class _Index(NamedTuple):
+    """An index with the analyzer ``logs`` or ``standard``, and the version that its table declares."""
+
+    is_for_logs: bool
+    version: int
 
 
 def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
@@ -157,15 +164,16 @@ class _Translator:
         analyzer = find_index_analyzer(a, column) if a.clause in ("WHERE", "ON") else None
         if not is_builtin(analyzer, *PLAIN_ANALYZERS) or not a.context.target.has_match_formulas:
             return None, False
-        is_for_logs = is_builtin(analyzer, LOGS_ANALYZER)
-        indexed, is_exact = self._find_indexed_part(conjunct, column, is_for_logs=is_for_logs)
+        assert analyzer is not None
+        index = _Index(is_builtin(analyzer, LOGS_ANALYZER), analyzer.version)
+        indexed, is_exact = self._find_indexed_part(conjunct, column, index=index)
         if indexed is None:
             return None, False
         kind: str | None = FORMULA
         if isinstance(indexed, Term):
-            kind, _ = a.context.search_words.ask(indexed, _describe_lookup, is_for_logs)
+            kind, _ = a.context.search_words.ask(indexed, _describe_lookup, index)
         assert kind is not None
-        text = spell_terms(a, partial(_spell_lookup, indexed, is_for_logs=is_for_logs), *list_terms(indexed))
+        text = spell_terms(a, partial(_spell_lookup, indexed, index=index), *list_terms(indexed))
         return add_index_lookup(a, column, text, kind), is_exact
 
     def _find_text(self, term: Term) -> tree.Node | None:
@@ -182,7 +190,7 @@ class _Translator:
         return None if find_index_analyzer(self._a, field.node) is None else field.node
 
     def _find_indexed_part(
-        self, condition: Condition, column: tree.Node, *, is_for_logs: bool
+        self, condition: Condition, column: tree.Node, *, index: _Index
     ) -> tuple[Condition | None, bool]:
         """Return the part of a condition that the column's index can test, or None, and whether that suffices.
 
@@ -191,10 +199,10 @@ class _Translator:
         if isinstance(condition, Term):
             if self._find_text(condition) != column:
                 return None, False
-            kind, is_exact = self._a.context.search_words.ask(condition, _describe_lookup, is_for_logs)
+            kind, is_exact = self._a.context.search_words.ask(condition, _describe_lookup, index)
             return (condition, is_exact) if kind else (None, False)
         operands = (condition.operand,) if isinstance(condition, Not) else condition.operands
-        parts = [self._find_indexed_part(operand, column, is_for_logs=is_for_logs) for operand in operands]
+        parts = [self._find_indexed_part(operand, column, index=index) for operand in operands]
         indexed = tuple(part for part, _ in parts if part is not None)
         is_exact = all(is_part_exact for _, is_part_exact in parts)
         match condition:
@@ -213,9 +221,9 @@ def _list_conjuncts(condition: Condition) -> list[Condition]:
     return [condition]
 
 
-def _describe_lookup(term: Term, is_for_logs: bool, /) -> tuple[str | None, bool]:
+def _describe_lookup(term: Term, index: _Index, /) -> tuple[str | None, bool]:
     """Return the type of the MATCH that finds a term, or None if it has no words, and whether that MATCH suffices."""
-    formula, is_exact = _build_term_formula(term, is_for_logs=is_for_logs)
+    formula, is_exact = _build_term_formula(term, index=index)
     if formula is None:
         return None, False
     if formula.operator != "phrase":
@@ -223,13 +231,13 @@ def _describe_lookup(term: Term, is_for_logs: bool, /) -> tuple[str | None, bool
     return "phrase" if " " in formula.text else "best_fields", is_exact
 
 
-def _spell_lookup(indexed: Condition, *terms: Term, is_for_logs: bool) -> str:
+def _spell_lookup(indexed: Condition, *terms: Term, index: _Index) -> str:
     """Return the text of the MATCH for a condition. ``terms`` are its terms with their values, from left to right."""
     remaining = iter(terms)
 
     def build(condition: Condition) -> Formula:
         if isinstance(condition, Term):
-            formula, _ = _build_term_formula(next(remaining), is_for_logs=is_for_logs)
+            formula, _ = _build_term_formula(next(remaining), index=index)
             assert formula is not None
             return formula
         if isinstance(condition, Not):
@@ -240,18 +248,20 @@ def _spell_lookup(indexed: Condition, *terms: Term, is_for_logs: bool) -> str:
     return formula.text if formula.operator == "phrase" else msgspec.json.encode(formula).decode()
 
 
-def _build_term_formula(term: Term, *, is_for_logs: bool) -> tuple[Formula | None, bool]:
+def _build_term_formula(term: Term, *, index: _Index) -> tuple[Formula | None, bool]:
     """Return what the indexed words of a text with the term satisfy, or None, and whether that suffices."""
     if is_blank(term):
         return None, False
     analyze = partial(analyze_term, term.value, has_wildcards=term.has_wildcards)
-    formula, is_exact = _build_words_formula(analyze(), is_for_logs=is_for_logs)
+    formula, is_exact = _build_words_formula(analyze(), is_for_logs=index.is_for_logs)
     if formula is None or term.value.isascii():
         return formula, is_exact
     # An index may have segments of both versions of its analyzer, during REINDEX or in cold partitions.
-    first, is_first_exact = _build_words_formula(analyze(is_first_version=True), is_for_logs=is_for_logs)
+    first, is_first_exact = _build_words_formula(analyze(is_first_version=True), is_for_logs=index.is_for_logs)
     if first == formula:
         return formula, is_exact and is_first_exact
+    if first is None and index.version != FIRST_ANALYZER_VERSION:
+        first = Formula("first_version")  # That version has no words for Tamil, for example.
     return None if first is None else Formula("or", "", (formula, first)), False
 
 
