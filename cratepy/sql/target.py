@@ -42,6 +42,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     has_objects_in_rollups: bool = True  # A view that groups or aggregates objects is not incremental.
     has_jsonb_order: bool = True  # Undeclared keys are not ordered as ``jsonb``, and aggregates are not adapted.
     has_postgres_output: bool = True  # Casts to text, ``split_part`` and ``cardinality`` have CrateDB's meaning.
+    has_search_analyzers: bool = True  # The option ``search_analyzer`` of an index gives a notice.
     has_match_formulas: bool = True  # ``search`` uses no index.
     has_named_shards: bool = True  # A table does not record whether its statement named a number of shards.
     has_source_keys: bool = True  # A column does not record the key of a file that it was made for.

@@ -150,6 +150,7 @@ def make_target(level: int) -> Target:
         has_jsonb_order=level >= Capability.EVERYDAY_SYNTAX,
         has_postgres_output=level >= Capability.LEVEL_13_FUNCTIONS,
         has_match_formulas=level >= Capability.MATCH_FORMULAS,
+        has_search_analyzers=level >= Capability.ANALYZER_VERSION_2,
         has_named_shards=level >= Capability.UNIQUE_CONSTRAINTS,
         has_written_precisions=level >= Capability.DECLARED_SCHEMAS,
         has_source_keys=level >= Capability.LOG_FILES,

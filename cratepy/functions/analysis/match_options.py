@@ -30,6 +30,8 @@ _SLOP_MAX: Final = 1_000_000
 BOOST_MAX: Final = 1e9
 _WORDS: Final = ("best_fields", "most_fields", "cross_fields")
 _PHRASES: Final = ("phrase", "phrase_prefix")
+#: An option that only the SQL analyzer adds. It puts the names of a user's options into lower case.
+SENT_ANALYZERS: Final = "Analyzers"
 #: Option → kinds it may be used with.
 _ALLOWED: Final = {
     "analyzer": KINDS,
@@ -57,6 +59,8 @@ class MatchOptions:
 
     kind: str
     analyzer: str | None = None
+    #: A ``query_analyzers.SentAnalyzers`` as JSON, or "".
+    sent_analyzers: str = ""
     boost: float = 1.0
     is_and: bool = False
     minimum_should_match: str | None = None
@@ -120,7 +124,7 @@ def check_option_names(kind: str | None, names: Sequence[str]) -> str:
 @functools.lru_cache(MATCH_OPTIONS_CACHED_MAX)
 def _match_options(kind: str | None, options: tuple[tuple[str, str], ...]) -> MatchOptions:
     """Validate the match type and options of a MATCH predicate, and fill in the defaults."""
-    kind = check_option_names(kind, [name for name, _ in options])
+    kind = check_option_names(kind, [name for name, _ in options if name != SENT_ANALYZERS])
     given = {name.lower(): value for name, value in options}
     for name in ("rewrite", "fuzzy_rewrite"):
         if name in given and not _REWRITE.fullmatch(given[name]):
@@ -133,6 +137,7 @@ def _match_options(kind: str | None, options: tuple[tuple[str, str], ...]) -> Ma
     return MatchOptions(
         kind=kind,
         analyzer=given.get("analyzer"),
+        sent_analyzers=dict(options).get(SENT_ANALYZERS, ""),
         boost=_parse_number(given, "boost", 1.0, low=0.0, high=BOOST_MAX),
         is_and=_parse_choice(given, "operator", ("or", "and")) == "and",
         minimum_should_match=_parse_minimum_should_match(given),

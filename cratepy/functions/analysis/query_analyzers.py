@@ -50,6 +50,10 @@ def find_query_analyzer(
     return _fit_to_older_index(found, is_sent=any(other.name == name for other in sent.definitions))
 
 
+def describe_missing_search_analyzer(name: str) -> str:
+    return f"The search_analyzer {name} has no effect as long as there is no analyzer of that name"
+
+
 @functools.lru_cache(_ANALYZERS_CACHED_MAX)
 def _decode(encoded: str) -> SentAnalyzers:
     return make_json_decoder(SentAnalyzers).decode(encoded or "{}")

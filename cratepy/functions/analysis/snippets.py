@@ -27,6 +27,8 @@ from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.analyzers import find_analyzer, may_be_costly
 from cratepy.functions.analysis.match_options import MatchOptions, match_options
+from cratepy.functions.analysis.query_analyzers import find_query_analyzer
+from cratepy.functions.analysis.tokenizers import Token
 from cratepy.functions.analysis.words.spelling import LOGS_SPELLING
 from cratepy.functions.scalar.text.patterns import find_matches
 from cratepy.functions.signatures import Declaration, signatures
@@ -36,6 +38,7 @@ from cratepy.support.decoders import make_json_decoder
 from cratepy.types.memory_checks import reserve
 
 if TYPE_CHECKING:
+    from cratepy.functions.analysis.index_analyzers import Analyzer
     from cratepy.functions.analysis.word_offsets import LocatedToken
 
 #: The characters of a text that ``highlight`` looks at, and the analyzed queries that it remembers.
@@ -70,6 +73,8 @@ class Search(msgspec.Struct, frozen=True, omit_defaults=True):
     #: The names of the options whose values are arguments of the call.
     late_options: tuple[str, ...] = ()
     version: int = FIRST_ANALYZER_VERSION
+    #: The physical name of the index.
+    source: str = ""
 
 
 class Searches(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -133,21 +138,27 @@ def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[tuple[_Quer
         text = next(remaining)
         options = match_options(search.kind, (*search.options, *zip(search.late_options, remaining, strict=False)))
         indexing = find_analyzer(search.analyzer, given.analyzers, search.version)
-        searching = find_analyzer(options.analyzer or search.analyzer, given.analyzers, search.version)
-        if indexing is None or searching is None:
-            raise BadRequest(f"No analyzer found for [{options.analyzer or search.analyzer}]")
-        analyzer = get_analyzer(searching)
-        tokens = analyzer.tokens(text)[: limits.MATCH_TOKENS_MAX]
-        parts = [(options, tokens)]
-        if analyzer.splits_words and options.kind not in ("phrase", "phrase_prefix") and options.fuzziness is None:
-            as_phrase = dataclasses.replace(options, kind="phrase")
-            parts = [(as_phrase, word) for word in analyzer.group_by_word(text, tokens)]
-        for part_options, part in parts:
+        if indexing is None:
+            raise BadRequest(f"No analyzer found for [{search.analyzer}]")
+        analyzer = get_analyzer(find_query_analyzer(options, search.source, indexing, given.analyzers))
+        for part_options, part in _list_query_parts(analyzer, text, options):
             groups = itertools.groupby(part, key=lambda token: token.position)
             queries.append(
                 _Query(indexing, part_options, {at: frozenset(token.text for token in same) for at, same in groups})
             )
     return tuple(queries), given.terms
+
+
+def _list_query_parts(analyzer: Analyzer, text: str, options: MatchOptions) -> list[tuple[MatchOptions, list[Token]]]:
+    """Return the phrases or lists of words that a search looks for, each with the options to find it."""
+    has_inner_phrases = analyzer.splits_words or analyzer.chain.has_rewrites
+    if options.kind in ("phrase", "phrase_prefix") or not has_inner_phrases:
+        parts = analyzer.query_phrases(text)
+    else:
+        parts = [reading for word in analyzer.query_words(text) for reading in word][: limits.MATCH_TOKENS_MAX]
+        options = dataclasses.replace(options, kind="phrase") if options.fuzziness is None else options
+    # A search without tokens still tells which analyzer strips the markup of the text.
+    return [(options, tokens[: limits.MATCH_TOKENS_MAX]) for tokens in parts or [[]]]
 
 
 # --- matching, as ``storage.text.queries`` asks the index ------------------------------------------------------------

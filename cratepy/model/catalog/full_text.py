@@ -86,6 +86,8 @@ class IndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     method: str = "fulltext"
     analyzer: str | None = None
     analyzer_version: int = FIRST_ANALYZER_VERSION
+    #: The analyzer for the text of a MATCH, if it is another one. The table keeps no copy of it.
+    search_analyzer: str | None = None
 
 
 class AnalyzerDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):

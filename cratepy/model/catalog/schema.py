@@ -111,6 +111,8 @@ class ColumnDefinition(
     index: str = "plain"
     analyzer: str | None = None
     analyzer_version: int = FIRST_ANALYZER_VERSION
+    #: The analyzer for the text of a MATCH, if it is another one. The table keeps no copy of it.
+    search_analyzer: str | None = None
     #: The options of a geo_shape's tree, or a vector's measure if not Euclidean, as SHOW CREATE TABLE prints them.
     index_options: tuple[tuple[str, str], ...] = ()
     has_columnstore: bool = True

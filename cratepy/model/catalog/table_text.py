@@ -136,7 +136,15 @@ def _index_text(index: IndexDefinition) -> str:
     """Return the definition of a named index as SHOW CREATE TABLE prints it."""
     columns = ", ".join(_quoted_path(column) for column in index.columns)
     text = f"INDEX {quoted_name(index.name)} USING {index.method.upper()} ({columns})"
-    return text if index.analyzer is None else f"{text} WITH (\n      analyzer = {quote_literal(index.analyzer)}\n   )"
+    return text if index.analyzer is None else f"{text} {_analyzers_text(index)}"
+
+
+def _analyzers_text(index: ColumnDefinition | IndexDefinition, pad: str = "   ") -> str:
+    """Return the WITH clause of a full-text index, for a line that is indented by ``pad``."""
+    text = f"{pad}   analyzer = {quote_literal(str(index.analyzer))}"
+    if index.search_analyzer is not None:
+        text += f",\n{pad}   search_analyzer = {quote_literal(index.search_analyzer)}"
+    return f"WITH (\n{text}\n{pad})"
 
 
 def _quoted_path(path: str) -> str:
@@ -172,7 +180,7 @@ def storage_clauses(column: ColumnDefinition) -> str:
     if column.index == "off":
         text += " INDEX OFF"
     elif column.index == "fulltext":
-        text += f" INDEX USING FULLTEXT WITH (\n      analyzer = {quote_literal(str(column.analyzer))}\n   )"
+        text += f" INDEX USING FULLTEXT {_analyzers_text(column)}"
     elif column.index_options or (column.type.kind == TypeKind.GEO_SHAPE and column.index != "plain"):
         text += f" INDEX USING {'HNSW' if column.type.kind == TypeKind.FLOAT_VECTOR else column.index.upper()}"
         if column.index_options:
@@ -232,4 +240,4 @@ def _subcolumn_text(
     if index is None:
         return text
     pad = "   " * depth
-    return f"{text} INDEX USING FULLTEXT WITH (\n{pad}   analyzer = {quote_literal(str(index.analyzer))}\n{pad})"
+    return f"{text} INDEX USING FULLTEXT {_analyzers_text(index, pad)}"

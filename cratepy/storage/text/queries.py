@@ -21,7 +21,6 @@ import tantivy
 
 from cratepy import limits
 from cratepy.errors import BadRequest, StaleRouting
-from cratepy.functions.analysis.analyzers import find_analyzer
 from cratepy.functions.analysis.index_analyzers import TERM_BYTES_MAX, Analyzer, get_analyzer
 from cratepy.functions.analysis.match_options import (
     BOOST_MAX,
@@ -31,6 +30,7 @@ from cratepy.functions.analysis.match_options import (
     minimum_count,
 )
 from cratepy.functions.analysis.phrase_positions import PhraseWord
+from cratepy.functions.analysis.query_analyzers import find_query_analyzer
 from cratepy.functions.analysis.tokenizers import Token
 from cratepy.model.catalog.full_text import (
     AnalyzerDefinition,
@@ -204,12 +204,7 @@ class QueryBuilder:
     def find_analyzer(self, source: str, options: MatchOptions) -> Analyzer:
         """Return the analyzer for the query text: the one named in the options, or else the field's own."""
         definition = self.indexed[source] if self._is_indexed(source) else self.known[source]
-        if options.analyzer is None:
-            return get_analyzer(definition)
-        found = find_analyzer(options.analyzer, self.layout.definition.analyzers, definition.version)
-        if found is None:
-            raise BadRequest(f"No analyzer found for [{options.analyzer}]")
-        return get_analyzer(found)
+        return get_analyzer(find_query_analyzer(options, source, definition, self.layout.definition.analyzers))
 
     def read_words(self, source: str, text: str, options: MatchOptions) -> list[list[list[Token]]]:
         """Return the readings of each word of the query text. Raises BadRequest if it has too many tokens."""

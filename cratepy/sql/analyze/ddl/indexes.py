@@ -5,7 +5,7 @@ fulltext)``) is stored as a named index whose name is the sub-column's path. The
 copied into the table, so that redefining an analyzer changes no table.
 
 Error messages follow CrateDB's ``TableElementsAnalyzer``. As in CrateDB, an unknown index method on a column means
-``plain``, and options other than the analyzer are ignored.
+``plain``, and options other than the analyzers have no effect, which a notice says.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, has_log_words
+from cratepy.functions.analysis.query_analyzers import describe_missing_search_analyzer
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.sql.analyze.context import Context
@@ -24,38 +25,51 @@ from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import DataType, TypeKind, innermost
 
 
-def column_index(context: Context, written: statement_tree.ColumnDef, kind: DataType) -> tuple[str, str | None]:
-    """Return a column's index method and analyzer name. Raise SQLParseError if they do not suit its type.
+def column_index(
+    context: Context, written: statement_tree.ColumnDef, kind: DataType
+) -> tuple[str, str | None, str | None]:
+    """Return a column's index method, analyzer and search analyzer. Raise SQLParseError if its type does not suit.
 
     The method is "fulltext", "off", or "plain" for anything else. The analyzer is None unless the method is "fulltext".
     """
     if written.index is None:
-        return "plain", None
+        return "plain", None, None
     if written.index == "off":
         if kind.kind == TypeKind.OBJECT:
             raise SQLParseError(f'INDEX constraint cannot be used on columns of type "object": `{written.name}`')
-        return "off", None
+        return "off", None, None
     if written.index != "fulltext":
-        return "plain", None
+        if innermost(kind).kind == TypeKind.TEXT:
+            context.notices += _describe_plain_options(written.index_options)
+        return "plain", None, None
     inner = innermost(kind)
     if inner.kind != TypeKind.TEXT or inner.length is not None:
         raise SQLParseError(
             f"Can't use an Analyzer on column {written.name} because analyzers are only allowed on columns of type "
             '"text" of the unbound length limit.'
         )
-    return "fulltext", _resolve_analyzer_name(context, written.name, written.index_options)
+    return "fulltext", *_resolve_analyzers(context, written.name, written.index_options)
 
 
-def _resolve_analyzer_name(context: Context, name: str, options: Iterable[tuple[str, tree.Node]]) -> str:
-    """Return the text analyzer in the index options of column ``name``, or the default. Raise if it is unknown."""
+def _resolve_analyzers(context: Context, name: str, options: Iterable[tuple[str, tree.Node]]) -> tuple[str, str | None]:
+    """Return the analyzer and the search analyzer in the options of an index. Raise if the first is unknown."""
     given = {option: evaluate_constant(context, value) for option, value in options}
     analyzer = str(given.pop("analyzer", DEFAULT_ANALYZER))
+    searching = None
+    if "search_analyzer" in given and context.target.has_search_analyzers:
+        searching = str(given.pop("search_analyzer"))
+        if not context.catalog.has_analyzer(searching):
+            context.notices.append(describe_missing_search_analyzer(searching))
     context.notices += [f"The option {option} of a full-text index has no effect" for option in given]
     if not context.catalog.has_analyzer(analyzer):
         raise SQLParseError(f'Analyzer "{analyzer}" not found for column "{name}"')
     if has_log_words([analyzer], context.catalog.state.analyzers.values()):
         context.require("The analyzer {}", analyzer)
-    return analyzer
+    return analyzer, searching
+
+
+def _describe_plain_options(options: Iterable[tuple[str, tree.Node]]) -> list[str]:
+    return [f"The option {option} of a plain index has no effect" for option, _ in options]
 
 
 def nested_indexes(context: Context, written: tree.TypeName | None, path: str) -> list[IndexDefinition]:
@@ -72,9 +86,9 @@ def subcolumn_indexes(context: Context, part: statement_tree.ColumnDef, path: st
 
     if part.index in ("fulltext", "off") and part.type is not None:
         kind = resolve_column_type(context, part)
-        index, analyzer = column_index(context, part, kind)
+        index, analyzer, searching = column_index(context, part, kind)
         if index == "fulltext":
-            return [IndexDefinition(oid=0, name=path, columns=(path,), analyzer=analyzer)]
+            return [IndexDefinition(oid=0, name=path, columns=(path,), analyzer=analyzer, search_analyzer=searching)]
     return nested_indexes(context, part.type, path)
 
 
@@ -91,9 +105,17 @@ def named_indexes(
         method = index.method.lower()
         if method not in ("fulltext", "plain"):
             raise UnsupportedFeature(f"INDEX {index.name} USING {index.method} is not supported")
-        analyzer = _resolve_analyzer_name(context, index.name, index.options) if method == "fulltext" else None
+        analyzer = searching = None
+        if method == "fulltext":
+            analyzer, searching = _resolve_analyzers(context, index.name, index.options)
+        else:
+            context.notices += _describe_plain_options(index.options)
         sources = tuple(_resolve_index_source(index.name, node, columns) for node in index.columns)
-        found.append(IndexDefinition(oid=0, name=index.name, columns=sources, method=method, analyzer=analyzer))
+        found.append(
+            IndexDefinition(
+                oid=0, name=index.name, columns=sources, method=method, analyzer=analyzer, search_analyzer=searching
+            )
+        )
     return found
 
 

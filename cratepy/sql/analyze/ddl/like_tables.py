@@ -94,6 +94,7 @@ def _copy_column(column: ColumnDefinition, including: frozenset[str]) -> ColumnD
         index=column.index if has_indexes else "plain",
         analyzer=column.analyzer if has_indexes else None,
         analyzer_version=FIRST_ANALYZER_VERSION,  # The master chooses that of a new index.
+        search_analyzer=column.search_analyzer if has_indexes else None,
         index_options=column.index_options if has_indexes else (),
         has_columnstore=column.has_columnstore or "storage" not in including,
     )

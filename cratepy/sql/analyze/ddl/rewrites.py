@@ -182,8 +182,8 @@ def change_index(
     old = column_at(table, node.paths[0])
     if old.name in table.partitioned_by:
         raise UnsupportedFeature(f'cannot index column "{old.name}": it is part of the partition key')
-    index, analyzer = column_index(context, node.columns[0], old.type)
-    column = replace(old, index=index, analyzer=analyzer)
+    index, analyzer, searching = column_index(context, node.columns[0], old.type)
+    column = replace(old, index=index, analyzer=analyzer, search_analyzer=searching)
     if column == old:
         return NoOperationPlan(notice=f'column "{old.name}" already has this index, skipping')
     # If the table has a copy of a custom analyzer of that name, its other indexes depend on that copy.

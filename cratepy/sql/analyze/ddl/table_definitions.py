@@ -174,7 +174,7 @@ def column_definition(context: Context, written: statement_tree.ColumnDef, oid: 
         kind = UNDEFINED
     else:
         kind = resolve_column_type(context, written)
-    index, analyzer = column_index(context, written, kind)
+    index, analyzer, searching = column_index(context, written, kind)
     index_options: tuple[tuple[str, str], ...] = ()
     if kind.kind == TypeKind.GEO_SHAPE and written.index in _SHAPE_TREES:
         index = written.index
@@ -199,6 +199,7 @@ def column_definition(context: Context, written: statement_tree.ColumnDef, oid: 
         default_sql=default_sql,
         index=index,
         analyzer=analyzer,
+        search_analyzer=searching,
         index_options=index_options,
         has_columnstore=has_columnstore,
         is_inferred=() in written.inferred,

@@ -20,7 +20,13 @@ import msgspec
 from cratepy.errors import BadRequest, ColumnUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, find_analyzer, has_log_words
 from cratepy.functions.analysis.languages import describe_missing_stemmer
-from cratepy.functions.analysis.match_options import check_option_names, describe_ignored_options, match_options
+from cratepy.functions.analysis.match_options import (
+    SENT_ANALYZERS,
+    check_option_names,
+    describe_ignored_options,
+    match_options,
+)
+from cratepy.functions.analysis.query_analyzers import SentAnalyzers, describe_missing_search_analyzer
 from cratepy.functions.analysis.search_terms import analyze_term
 from cratepy.functions.analysis.similar_values import IS_SIMILAR
 from cratepy.functions.analysis.snippets import DEFAULT_LENGTH, HIGHLIGHT, Search, Searches
@@ -120,6 +126,7 @@ def analyze_match(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
     for analyzer in filter(None, map(_find_target_analyzer, indexed)):
         a.context.notices += describe_missing_stemmer(analyzer)
     if indexed:
+        options += _send_analyzers(a, indexed, settings.get("analyzer"))
         scored = targets if a.context.target.has_plain_scores else indexed
         predicates.append(_add_fulltext_match(a, scored, term, kind, options, late))
     elif a.context.target.has_plain_scores and _has_ranking_boost(a, node) and not has_columns(term):
@@ -195,7 +202,11 @@ def _add_fulltext_match(
     ``kind`` is the match type. ``options`` are the constant options, and ``late`` those given as parameters.
     """
     shown = ", ".join(f"{t.name} {_boost_text(t.boost)}" for t in targets)
-    settings = ", ".join(f"{name}={v if isinstance(v, str) else expression_text(v)}" for name, v in (*options, *late))
+    settings = ", ".join(
+        f"{name}={v if isinstance(v, str) else expression_text(v)}"
+        for name, v in (*options, *late)
+        if name != SENT_ANALYZERS
+    )
     is_late = any(isinstance(t.boost, Expression) for t in targets)
     wanted = TextMatch(
         source="",
@@ -326,7 +337,10 @@ def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     definition, path, matches = _find_scan_matches(a, node.arguments[0]) or (None, "", ())
     analyzers = {} if definition is None else _find_index_analyzers(definition, path)
     found = [
-        (match, analyzers[index.source]) for match in matches for index in match.columns if index.source in analyzers
+        (match, (index.source, *analyzers[index.source]))
+        for match in matches
+        for index in match.columns
+        if index.source in analyzers
     ]
     identity = identify_column(a, node.arguments[0])
     terms = None if identity is None else a.context.searched_terms.get(identity)
@@ -341,8 +355,8 @@ def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         raise UnsupportedFeature("highlight cannot be used with a MATCH whose query term is a subquery")
     searches = Searches(
         tuple(
-            Search(name, match.kind, match.options, tuple(option for option, _ in match.late_options), version=version)
-            for match, (name, version) in found
+            Search(name, match.kind, match.options, tuple(option for option, _ in match.late_options), version, source)
+            for match, (source, name, version) in found
         ),
         () if definition is None else definition.analyzers,
     )
@@ -601,12 +615,41 @@ def _analyze_options(
         checked = match_options(node.method, tuple(found.items()))
     except BadRequest as error:
         raise SQLParseError(error.message) from error
-    if checked.analyzer is not None and find_analyzer(checked.analyzer, definition.analyzers) is None:
+    if checked.analyzer is not None and not _has_analyzer(a, definition, checked.analyzer):
         raise SQLParseError(f"[match] analyzer [{checked.analyzer}] not found")
     if has_log_words([checked.analyzer], definition.analyzers):
         a.context.require("The analyzer {}", str(checked.analyzer))
     a.context.notices += describe_ignored_options(checked.kind, [name.lower() for name, _ in node.options])
     return checked.kind, tuple(found.items()), late
+
+
+def _has_analyzer(a: ExpressionAnalyzer, definition: TableDefinition, name: str) -> bool:
+    return a.context.catalog.has_analyzer(name) or any(copied.name == name for copied in definition.analyzers)
+
+
+def _send_analyzers(
+    a: ExpressionAnalyzer, targets: Sequence[_Target], named: Expression | None
+) -> tuple[tuple[str, str], ...]:
+    """Return the option with what the shards cannot know about analyzers, if any. ``named`` is the MATCH's own."""
+    definition, known = targets[0].definition, a.context.catalog.state.analyzers
+    names: dict[str, str] = {}
+    for index in definition.text_indexes if named is None else ():
+        if index.search_analyzer is not None and any(target.index == f"c{index.oid}" for target in targets):
+            if _has_analyzer(a, definition, index.search_analyzer):
+                names[f"c{index.oid}"] = index.search_analyzer
+            else:
+                a.context.notices.append(describe_missing_search_analyzer(index.search_analyzer))
+    wanted = set(names.values())
+    if isinstance(named, Literal):
+        wanted = {named.value}
+    elif named is not None and a.context.target.has_search_analyzers:
+        wanted = set(known)  # A parameter may name any of them.
+    lacking = [name for name in sorted(wanted) if find_analyzer(name, definition.analyzers) is None]
+    if not names and not lacking:
+        return ()
+    a.context.require("This use of the analyzer {}", min(wanted))
+    sent = SentAnalyzers(names, tuple(known[name] for name in lacking))
+    return ((SENT_ANALYZERS, msgspec.json.encode(sent).decode()),)
 
 
 def _boost_text(boost: float | Expression | None) -> str:
