@@ -12,7 +12,13 @@ from typing import Final
 
 from cratepy.functions.analysis import tokenizers
 from cratepy.functions.analysis.settings import Settings
-from cratepy.functions.analysis.tokenizers import LOG_TOKEN_CHARS_MAX, URL_OR_EMAIL, Tokenizer, blank_colors, split_long_tokens
+from cratepy.functions.analysis.tokenizers import (
+    LOG_TOKEN_CHARS_MAX,
+    URL_OR_EMAIL,
+    Tokenizer,
+    blank_colors,
+    split_long_tokens,
+)
 from cratepy.resources.work_budget import leave_event_loop
 
 _IDEOGRAPHS: Final = (
@@ -90,7 +96,9 @@ def _compile_cached(pattern: str) -> re.Pattern[str]:
 
 
 TOKENIZERS: Final[Mapping[str, Callable[[Settings], Tokenizer]]] = {
-    **dict.fromkeys(("standard", "classic", "thai"), functools.partial(tokenizers.standard_tokenizer, find_words=_find_words)),
+    **dict.fromkeys(
+        ("standard", "classic", "thai"), functools.partial(tokenizers.standard_tokenizer, find_words=_find_words)
+    ),
     "logs": lambda settings: split_logs,
     "letter": lambda settings: _split_letters,
     "lowercase": lambda settings: lambda text: _split_letters(text.lower()),
