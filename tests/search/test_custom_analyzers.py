@@ -56,7 +56,9 @@ def test_synonyms_find_the_same_rows_in_the_index_in_the_query_and_in_both(tmp_p
             a="analyzer = 'alike'",
             b="analyzer = 'alike', search_analyzer = 'bare'",
             c="analyzer = 'bare', search_analyzer = 'alike'",
+            d="search_analyzer = 'alike'",
         )
+        assert await find(node, "search(d, 'ny best')") == [0, 1]
         for column in "abc":
             for text, using, expected in [
                 ("ny", "", [0, 1, 2, 4]),

@@ -33,6 +33,7 @@ STATE = with_tables(
         (13, "EXPLAIN SELECT format(s) FROM m", "The call format(doc.m.s)"),
         (13, "SELECT * FROM promql('a{b=~$1}', label_values => ['c'])", "A name or a pattern in label_values"),
         (14, "CREATE ANALYZER a (TOKENIZER logs)", "The tokenizer logs"),
+        (28, "CREATE ANALYZER a (TOKENIZER letter, TOKEN_FILTERS (word_delimiter))", "This use of the analyzer a"),
         (15, "SET GLOBAL audit.enabled = true", "The cluster setting audit.enabled"),
         (16, "ALTER REPOSITORY r FORGET DELETIONS", "FORGET DELETIONS"),
         (28, "ALTER TABLE m ADD v FLOAT_VECTOR(2049)", "A vector of 2049 dimensions"),

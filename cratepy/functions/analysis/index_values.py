@@ -133,12 +133,18 @@ class _Spellings(dict[str | Terms, str]):
             padding = _UNSPELLABLE * (len(self._parts) // 4 + 1)
             builder = builder.filter(tantivy.Filter.split_compound([padding, _FILLER, *self._parts]))
         self.native = builder.filter(tantivy.Filter.custom_stopword([_FILLER])).build()
+        for key, spelling in self.items():
+            if _FILLER not in spelling and self._looks_compound(spelling):
+                self[key] = _UNSPELLABLE
 
     def _learn_parts(self, samples: Iterable[Sequence[str]]) -> None:
+        """Collect the terms that share positions, and remember the spellings that turn up on the way."""
         parts, states = self._parts, 0
         for words in samples:
             for key, terms in self._chain.sample_positions(words):
-                if len(terms) > 1 and _is_plain(terms):
+                if len(terms) == 1 and terms[0].isalnum():
+                    self._remember(key, terms[0])
+                elif len(terms) > 1 and _is_plain(terms):
                     for term in itertools.filterfalse(parts.__contains__, terms):
                         states += 1 if term[:-1] in parts else len(term.encode())
                         if states > COMPOUND_STATES_MAX:

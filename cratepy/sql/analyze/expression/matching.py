@@ -18,7 +18,13 @@ from typing import Final
 import msgspec
 
 from cratepy.errors import BadRequest, ColumnUnknown, SQLParseError, UnsupportedFeature
-from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, find_analyzer, has_log_words
+from cratepy.functions.analysis.analyzers import (
+    DEFAULT_ANALYZER,
+    LOGS_ANALYZER,
+    find_analyzer,
+    has_log_words,
+    is_builtin,
+)
 from cratepy.functions.analysis.languages import describe_missing_stemmer
 from cratepy.functions.analysis.match_options import (
     SENT_ANALYZERS,
@@ -80,6 +86,8 @@ _CLAUSE_ERRORS: Final = {
     "HAVING": "match predicate cannot be used in a HAVING clause",
 }
 
+#: The analyzers whose indexes can find exactly the words of a search.
+PLAIN_ANALYZERS: Final = (LOGS_ANALYZER, "standard", "default")
 _SHAPE_KINDS: Final = ("disjoint", "intersects", "within")
 
 
@@ -267,12 +275,19 @@ def _add_match_column(a: ExpressionAnalyzer, target: _Target, wanted: TextMatch)
 
 
 def find_index_analyzer(a: ExpressionAnalyzer, node: tree.Node) -> AnalyzerDefinition | None:
-    """Return the analyzer of the full-text index of a column or sub-column, or None if MATCH could not use one."""
+    """Return the analyzer of the full-text index of a column or sub-column, or None if MATCH could not use one.
+
+    If the index has plain words and its ``search_analyzer`` does not, return that one, which decides what is alike.
+    """
     try:
         target = _resolve_target(a, node, None)
     except (SQLParseError, UnsupportedFeature, ColumnUnknown):
         return None
-    return _find_target_analyzer(target)
+    analyzer, definition = _find_target_analyzer(target), target.definition
+    name = next((index.search_analyzer for index in definition.text_indexes if f"c{index.oid}" == target.index), None)
+    if name is None or name in PLAIN_ANALYZERS or not is_builtin(analyzer, *PLAIN_ANALYZERS):
+        return analyzer
+    return find_analyzer(name, (*definition.analyzers, *a.context.catalog.state.analyzers.values())) or analyzer
 
 
 def _find_target_analyzer(target: _Target) -> AnalyzerDefinition | None:

@@ -18,7 +18,7 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.errors import CrateError, InvalidSearch
-from cratepy.functions.analysis.analyzers import LOGS_ANALYZER, is_builtin
+from cratepy.functions.analysis.analyzers import is_builtin
 from cratepy.functions.analysis.field_comparisons import COMPARE_FIELD, INTEGER, NUMBER
 from cratepy.functions.analysis.field_texts import AND_BELOW, FIELD_TEXT, INNER_SEPARATOR, SEPARATOR
 from cratepy.functions.analysis.search_terms import HAS_TERM, analyze_term
@@ -32,7 +32,7 @@ from cratepy.resources.work_budget import leave_event_loop, spend_steps
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.matching import find_index_analyzer, identify_column, spell_terms
+from cratepy.sql.analyze.expression.matching import PLAIN_ANALYZERS, find_index_analyzer, identify_column, spell_terms
 from cratepy.sql.analyze.expression.search_fields import BODY, SEVERITY_NUMBER, SEVERITY_TEXT, Field, Fields
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.search_dialects import anchor_regex, escape_regex
@@ -54,8 +54,6 @@ from cratepy.types.data_types import (
 )
 
 _TRUE: Final = Literal(True, BOOLEAN)
-#: The analyzers whose indexes can find exactly the words of a search.
-PLAIN_ANALYZERS: Final = (LOGS_ANALYZER, "standard", "default")
 #: Comparing this with a network shows whether the network is valid.
 _ANY_ADDRESS: Final = tree.CastNode(tree.StringLiteral("127.0.0.1"), tree.TypeName("ip"))
 _LIKE_SYMBOLS: Final = str.maketrans({"*": "%", "%": r"\%", "_": r"\_", "\\": r"\\"})

@@ -23,9 +23,15 @@ from cratepy.model.plan.walk import has_columns, subexpressions, transform
 from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.matching import add_index_lookup, find_index_analyzer, may_lack_row, spell_terms
+from cratepy.sql.analyze.expression.matching import (
+    PLAIN_ANALYZERS,
+    add_index_lookup,
+    find_index_analyzer,
+    may_lack_row,
+    spell_terms,
+)
 from cratepy.sql.analyze.expression.search_fields import Fields, SearchedSchema, find_searched_schema
-from cratepy.sql.analyze.expression.search_tests import PLAIN_ANALYZERS, RowTests, is_blank, record_for_highlight
+from cratepy.sql.analyze.expression.search_tests import RowTests, is_blank, record_for_highlight
 from cratepy.sql.analyze.expression.search_values import add_meanings
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.search_readings import Reading, list_terms, read_despite, read_search
