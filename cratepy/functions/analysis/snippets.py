@@ -246,29 +246,28 @@ def _expand_terms(query: _Query, position: int, present: Collection[str]) -> lis
 
 
 def _find_phrases(found: dict[int, list[LocatedToken]], slop: int) -> Iterator[tuple[LocatedToken, int]]:
-    """Yield the tokens that form the phrase, given the candidates for each of its positions, in order.
+    """Yield the tokens that form the phrase, given the candidates for each of its positions, in order."""
+    import numpy as np
 
-    Each word is the candidate nearest to where the word before it suggests, and the distances add up to the slop.
-    """
-    (first, openings), *others = found.items()
+    from cratepy.functions.analysis.phrase_positions import PhraseWord, find_phrase
+
     if not all(found.values()):
         return
-    steps = 0
-    for opening in openings:
-        phrase, spare = [(opening, first)], slop
-        for position, candidates in others:
-            expected = phrase[-1][0].position + position - phrase[-1][1]
-            at = bisect.bisect_left(candidates, expected, key=_get_position)
-            distance, nearest = min(
-                (abs(candidate.position - expected), candidate) for candidate in candidates[max(at - 1, 0) : at + 1]
-            )
-            if (spare := spare - distance) < 0:
-                break
-            phrase.append((nearest, position))
-        else:
-            yield from phrase
-        if (steps := steps + len(phrase)) >= HIGHLIGHT_PHRASE_STEPS_MAX:
-            return
+    # Each candidate may begin a match, which is then compared with the other words.
+    count_max = HIGHLIGHT_PHRASE_STEPS_MAX // max(len(found) * (len(found) - 1), 1)
+    positions = {}
+    for offset, tokens in found.items():
+        word = PhraseWord(offset, tuple(sorted({token.text for token in tokens[:count_max]})))
+        positions[word] = np.unique([token.position for token in tokens[:count_max]])
+    starts, distances = find_phrase(positions, slop)
+    for start, end in zip(starts.tolist(), (starts + distances).tolist(), strict=True):
+        taken: set[int] = set()
+        for offset, tokens in found.items():
+            at = bisect.bisect_left(tokens, start + offset, key=_get_position)
+            while tokens[at].position in taken and at + 1 < len(tokens) and tokens[at + 1].position <= end + offset:
+                at += 1
+            taken.add(tokens[at].position)
+            yield tokens[at], offset
 
 
 def _get_position(token: LocatedToken) -> int:

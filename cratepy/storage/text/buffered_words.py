@@ -72,7 +72,7 @@ def plan_word_test(queries: Sequence[TextQuery], definition: TableDefinition) ->
 def _plan_query(query: TextQuery, fields: Mapping[str, TextField]) -> WordTest:
     if not isinstance(query, MatchQuery) or any(name != "operator" for name, _ in query.options):
         raise _NeedsIndex
-    if any(indexed.source not in fields for indexed in query.sources):
+    if any(indexed.source not in fields for indexed in query.sources if not indexed.is_plain):
         raise _NeedsIndex
     options = match_options(query.kind, query.options)
     if options.kind == FORMULA:
@@ -83,7 +83,7 @@ def _plan_query(query: TextQuery, fields: Mapping[str, TextField]) -> WordTest:
         plan = partial(_plan_words, query.text, "and" if options.is_and else "or")
     else:
         raise _NeedsIndex
-    return WordTest("or", tuple(plan(fields[indexed.source]) for indexed in query.sources))
+    return WordTest("or", tuple(plan(fields[indexed.source]) for indexed in query.sources if not indexed.is_plain))
 
 
 def _plan_words(text: str, operator: str, field: TextField) -> WordTest:

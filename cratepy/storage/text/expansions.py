@@ -31,6 +31,8 @@ def expand_fuzzy_word(field: SearchedField, word: str, options: MatchOptions) ->
     """Return the query for a word with the edits that the options allow."""
     if not (edits := options.edits(word)):
         return field.find_term(word)
+    if not field.is_scored and not options.prefix_length:
+        return tantivy.Query.fuzzy_term_query(field.group.schema, field.source, word, edits, options.has_transpositions)
     terms = {word}
     for ordinal, index in field.open_indexes().items():
         segment = field.segments[ordinal].segment

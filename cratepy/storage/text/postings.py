@@ -28,6 +28,9 @@ _TOKEN_COUNT_BYTES: Final = 8
 _SKIP: Final = np.dtype([("last", "<u4"), ("row_bits", "u1"), ("count_bits", "u1"), ("total", "<u4"), ("best", "V2")])
 #: The number of tokens that each byte of a ``.fieldnorm`` file stands for. Large ones have four significant bits.
 _LENGTHS: Final = np.array([code if code < 32 else 24 + (8 + code % 8 << code // 8 - 4) for code in range(256)])
+#: For each bit width and each number of a full block: the word in which it starts, and its first bit there.
+_LANE_WORDS, _FIRST_BITS = np.divmod(np.outer(np.arange(33), np.arange(_BLOCK) // 4), 32)
+_FIRST_WORDS: Final = 4 * _LANE_WORDS + np.arange(_BLOCK) % 4
 _NONE: Final[np.ndarray] = np.empty(0, np.int64)
 
 
@@ -66,7 +69,8 @@ class FieldIndex:
     def read_occurrences(self, term: TermEntry, wanted: np.ndarray) -> np.ndarray:
         """Return the ascending occurrences of a term in some ascending rows. Only their blocks are decoded."""
         rows, counts, ends = self._read_postings(term, wanted)
-        kept = np.flatnonzero(wanted.take(wanted.searchsorted(rows), mode="clip") == rows)
+        kept = rows.searchsorted(wanted)
+        kept = kept[rows.take(kept, mode="clip") == wanted] if len(rows) else _NONE
         if not len(kept):
             return _NONE
         rows, counts = rows[kept], counts[kept]
@@ -88,16 +92,18 @@ class FieldIndex:
         last_rows, totals = skips["last"].astype(np.int64), skips["total"].cumsum(dtype=np.int64)
         # Each entry of the skip list has two packed blocks: that of the rows, and that of the counts.
         packed = _PackedBlocks(data, at + size, np.column_stack([skips["row_bits"] & 31, skips["count_bits"]]).ravel())
-        blocks = np.bincount(last_rows.searchsorted(wanted))[:block_count].nonzero()[0][:, None]
-        rows = (packed.read(2 * blocks, np.arange(_BLOCK)) + 1).cumsum(axis=1)
-        counts = packed.read(2 * blocks + 1, np.arange(_BLOCK)) + 1
-        ends = counts.cumsum(axis=1)
-        numbers = _read_numbers(data, packed.end, 2 * rest) if rest and wanted[-1] > last_rows[-1] else _NONE
-        return (
-            np.append(rows + (last_rows[blocks] - rows[:, -1:]), last_rows[-1] + numbers[:rest].cumsum()),
-            np.append(counts, numbers[rest:]),
-            np.append(ends + (totals[blocks] - ends[:, -1:]), totals[-1] + numbers[rest:].cumsum()),
-        )
+        blocks = np.bincount(last_rows.searchsorted(wanted))[:block_count].nonzero()[0]
+        parts = []
+        if len(blocks):
+            steps = packed.read_whole(np.add.outer((0, 1), 2 * blocks)) + 1
+            rows, ends = steps.cumsum(axis=2)
+            rows += last_rows[blocks, None] - rows[:, -1:]
+            ends += totals[blocks, None] - ends[:, -1:]
+            parts.append((rows.ravel(), steps[1].ravel(), ends.ravel()))
+        if wanted[-1] > last_rows[-1]:
+            steps = (_read_numbers(data, packed.end, 2 * rest) if rest else _NONE).reshape(2, rest)
+            parts.append((last_rows[-1] + steps[0].cumsum(), steps[1], totals[-1] + steps[1].cumsum()))
+        return parts[0] if len(parts) == 1 else tuple(map(np.concatenate, zip(*parts, strict=True)))
 
     def _read_steps(self, term: TermEntry, indexes: np.ndarray) -> np.ndarray:
         """Return the differences of positions that have these ascending indexes among all of the term."""
@@ -119,15 +125,22 @@ class _PackedBlocks:
         ends = 4 * self._widths.cumsum()
         self._starts = ends - 4 * self._widths
         self.end = start + 4 * int(ends[-1])
-        self._words: np.ndarray = np.frombuffer(data[start : self.end] or bytes(4), "<u4")
+        # NumPy reads an aligned copy much faster.
+        self._words: np.ndarray = np.frombuffer(bytes(data[start : self.end]) or bytes(4), "<u4")
 
     def read(self, blocks: np.ndarray, indexes: np.ndarray) -> np.ndarray:
-        """Return the numbers at these indexes of these blocks. The two arrays are broadcast."""
-        widths, last = self._widths[blocks], len(self._words) - 1
-        bits = (indexes >> 2) * widths
-        at = self._starts[blocks] + (indexes & 3) + (bits >> 5 << 2)
-        pairs = self._words[np.minimum(at + 4, last)].astype(np.int64) << 32 | self._words[np.minimum(at, last)]
-        numbers: np.ndarray = pairs >> (bits & 31) & (1 << widths) - 1
+        """Return the number at each index of each block."""
+        widths = self._widths[blocks]
+        return self._unpack(self._starts[blocks] + _FIRST_WORDS[widths, indexes], _FIRST_BITS[widths, indexes], widths)
+
+    def read_whole(self, blocks: np.ndarray) -> np.ndarray:
+        """Return all numbers of some blocks, along one more axis."""
+        widths = self._widths[blocks]
+        return self._unpack(self._starts[blocks, None] + _FIRST_WORDS[widths], _FIRST_BITS[widths], widths[..., None])
+
+    def _unpack(self, words: np.ndarray, bits: np.ndarray, widths: np.ndarray) -> np.ndarray:
+        pairs = self._words.take(words + 4, mode="clip").astype(np.int64) << 32 | self._words.take(words, mode="clip")
+        numbers: np.ndarray = pairs >> bits & (1 << widths) - 1
         return numbers
 
 

@@ -73,6 +73,8 @@ def mark(text, query, by="standard", kind="best_fields", length=200, **options):
         ("a b, [b] [c], c", "b c", {"kind": "phrase"}),
         ("[quick] red [fox], quick big red fox", "quick fox", {"kind": "phrase", "slop": 1}),
         ("[end] of the [world], end world", "end of a world", {"by": "english", "kind": "phrase"}),
+        ("[solid] [table] [oak]", "solid oak table", {"kind": "phrase", "slop": 2}),
+        ("very a b c d [very] a [very]", "very very", {"kind": "phrase", "slop": 1}),
         ("slow disk, net, [slow] [network]", "slow net", {"kind": "phrase_prefix"}),
         ("[disk] [desk] risk dusky", "disk", {"fuzziness": 1, "prefix_length": 1}),
         ("[form] from", "form", {"fuzziness": 1}),
