@@ -124,6 +124,28 @@ def test_idle_cold_and_restored_partitions_follow_their_table_without_the_statem
     run_scenario(script, nodes=1)
 
 
+def test_logs_are_found_in_cold_segments_and_in_the_buffer_after_a_rebuild() -> None:
+    async def script(world: World) -> None:
+        cluster, words = Archive(world), ("புத்தகம்", "İstanbul", "cafe\u0301", "timeout")
+
+        async def find_days(condition: str) -> list[int]:
+            return [day for (day,) in await fetch(cluster.node, f"SELECT day FROM t WHERE {condition} ORDER BY day")]
+
+        await create_old(cluster.node, f"{TABLE.replace('english', 'logs')} PARTITIONED BY (day)")
+        line = " ".join(words)
+        await cluster.sql(CREATE_REPOSITORY, f"INSERT INTO t VALUES (1, '{line}'), (1, 'other')")
+        await cluster.move(1)
+        await cluster.sql(f"INSERT INTO t VALUES (2, '{line}')", "REFRESH TABLE t")
+        for matched in ([], [2]):
+            assert [await find_days(f"search(body, '{word}')") for word in words] == [[1, 2]] * len(words)
+            assert [await find_days(f"search(body, '-{word}')") for word in words] == [[1]] * len(words)
+            assert await find_days("MATCH (body, 'புத்தகம்')") == matched
+            with mock.patch.object(WriteService, "update_indexes", return_value=()):
+                await cluster.sql("REINDEX TABLE t")
+
+    run_scenario(script, nodes=1)
+
+
 def test_new_indexes_get_the_newest_version_once_no_older_node_can_return() -> None:
     async def script(world: World) -> None:
         (node,) = world.living

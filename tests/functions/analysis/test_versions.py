@@ -5,13 +5,17 @@ If a digest differs, existing indexes would miss rows. Do not record it again: k
 
 from __future__ import annotations
 
+import hashlib
+import sys
 from pathlib import Path
 
 import pytest
+import regex
 from msgspec.structs import replace
 
 from cratepy.functions.analysis.analyzers import check_analyzer, extend_builtin, find_analyzer
 from cratepy.functions.analysis.versions import depends_on_version
+from cratepy.functions.analysis.words import boundaries
 from tests.functions.analysis.token_digests import compute_digest, find_definition, list_samples
 
 SAMPLES = list_samples()
@@ -22,11 +26,29 @@ def read_digests(version: int) -> dict[str, str]:
     return {sample: digest for digest, sample in (line.split(" ", 1) for line in lines)}
 
 
-@pytest.mark.parametrize("version", [1])
+@pytest.mark.parametrize("version", [1, 2])
 def test_a_version_keeps_its_tokens(version: int) -> None:
     recorded = read_digests(version)
     found = {sample: compute_digest(sample, find_definition(sample, SAMPLES[sample], version)) for sample in recorded}
     assert [sample for sample in recorded if found[sample] != recorded[sample]] == []
+
+
+def test_the_tables_of_unicode_are_those_that_version_2_was_made_with() -> None:
+    """A letter that a later Unicode adds splits a word today, and would then be part of it."""
+    text = "".join(map(chr, range(sys.maxunicode + 1)))
+    names = (
+        "LETTERS",
+        "DIGITS",
+        "EXTENDERS",
+        "KATAKANA",
+        "SOUTH_EAST",
+        "IDEOGRAPHS",
+        "PICTURES",
+        "MID_LETTER",
+        "MID_NUMBER",
+    )
+    ranges = [[run.span() for run in regex.finditer(f"[{getattr(boundaries, name)}]+", text)] for name in names]
+    assert hashlib.sha256(repr(ranges).encode()).hexdigest()[:12] == "0f24bb3bab4c"
 
 
 def test_every_old_analyzer_can_be_rebuilt_and_is_left_alone_only_if_its_tokens_stay() -> None:

@@ -46,6 +46,8 @@ All fixtures were made by killing the nodes.
 - ``nodes_28``: one node with a login of the console that lasts a century, its headers in a table, and a tiny segment.
 - ``nodes_29``: three nodes with readings of their clocks, recorded elections and checkpoints in translogs. The third
   keeps a copy with a row that the first lost with an older image of its disk.
+- ``nodes_30``: a full-text index of release 0.5.0, a rebuilt one, and new ones with analyzers of version 2, synonyms
+  and a search analyzer; and vectors with the measure cosine.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -769,6 +771,29 @@ def test_checkpoints_clock_readings_and_a_kept_copy_outlast_an_upgrade(tmp_path:
     capsys.readouterr()
     assert main(["node", "export-kept", str(kept)]) == 0
     assert sorted(json.loads(line)["id"] for line in capsys.readouterr().out.splitlines()) == [1, 2]
+
+
+def test_both_versions_of_analyzers_and_the_measure_of_vectors_outlast_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_30.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    with cluster:
+        (node,) = cluster.nodes
+        wait_until_green(node)
+
+        def find(table: str, index: str, text: str) -> list[list[int]]:
+            return node.sql(f"SELECT id FROM {table} WHERE MATCH ({index}, ?) USING phrase ORDER BY 1", [text])["rows"]
+
+        for table in ("old", "rebuilt"):
+            node.sql(f"INSERT INTO {table} SELECT 2, body FROM {table}")
+            node.sql(f"OPTIMIZE TABLE {table} WITH (max_num_segments = 1)")
+            assert find(table, "body", "Women\u2019s") == [[1], [2]]
+        assert (find("old", "body", "women"), find("rebuilt", "body", "women")) == ([], [[1], [2]])
+        node.sql("REINDEX TABLE old")
+        assert find("old", "body", "women") == [[1], [2]]
+        searches = {"body": "ny", "french": "hotel", "thai": "อาหาร", "codes": "shot", "cities": "ny pizza"}
+        for index, text in (*searches.items(), ("body", "புத்தகம்")):
+            assert find("shops", index, text) == [[1]], index
+        assert node.sql("SELECT id FROM shops WHERE knn_match(v, [1, 0], 1)")["rows"] == [[1]]
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
