@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 import numpy as np
+import orjson
 import tantivy
 from pyroaring import BitMap
 
@@ -189,6 +190,27 @@ def top_k_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: A
     if not group.honours_deletes:
         best = [hit for hit in best if not segments[hit[1]].is_dead(hit[2])][:limit]
     return best
+
+
+def look_up_rows(group: SearchableGroup, query: Any, wanted: Sequence[np.ndarray]) -> dict[int, Hits]:
+    """Return those of some live rows of each segment that match, with their scores.
+
+    tantivy sets up the query anew for each row, but the size of the segment does not matter.
+    """
+    found = {}
+    for segment_index, ordinal in enumerate(group.ordinals):
+        scores = {}
+        for row in wanted[ordinal].tolist():
+            try:
+                explanation = query.explain(group.searcher, tantivy.DocAddress(segment_index, row))
+            except ValueError as error:
+                if "does not match" not in str(error):
+                    raise
+            else:
+                scores[row] = orjson.loads(explanation.to_json())["value"]
+        if scores:
+            found[ordinal] = Hits(np.array(list(scores), np.int64), np.array(list(scores.values()), np.float32))
+    return found
 
 
 def count_cover_cost(rows: np.ndarray, segment_rows: int, hit_share: float = 1.0) -> float:

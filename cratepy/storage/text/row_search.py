@@ -7,7 +7,7 @@ number 107. Sets of rows are bitmaps of these numbers. All answers are those of 
 from __future__ import annotations
 
 from array import array
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -21,7 +21,15 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.combining import EVERYTHING, NOTHING, Always, BuiltQuery
 from cratepy.storage.text.failures import translating_errors
 from cratepy.storage.text.fetching import ColumnFetcher
-from cratepy.storage.text.hits import Hits, ListedHits, count_cover_cost, hit_count, matching_rows, scored_rows
+from cratepy.storage.text.hits import (
+    Hits,
+    ListedHits,
+    count_cover_cost,
+    hit_count,
+    look_up_rows,
+    matching_rows,
+    scored_rows,
+)
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.view import SearchableGroup
 from cratepy.support.records import dataclass
@@ -31,6 +39,8 @@ if TYPE_CHECKING:
 
 #: Up to this many hits are listed whichever rows are asked about.
 FEW_HITS: Final = 512
+#: Looking up one term for one row costs as much as listing this many hits.
+_LOOKUP_HITS: Final = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,7 +70,15 @@ NO_SCORED_ROWS: Final = ScoredRows(np.empty(0, np.int64), np.empty(0, np.float32
 class RowSearch:
     """The queries of one scan on the text indexes of one shard. Its methods raise TextIndexFailed."""
 
-    def __init__(self, segments: Sequence[LiveSegment], parts: Sequence[GroupQueries], layout: Layout) -> None:
+    def __init__(
+        self,
+        segments: Sequence[LiveSegment],
+        parts: Sequence[GroupQueries],
+        layout: Layout,
+        *,
+        count_terms: Callable[[], float],
+    ) -> None:
+        self._count_terms = count_terms
         self._segments = segments
         self._parts = parts
         self._fetcher = ColumnFetcher(segments, layout)
@@ -111,10 +129,7 @@ class RowSearch:
             if isinstance(part.ranking, ListedHits):
                 hits = part.ranking.by_segment
             elif part.group is not None and not isinstance(part.ranking, Always):
-                count = self._count(part.group, part.ranking)
-                wanted = self._split_if_few(among, count)
-                with translating_errors("the search failed"):
-                    hits = scored_rows(part.group, self._segments, part.ranking, count, wanted)
+                hits = self._score_hits(part.group, part.ranking, among)
             if part.required is EVERYTHING:
                 by_segment = self._split(among)
                 hits = {ordinal: _pad_with_zeros(hits.get(ordinal), by_segment[ordinal]) for ordinal in part.ordinals}
@@ -140,6 +155,12 @@ class RowSearch:
 
     def estimate_cost(self, among: BitMap) -> float:
         """Return the most that :meth:`score` costs for these rows, as a number of listed hits."""
+        return min(self._count_lookup_cost(among), self._count_cover_cost(among))
+
+    def _count_lookup_cost(self, among: BitMap) -> float:
+        return _LOOKUP_HITS * len(among) * self._count_terms()
+
+    def _count_cover_cost(self, among: BitMap) -> float:
         pairs = zip(self._split(among), self._segments, strict=True)
         return sum(count_cover_cost(rows, live.segment.rows) for rows, live in pairs if len(rows))
 
@@ -157,12 +178,27 @@ class RowSearch:
             return self._listed[id(query)]
         count, found = self._count(group, query), BitMap()
         with translating_errors("the search failed"):
-            by_segment = matching_rows(group, self._segments, query, count, self._split_if_few(among, count))
+            if self._should_look_up(query, among, hits=count):
+                by_segment = {key: hits.rows for key, hits in look_up_rows(group, query, self._split(among)).items()}
+            else:
+                by_segment = matching_rows(group, self._segments, query, count, self._split_if_few(among, count))
         for ordinal, rows in by_segment.items():
             found |= to_bitmap(rows + self._starts[ordinal])
         if len(found) == count:
             self._listed[id(query)] = found
         return found
+
+    def _score_hits(self, group: SearchableGroup, query: BuiltQuery, among: BitMap) -> dict[int, Hits]:
+        count = self._count(group, query)
+        with translating_errors("the search failed"):
+            if self._should_look_up(query, among, hits=count):
+                return look_up_rows(group, query, self._split(among))
+            return scored_rows(group, self._segments, query, count, self._split_if_few(among, count))
+
+    def _should_look_up(self, query: BuiltQuery, among: BitMap, *, hits: int) -> bool:
+        if hits <= max(FEW_HITS, _LOOKUP_HITS * len(among)) or isinstance(query, ListedHits):
+            return False
+        return self._count_lookup_cost(among) < min(hits, self._count_cover_cost(among))
 
     def _count(self, group: SearchableGroup, query: BuiltQuery) -> int:
         if id(query) not in self._counts:

@@ -9,7 +9,9 @@ share one tantivy searcher, and a segment's *ordinal* is its index in the view.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -23,7 +25,7 @@ from cratepy.storage.text.fetching import ColumnFetcher
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.hits import BestHit, Hits, matching_rows, scored_rows, top_k_rows
 from cratepy.storage.text.matches import Matches
-from cratepy.storage.text.queries import QueryBuilder, is_self_contained
+from cratepy.storage.text.queries import UNKNOWN_COST, QueryBuilder, is_self_contained
 from cratepy.storage.text.row_search import GroupQueries, RowSearch
 from cratepy.storage.text.top_k import SCORE
 from cratepy.storage.text.view import SearchableGroup, TextView
@@ -57,7 +59,18 @@ def find_matches(view: TextView, builders: QueryBuilders, request: SearchRequest
 
 def open_search(view: TextView, builders: QueryBuilders, request: SearchRequest, layout: Layout) -> RowSearch:
     """Build the request's queries for a caller that asks about rows of its own choice."""
-    return RowSearch(view.segments, _Search(view, builders, request, layout).list_queries(), layout)
+    parts = _Search(view, builders, request, layout).list_queries()
+    return RowSearch(view.segments, parts, layout, count_terms=partial(_count_terms, builders, request))
+
+
+def _count_terms(builders: QueryBuilders, request: SearchRequest) -> float:
+    """Return about how many terms the queries have, or infinity if one is costly to set up, as a pattern is."""
+    count = 0
+    for query in request.queries:
+        if not isinstance(query, MatchQuery) or any(builder.cost(query) >= UNKNOWN_COST for _, builder in builders):
+            return math.inf
+        count += len(query.sources) * (query.text.count(" ") + 1)
+    return count
 
 
 def top_k_values(
