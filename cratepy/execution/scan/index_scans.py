@@ -1,4 +1,4 @@
-"""Reads the scans that take one request to each shard's full-text index.
+"""Reads the scans that each shard's full-text index answers by itself.
 
 Those are required MATCH predicates without scores, their top rows by score, and filters that an exact index can answer.
 Other searches run in :mod:`searches`.
@@ -15,6 +15,8 @@ affects how much is read.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
@@ -46,6 +48,8 @@ INDEXED_TERMS_MAX: Final = 1_024
 INDEXED_TERM_BYTES_MAX: Final = 65_000
 
 SCORE: Final = "_score"
+#: Extra rows requested beyond the top k, so that most searches see the end of the ties in one attempt.
+_TIES_EXPECTED: Final = 32
 #: The index is used if it finds at most one row in this many. Otherwise a column scan is as fast.
 _ROWS_PER_HIT_MIN: Final = 16
 
@@ -72,20 +76,20 @@ class ScanReader:
     match_request: SearchRequest | None = None
 
 
-def takes_one_request(scan: Scan) -> bool:
+def needs_only_index(scan: Scan) -> bool:
     """Return True if a scan needs only the top rows of its texts, or only to know which rows match all of them."""
     if not scan.matches:
         return True
     if any(match.kind == NEAREST or not match.is_required for match in scan.matches):
         return False
     if scan.best is not None:
-        return scan.filter is None and not scan.best.with_ties
+        return scan.filter is None
     # Blocks build the documents of all their rows, and not only of those that match.
     return not any(column.source in (SCORE, "_doc", "_raw") for column in scan.columns)
 
 
 def build_scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange] = ()) -> ScanReader:
-    """Build the reader for a scan that :func:`takes_one_request`.
+    """Build the reader for a scan that :func:`needs_only_index`.
 
     Raise BadRequest if a MATCH string is NULL, or the error from evaluating that string.
     """
@@ -137,6 +141,8 @@ def _build_match_reader(scan: Scan, context: StatementContext, ranges: tuple[Col
         queries=tuple(queries.values()), required=len(queries), sources=tuple(filter(None, sources)), ranges=ranges
     )
     best = _top_k_request(scan, request, wanted)
+    if best is not None and wanted is not None and scan.best is not None and scan.best.with_ties:
+        return ScanReader(partial(_search_with_ties, best=best, wanted=wanted), sources)
     matched = request if scan.best is None else None
     return ScanReader(lambda shard: shard.search(best or request), sources, best, match_request=matched)
 
@@ -176,6 +182,23 @@ def _top_k_request(scan: Scan, request: SearchRequest, wanted: int | None) -> Se
     return SearchRequest(
         queries=request.queries, required=request.required, sources=request.sources, limit=wanted, scored=request.scored
     )
+
+
+def _search_with_ties(shard: Shard, best: SearchRequest, wanted: int) -> list[pa.RecordBatch]:
+    """Return the top ``wanted`` rows, including all that tie with the last one.
+
+    The statement's other sort keys break those ties.
+    """
+    asked = wanted + _TIES_EXPECTED
+    while asked <= BEST_ROWS_MAX:
+        batches = shard.search(replace(best, limit=asked))
+        if sum(batch.num_rows for batch in batches) < asked:
+            return batches
+        scores = batches[0].column(batches[0].schema.get_field_index(SCORE))
+        if scores[wanted - 1].as_py() > scores[asked - 1].as_py():
+            return batches
+        asked *= 8
+    return shard.search(replace(best, limit=None))
 
 
 # --- filters ---------------------------------------------------------------------------------------------------------

@@ -117,7 +117,8 @@ def _describe_match(test: WordTest | None) -> _Condition:
         return _Combination(test.operator == "and", [_describe_match(operand) for operand in test.operands])
     # A token is whole if it has a blank on both sides. Only ASCII letters and digits pass ``isalnum`` of bytes.
     tokens = [token.decode() for token in test.substring.split(b" ")[1:-1] if token.isalnum()]
-    return _Words(test.source, hash_listed_words(tokens[:_PHRASE_WORDS_MAX]))
+    assert test.field is not None
+    return _Words(test.field.source, hash_listed_words(tokens[:_PHRASE_WORDS_MAX]))
 
 
 def _may_hold(condition: _Condition, summary: CopySummary, answers: dict[int, bool]) -> bool:

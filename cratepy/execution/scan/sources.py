@@ -31,7 +31,7 @@ from cratepy.execution.engine.wide_results import is_wide_result
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.scan.block_rows import BlockRows, column_widened_error, read_all, row_count
 from cratepy.execution.scan.block_scan import BlockScan, choose_shards_to_search, narrow_blocks
-from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader, takes_one_request
+from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader, needs_only_index
 from cratepy.execution.scan.indexes.interface import ScanRequest
 from cratepy.execution.scan.indexes.text_index import defer_search
 from cratepy.execution.scan.lookups.few_rows import look_up_rows
@@ -187,7 +187,7 @@ def _read_by_index(
 ) -> FragmentInput | None:
     """Return the input of a scan whose rows a text or vector index finds, or None if no shard would use one."""
     scan = program.plan
-    if not takes_one_request(scan):
+    if not needs_only_index(scan):
         return read_search(program, shards, context, engine)
     ranges = column_ranges(scan, context)
     reader = build_scan_reader(scan, context, ranges)

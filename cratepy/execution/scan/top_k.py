@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from cratepy.execution.engine.constants import compute_constants
-from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader, takes_one_request
+from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader, needs_only_index
 from cratepy.execution.scan.searched_copies import choose_searched_copies
 from cratepy.execution.scan.sources import LocalSources, local_shards
 from cratepy.model.plan.expressions import Column, Expression
@@ -51,7 +51,8 @@ def as_top_k_plan(relation: Relation) -> TopKPlan | None:
     match relation.child if isinstance(relation, Project) else relation:
         case Limit(child=Sort(child=Scan() as scan, keys=(key,)), count=count, offset=offset) if (
             scan.best is not None
-            and takes_one_request(scan)
+            and not scan.best.with_ties
+            and needs_only_index(scan)
             and count is not None
             and isinstance(key.expression, Column)
         ):

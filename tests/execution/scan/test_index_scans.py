@@ -146,6 +146,18 @@ def test_a_top_k_scan_requests_only_k_rows() -> None:
         assert len(rows(query, shard, unusual)) == 3
 
 
+def test_with_ties_returns_all_rows_that_score_like_the_last() -> None:
+    texts = ["a a a"] * 3 + ["a a"] * 500 + ["a"] * 2_000
+    query = scan(
+        ID, SCORE, matches=(word(0, "a", is_required=True),), best=TopKLimit(count=Literal(5, BIGINT), with_ties=True)
+    )
+    found = rows(query, BruteShard(*texts))
+    assert {number for number, _ in found} >= set(range(503))
+    assert len(found) < 2_503
+    assert len(rows(query, BruteShard(*["a"] * 20_000))) == 20_000
+    assert len(rows(query, BruteShard(*["a"] * 20))) == 20
+
+
 # --- filters that an exact index answers -----------------------------------------------------------------------------
 
 LARGE = [f"t{i % 3}" for i in range(limits.INDEXED_SCAN_ROWS_MIN)] + ["rare", "rarest", "quite_rare"]

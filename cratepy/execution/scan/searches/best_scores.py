@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from itertools import compress
 from typing import Final
 
 import numpy as np
@@ -48,7 +49,8 @@ def select_best(selections: Sequence[ShardSelection], count: int, *, keeps_ties:
             for index, shard in enumerate(shards)
             if shard.ceiling > cutoff or (shard.ceiling == cutoff > -math.inf and index < last_shard)
         ]
-    return [shard.passed for shard in shards]
+    pairs = zip(shards, scores, strict=True)
+    return [BitMap(compress(shard.passed, (of_shard >= cutoff).tolist())) for shard, of_shard in pairs]
 
 
 class _Rounds:
@@ -62,6 +64,8 @@ class _Rounds:
         #: No untested row has a higher score.
         self.ceiling = math.inf
         self._taken = 0
+        #: The number of rows that pass the comparisons, once it is known.
+        self._allowed: int | None = None
         self._has_more_hits = True
 
     def advance(self, wanted: float) -> None:
@@ -91,7 +95,9 @@ class _Rounds:
         share = (len(self.passed) + 0.5) / self._taken if self._taken else 1 if selection.is_filtered else 0.4
         if selection.search is not None:
             # Testing all rows tells the share, and so saves rounds. It may cost a few times as much as the next one.
-            if len(selection.rows) <= 16 * COMPARED_ROWS_PER_HIT * (wanted / share + _SPARE_HITS):
-                selection.apply_comparisons()
-            share = min(share, (len(selection.rows) + 1) / selection.search.row_count)
+            if self._allowed is None and len(selection.rows) <= 16 * COMPARED_ROWS_PER_HIT * (
+                wanted / share + _SPARE_HITS
+            ):
+                self._allowed = selection.try_comparisons()
+            share = min(share, ((self._allowed or len(selection.rows)) + 1) / selection.search.row_count)
         return max(_GROWTH * self._taken, int(_MARGIN * wanted / share) + _SPARE_HITS)

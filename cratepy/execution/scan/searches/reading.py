@@ -101,7 +101,7 @@ def _open_selections(request: ScanRequest, shards: Sequence[Shard], engine: Engi
     scan = BlockScan(request, shards)
     selections = []
     for index, shard in enumerate(shards):
-        if required and request.program.conditions and _has_few_hits(shard, required, rows=searches[index].row_count):
+        if required and (not request.program.conditions or _has_few_hits(shard, required, searches[index].row_count)):
             blocks = _list_whole_blocks(request.program, shard, request.text_matches[index])
         else:
             blocks = scan.list_shard(index)
@@ -111,7 +111,7 @@ def _open_selections(request: ScanRequest, shards: Sequence[Shard], engine: Engi
     return selections
 
 
-def _has_few_hits(shard: Shard, required: Sequence[TextQuery], *, rows: int) -> bool:
+def _has_few_hits(shard: Shard, required: Sequence[TextQuery], rows: int) -> bool:
     """Return True if testing the hits costs less than asking the other indexes about all rows of a large shard."""
     is_large = rows > limits.SEGMENT_BLOCK_ROWS and shard.cold is None
     return is_large and min(map(shard.estimate_hits, required)) * COMPARED_ROWS_PER_HIT < rows

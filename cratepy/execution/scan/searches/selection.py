@@ -78,10 +78,15 @@ class ShardSelection:
 
     # --- narrowing all rows ------------------------------------------------------------------------------------------
 
-    def apply_comparisons(self) -> None:
-        if self.comparisons.conditions & ~self.decided:
-            self.rows = self.numbering.join(map(self.comparisons.select, self.numbering.split(self.rows)))
+    def try_comparisons(self) -> int:
+        """Return how many rows pass the comparisons. The others are dropped only if that pays for a new bitmap."""
+        if self.is_filtered or not self.comparisons.conditions & ~self.decided:
+            return len(self.rows)
+        blocks = list(map(self.comparisons.select, self.numbering.split(self.rows)))
+        if 3 * row_count(blocks) <= len(self.rows):
+            self.rows = self.numbering.join(blocks)
             self.decided |= self.comparisons.conditions
+        return row_count(blocks)
 
     def apply_required_texts(self, *, needs_all_scores: bool) -> None:
         """Keep the rows that match. If the hits are many, the comparisons come first, so that fewer are listed."""
@@ -89,7 +94,7 @@ class ShardSelection:
             return
         hits = self.search.count_required()
         if len(self.rows) <= hits * COMPARED_ROWS_PER_HIT:
-            self.apply_comparisons()
+            self.try_comparisons()
         self.rows = self.select_required(self.rows, with_scores=needs_all_scores or hits <= FEW_HITS)
         self._has_applied_texts = True
 

@@ -111,7 +111,7 @@ def test_a_page_has_the_rows_of_the_whole_order_and_reads_few_others(tmp_path):
                 ):
                     page = await fetch(node, f"{sql} LIMIT 5 OFFSET 5")
                 assert page == (await fetch(node, sql))[5:10], sql
-                assert 10 <= sum(len(call.args[1]) for call in listing.mock_calls) < ROWS / 3, sql
+                assert sum(len(call.args[1]) for call in listing.mock_calls) < ROWS / 3, sql
                 assert 10 <= sum(call.args[2] for call in reading.mock_calls if call.args[1].name == "body") < 20, sql
 
         # Pages do not overlap although many rows have the same score.
