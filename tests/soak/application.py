@@ -1,60 +1,40 @@
 """An application that takes payments through PgBouncer, and retries as docs/reference/errors.md says."""
 
-import contextlib
 import time
 
-import psycopg
-
 from tests.soak.ledger import Ledger
+from tests.soak.pool import try_with_connection
 
 TABLES = (
     "CREATE TABLE app.payments (id BIGINT PRIMARY KEY, receipt BIGSERIAL, time TIMESTAMPTZ, cents INT, state TEXT)",
     "CREATE TABLE app.stock (product TEXT PRIMARY KEY, amount INT)",
 )
-#: The last one is PgBouncer's, for a connection to the server that broke or could not be made.
-_RETRIED_SQLSTATES = ("40001", "53300", "57P01", "57P03", "58000", "40003", "08P01")
 
 
 class Application:
-    def __init__(self, pool_port, incidents):
+    def __init__(self, dsn, incidents):
         self.ledger = Ledger("app.payments", key="id || ':' || cents", where="state = 'paid'")
         self.retries = 0
-        #: Queries of version 0.4.0 miss rows if inserts and updates alternate, so this is set after the upgrade.
-        self.pays_in_two_steps = False
-        self._dsn = f"postgresql://app@127.0.0.1:{pool_port}/app"
+        self._dsn = dsn
         self._incidents = incidents
         self._payment_id = 1
         self._stock = {}
 
     def work(self):
         """Take one payment and update the stock. After an error that may be retried, the next call repeats that."""
-        try:
-            # PgBouncer before 1.21 cannot keep prepared statements in transaction mode.
-            connection = psycopg.connect(self._dsn, autocommit=True, prepare_threshold=None)
-        except psycopg.OperationalError:
+        if not all(try_with_connection(self._dsn, step) for step in (self._take_payment, self._update_stock)):
             self.retries += 1
-            return
-        with contextlib.closing(connection):
-            try:
-                self._take_payment(connection)
-                self._update_stock(connection)
-            except psycopg.Error as error:
-                if not connection.broken and error.sqlstate not in _RETRIED_SQLSTATES:
-                    raise
-                self.retries += 1
 
     def _take_payment(self, connection):
         payment_id = self._payment_id
         cents = 100 + payment_id * 7
-        state = "open" if self.pays_in_two_steps else "paid"
         sent_at = time.time()
         with connection.transaction():
             connection.execute(
-                "INSERT INTO payments (id, time, cents, state) VALUES (%s, now(), %s, %s) ON CONFLICT DO NOTHING",
-                [payment_id, cents, state],
+                "INSERT INTO payments (id, time, cents, state) VALUES (%s, now(), %s, 'open') ON CONFLICT DO NOTHING",
+                [payment_id, cents],
             )
-            if state == "open":
-                connection.execute("UPDATE payments SET state = 'paid' WHERE id = %s", [payment_id])
+            connection.execute("UPDATE payments SET state = 'paid' WHERE id = %s", [payment_id])
             found = connection.execute("SELECT id, state FROM payments WHERE cents = %s", [cents]).fetchall()
         self.ledger.record(f"{payment_id}:{cents}", sent_at=sent_at, is_acknowledged=True)
         self._payment_id += 1

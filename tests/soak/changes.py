@@ -7,7 +7,8 @@ import struct
 import time
 
 from harness.processes import polls
-from tests.soak import first_day, workload
+from tests.soak import warehouse
+from tests.soak.invariants import JOB_BY_CLAIM, MEMBER_BY_NAME
 from tests.soak.manual import follows
 from tests.soak.nodes import reserving_ports
 from tests.soak.site import WAIT_S
@@ -20,7 +21,7 @@ _BOUNDARY_MARGIN_S = 4
 _SSL_REQUEST = struct.pack("!II", 8, 80877103)
 
 
-@follows("operations/upgrading.md", "releases/0.5.0.md#upgrading-from-040")
+@follows("operations/upgrading.md", "releases/0.6.0.md")
 def upgrade(site):
     """Upgrade the survivor first, so that it is watched for as long as possible."""
     take_snapshot(site)
@@ -28,16 +29,12 @@ def upgrade(site):
         site.journal.say(f"  upgrading {_describe(site, node)}")
         lock = site.survivor_lock if node is site.survivor else contextlib.nullcontext()
         with lock, site.excusing(node):
-            _wait_until_replicated(site)
+            site.survivor.wait_for_copies(WAIT_S)
             _stop(site, node)
             node.prefix = ()
             node.start()
             site.wait_for_copies(node)
     site.sql("ALTER SNAPSHOT POLICY often RUN")
-    site.programs.application.pays_in_two_steps = True
-    first_day.load_rule_file(site)
-    for table in (*workload.PARTITIONED, "prometheus.samples", "otel.logs", "otel.spans"):
-        site.sql(f"ALTER TABLE {table} SET (number_of_shards = 1, auto_shards = true)")
     run_large_join(site)
 
 
@@ -54,6 +51,27 @@ def run_large_join(site):
     site.sql("REFRESH TABLE report")
     assert site.sql("SELECT count(*) FROM report a JOIN report b USING (amount)") == [[300_000]]
     site.sql("DROP TABLE report")
+
+
+@follows("guides/indexes.md#creating-an-index", "reference/unique.md#adding-one-to-a-table-with-rows")
+def add_indexes(site):
+    """Migrate the warehouse's tables while its workers write, and then let them rely on the new release."""
+    for statement in warehouse.MIGRATION:
+        site.sql(statement)
+    site.warehouse.is_migrated = True
+    check_indexes(site)
+
+
+@follows("guides/indexes.md#seeing-whether-it-is-used")
+def check_indexes(site):
+    """Expect the judges' lookups to use the indexes, and the workers to meet each kind of refusal."""
+    for query, index in ((JOB_BY_CLAIM, "jobs_by_claim"), (MEMBER_BY_NAME, "members_by_name")):
+        plan = str(site.sql(f"EXPLAIN {query}", ["none"]))
+        if f"by the index {index}" not in plan:
+            site.journal.add(f"{query} does not use {index}: {plan}")
+    began_at = time.time()
+    site.warehouse.wait_until(began_at)
+    site.journal.extend(site.warehouse.history.find_untried(since=began_at))
 
 
 @follows("operations/clusters.md#adding-a-node")
@@ -145,21 +163,6 @@ def _wait_for_new_partition(site):
         if site.sql("SELECT 1 FROM sys.allocations WHERE explanation LIKE 'created together%'"):
             site.journal.say("  a new partition's replica has not started yet")
             return
-
-
-def _wait_until_replicated(site):
-    """Wait until all replicas exist, and no partition is about to be created.
-
-    On the previous release, a new partition has a single copy for a moment.
-    """
-    partition_s = site.scale.partition_s
-    for _ in polls(WAIT_S, interval_s=1):
-        began = time.time() // partition_s * partition_s
-        site.senders.wait_until((began + _BOUNDARY_MARGIN_S) * 1000)
-        site.survivor.wait_for_copies(WAIT_S)
-        if time.time() < began + partition_s - _BOUNDARY_MARGIN_S:
-            return
-    raise TimeoutError("The replicas of a partition are never complete before the next one begins.")
 
 
 def _stop(site, node):

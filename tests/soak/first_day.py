@@ -4,8 +4,8 @@ import compileall
 import time
 
 from harness.processes import checked_out, polls
-from tests.packages.upgrades import FOURTH_RELEASE
-from tests.soak import application, incidents, workload
+from tests.packages.upgrades import LATEST_RELEASE
+from tests.soak import application, incidents, warehouse, workload
 from tests.soak.dashboards import Dashboards
 from tests.soak.manual import find_example, follows
 from tests.soak.nodes import PASSWORD, SMALL_SETTINGS
@@ -19,7 +19,7 @@ _SHORT_LIVED_SCHEMAS = "doc, fleet, shipped, shop, telegraf"
 @follows(f"{_CHECKLIST}#machines", "operations/clusters.md#forming-a-cluster", "operations/security.md#first-steps")
 def form_the_cluster(site):
     source = site.directory / "previous-release"
-    prefix = checked_out(FOURTH_RELEASE, source)
+    prefix = checked_out(LATEST_RELEASE, source)
     compileall.compile_dir(source, quiet=1)
     site.form_cluster(prefix=prefix)
     site.point_clients_at(site.cluster.nodes)
@@ -55,7 +55,7 @@ def create_tables(site):
     workload.create_tables(site.survivor, token=site.tokens["agents"], scale=site.scale)
     # With hours in place of days, the real programs also pass a boundary of their partitions in a full run.
     (settings,) = find_example(_CHECKLIST, "ingest.retention_period")
-    for statement in (settings.replace("'day'", "'hour'"), *application.TABLES):
+    for statement in (settings.replace("'day'", "'hour'"), *application.TABLES, *warehouse.TABLES):
         site.sql(statement)
 
 
@@ -92,12 +92,11 @@ def look_for_problems(site):
     """Expect the manual's queries to find nothing, once the replicas of the newest partitions exist."""
     queries = {
         *find_example(_CHECKLIST, "sys.checks")[:3],
+        *find_example("operations/monitoring.md", "sys.checks"),
         "SELECT name, last_error FROM sys.snapshot_policies WHERE last_success IS NULL",
         "SELECT name, last_error FROM sys.rules WHERE last_error IS NOT NULL",
         "SELECT table_schema, table_name, reason, last_error FROM sys.ingest_counts WHERE outcome = 'refused'",
     }
-    if not site.survivor.prefix:  # Version 0.4.0 lists an upload as failing for an hour after its shard has moved.
-        queries.update(find_example("operations/monitoring.md", "sys.checks"))
     for query in sorted(queries):
         for _ in polls(90, interval_s=2):
             rows = site.sql(query)
@@ -145,9 +144,8 @@ def resume_retention(site):
 def create_receivers(site):
     url = f"http://{site.programs.monitoring.alertmanager}"
     for schema in ("doc", "prometheus"):
-        # Version 0.4.0 has no labels, without which later ones warn that two schemas share an Alertmanager.
-        labels = "" if site.survivor.prefix else f", labels = {{team = '{schema}'}}"
-        site.sql(f"CREATE RECEIVER {schema}.manager TYPE alertmanager WITH (url = '{url}'{labels})")
+        options = f"url = '{url}', labels = {{team = '{schema}'}}"
+        site.sql(f"CREATE RECEIVER {schema}.manager TYPE alertmanager WITH ({options})")
 
 
 def load_rule_file(site):

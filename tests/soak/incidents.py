@@ -56,6 +56,8 @@ class Incidents:
     def __init__(self):
         self.planted = []
         self.pages = []
+        #: The labels of the built-in alerts that a step has provoked. They have to fire and be resolved.
+        self.provoked = []
 
     def plant(self, name):
         incident = Incident(f"{len(self.planted) + 1}-{name}", time.time())
@@ -92,6 +94,12 @@ class Incidents:
                     yield f"{alert} fired only after {incident.subject} was over."
                 elif pages[1].received_at < incident.ended_at:
                     yield f"{alert} was resolved while {incident.subject} went on."
+        for labels in self.provoked:
+            pages = [page for page in self.pages if page.labels.items() >= labels.items()]
+            expected += pages
+            statuses = [page.status for page in pages]
+            if not pages or statuses.count("firing") != statuses.count("resolved"):
+                yield f"{labels} should fire and be resolved, but sent {statuses}."
         for page in self.pages:
             if page.status == "firing" and page not in expected and page.labels["alertname"] not in BUILT_IN_ALERTS:
                 yield f"{page.labels} paged without an incident."

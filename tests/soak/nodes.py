@@ -1,7 +1,9 @@
 """Starts the nodes of the soak, with TLS and with caches that fill within minutes, and reads their metrics."""
 
 import contextlib
+import json
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -15,6 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from cratepy.library import launcher
 from cratepy.limits import KIB
 from harness.processes import Cluster
+from tests.soak import node_process
 from tests.stress.nodes import ROOT, WatchedNode
 
 #: The values that replace the product's limits. With those, some caches would take days to fill.
@@ -35,38 +38,35 @@ SMALL_LIMITS = {
     "SWEEP_INTERVAL_S": 5,
     "WRITE_OPERATIONS_REMEMBERED": 300,
 }
-#: The allocators keep free memory too, in steps that are larger than the growth that the judge has to notice. With huge
-#: pages, Arrow's has 45 to 75 MiB resident for 4 MiB of arrays. Each arena of glibc keeps its peak, up to 64 MiB.
-_SMALL_ALLOCATOR_CACHES = {"MIMALLOC_ALLOW_THP": "0", "MALLOC_TRIM_THRESHOLD_": str(256 * KIB)}
 SMALL_SETTINGS = "cluster.cold.cache_size = '1mb', stats.jobs_log_size = 500"
 #: All users that have a password have this one, which the examples of the manual use.
 PASSWORD = "choose-a-password"
-_COMMAND = """
-import sys
-from tests.named_limits import lower_at_start
-lower_at_start({limits})
-from cratepy.server.cli import main
-sys.exit(main(sys.argv[1:]))
-"""
 
 
 @dataclass
 class SmallNode(WatchedNode):
-    """A node with lower limits."""
+    """A node with lower limits and a clock of its own. Its allocators have the settings that users get."""
 
     limits: ClassVar[dict[str, float]] = SMALL_LIMITS
 
+    has_small_caches: bool = True
+
+    @property
+    def _clock_file(self):
+        return self.data.with_name(f"{self.name}-clock")
+
     def spawn(self, arguments, log):
-        command = [sys.executable, "-c", _COMMAND.format(limits=self.limits), *arguments]
+        self._clock_file.write_bytes(node_process.CLOCK_ERROR.pack(0))
+        limits = json.dumps(self.limits if self.has_small_caches else {})
+        command = [sys.executable, "-m", node_process.__name__, limits, self._clock_file, *arguments]
         return subprocess.Popen(
-            command,
-            cwd=ROOT,
-            env=os.environ | _SMALL_ALLOCATOR_CACHES,
-            stdout=log,
-            stderr=log,
-            stdin=subprocess.DEVNULL,
-            process_group=self.process_group,
+            command, cwd=ROOT, stdout=log, stderr=log, stdin=subprocess.DEVNULL, process_group=self.process_group
         )
+
+    def set_clock_error(self, ahead_ms):
+        # The node has mapped the file, so it must not be truncated.
+        with self._clock_file.open("r+b") as file:
+            file.write(node_process.CLOCK_ERROR.pack(ahead_ms))
 
 
 @dataclass
@@ -80,8 +80,6 @@ class SmallCluster(Cluster):
 class SecuredNode(SmallNode):
     """A node that serves HTTPS. While it has a ``prefix``, it runs an earlier release with that release's limits."""
 
-    has_small_caches: bool = True
-
     @property
     def url(self):
         return f"https://{self.host}:{self.http_port}"
@@ -93,7 +91,7 @@ class SecuredNode(SmallNode):
 
     def spawn(self, arguments, log):
         arguments = [*arguments, "--config", str(self.configuration / "crate.yml")]
-        if self.has_small_caches and not self.prefix:
+        if not self.prefix:
             return super().spawn(arguments, log)
         return launcher.Node.spawn(self, arguments, log)
 
@@ -107,6 +105,17 @@ def reserving_ports(node):
             holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             holder.bind((node.host, port))
         yield
+
+
+@contextlib.contextmanager
+def pausing(node):
+    """Stop all threads of a node for the length of the block, so that its files do not change."""
+    node.process.send_signal(signal.SIGSTOP)
+    try:
+        os.waitpid(node.process.pid, os.WUNTRACED)
+        yield
+    finally:
+        node.process.send_signal(signal.SIGCONT)
 
 
 def open_session(user, password):

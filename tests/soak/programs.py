@@ -11,13 +11,14 @@ from tests.soak.monitoring import Monitoring
 from tests.soak.nodes import PASSWORD
 from tests.soak.services import Services
 from tests.soak.site import WAIT_S
+from tests.soak.warehouse import Warehouse
 
 #: No step but the loss of the whole cluster may hold a program up for this long.
 _STALLED_S_MAX = 120
 
 
 class Programs:
-    """Prometheus, Alertmanager, the instrumented services, and the application with its PgBouncer."""
+    """Prometheus, Alertmanager, the instrumented services, and the two applications with their PgBouncer."""
 
     def __init__(self, site):
         self._site = site
@@ -28,12 +29,21 @@ class Programs:
         services = Services(url, token=site.tokens["otel"], authority=site.authority, incidents=site.incidents)
         stack.callback(services.close)
         port = site.psql_balancer.server_address[1]
-        pool = pgbouncer(port, ["app"], mode="transaction", pool_size=3, password=PASSWORD, authority=site.authority)
-        self.application = Application(stack.enter_context(pool), site.incidents)
-        self.ledgers = (self.monitoring.ledger, services.spans, services.logs, self.application.ledger)
+        pool = pgbouncer(port, ["app"], mode="transaction", pool_size=4, password=PASSWORD, authority=site.authority)
+        dsn = f"postgresql://app@127.0.0.1:{stack.enter_context(pool)}/app"
+        self.application = Application(dsn, site.incidents)
+        site.warehouse = Warehouse([dsn])
+        self.ledgers = (
+            self.monitoring.ledger,
+            services.spans,
+            services.logs,
+            self.application.ledger,
+            site.warehouse.history,
+        )
         for work, pause_s in (
             (services.work, 1),
             (self.application.work, 1),
+            (site.warehouse.work, 3 if site.scale.is_light else 1),
             (site.incidents.end_noticed, 1),
             (self.monitoring.record_sent_samples, 5),
         ):

@@ -5,7 +5,7 @@ import os
 import time
 
 from harness.processes import polls
-from tests.soak import changes, first_day, last_day
+from tests.soak import accidents, changes, first_day, last_day
 from tests.soak.audit import Audit
 from tests.soak.journal import FINDINGS_MAX, Journal
 from tests.soak.site import WAIT_S, Site
@@ -14,13 +14,16 @@ from tests.soak.site import WAIT_S, Site
 #: cluster has the same shape in the two quarters whose measures are compared.
 _CHANGES = (
     (0.04, changes.upgrade),
+    (0.08, changes.add_indexes),
     (0.1, changes.add_a_node),
     (0.15, changes.lose_a_node),
     (0.2, changes.remove_a_node),
     (0.24, changes.renew_certificates),
+    (0.25, accidents.set_a_wrong_clock),
+    (0.29, accidents.revert_a_disk),
 )
 #: The crashes are spread evenly over the rest of the run.
-_FIRST_CRASH = 0.28
+_FIRST_CRASH = 0.35
 
 
 def run_soak(directory, scale):
@@ -106,6 +109,8 @@ def _survive_a_disaster(site):
     incident.is_held = False
     with site.journal.catching():
         last_day.release_the_lost_cluster(site)
+    with site.journal.catching():
+        changes.check_indexes(site)
     first_day.look_for_problems(site)
     last_day.look_for_needless_files(site)
     last_day.compare_all_rows(site, backup)

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from harness.processes import Cluster
-from tests.soak import changes, first_day, last_day
+from tests.soak import accidents, changes, first_day, last_day
 from tests.soak.incidents import PLANTED_ALERTS, Incident, Incidents, Page
 from tests.soak.journal import Journal
 from tests.soak.ledger import Ledger, Loss
@@ -65,10 +65,19 @@ def test_an_alert_must_fire_once_and_last_as_long_as_its_incident(times):
     assert finding.startswith(PLANTED_ALERTS[0])
 
 
-@pytest.mark.parametrize("alert", ["ShopAbsent", "CratepyIngestRefused", "QueueLong"])
+@pytest.mark.parametrize("alert", ["ShopAbsent", "CratepyIngestRefused", "CratepyClockWrong", "QueueLong"])
 def test_nothing_else_may_page(alert):
     (finding,) = judge_pages([20, 60], {"alertname": alert, "subject": "none"})
     assert "without an incident" in finding
+
+
+@pytest.mark.parametrize(("statuses", "findings"), [([], 1), (["firing"], 1), (["firing", "resolved"], 0)])
+def test_a_provoked_alert_must_fire_and_be_resolved(statuses, findings):
+    labels = {"alertname": "CratepyClockWrong", "node": "n1"}
+    incidents = Incidents()
+    incidents.provoked.append(labels)
+    incidents.pages += [Page(labels | {"schema": "doc"}, status, 30) for status in statuses]
+    assert len(list(incidents.judge())) == findings
 
 
 def test_a_judge_that_breaks_is_a_finding():
@@ -79,7 +88,7 @@ def test_a_judge_that_breaks_is_a_finding():
 
 
 def test_the_steps_follow_sections_that_exist():
-    steps = [value for module in (first_day, changes, last_day) for value in vars(module).values()]
+    steps = [value for module in (first_day, changes, accidents, last_day) for value in vars(module).values()]
     links = [link for step in steps for link in getattr(step, "pages", ())]
     assert links
     for link in links:

@@ -147,6 +147,7 @@ def create_tables(node, *, token, scale):
         before, after = definition.split("""date_trunc('hour', "time")""")
         node.sql(f"DROP TABLE {table}")
         node.sql(f"""{before}date_bin({quarter}::interval, "time", 0){after}""")
+        node.sql(f"ALTER TABLE {table} SET (auto_shards = true)")
 
 
 def create_rollups(node):
