@@ -1,6 +1,6 @@
 """Starts three nodes, shows a tour, and keeps them running.
 
-The first tour streams an online shop's metrics, logs and traces. The second queries the New York flights of 2013.
+The first tour has an online shop's orders, metrics, logs and traces. The second queries the New York flights of 2013.
 """
 
 from __future__ import annotations

@@ -1,20 +1,19 @@
-"""The first tour: a rollup, PromQL, a log search, an alert and the loss of a node, while the agents keep sending.
+"""The first tour: a join, a unique constraint, a rollup, PromQL, a log search, an alert and the loss of a node.
 
-Each answer is compared with one that is computed from what the agents have sent.
+The agents keep sending meanwhile. Each answer is compared with one that is computed from what was sent.
 """
 
 from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Sequence
 from datetime import UTC, datetime
 from statistics import fmean
-from typing import Any, Final
+from typing import Final
 
-from demo.printing import print_rows, print_title
+from demo import orders
+from demo.printing import print_rows, print_statement, print_title, show_answer
 from harness.agents import Agents
-from harness.answers import difference
 from harness.processes import Cluster, Node, polls
 from harness.shop import TICK_MS, TROUBLED_HOST, Tick
 
@@ -27,7 +26,10 @@ _OUTAGE_MS: Final = 6000
 def run_tour(cluster: Cluster, agents: Agents) -> list[bool]:
     """Show each step, and return for each check whether it has passed."""
     node = cluster.nodes[0]
+    orders.create_tables(node)
     return [
+        orders.show_join(node, "reads the shards of all nodes"),
+        orders.show_duplicate(node, "meets the unique constraint"),
         *(show(node, _wait_for_now(node, agents)) for show in (_show_rollup, _show_promql, _show_search, _show_alert)),
         *_kill_a_node(cluster, agents),
     ]
@@ -43,18 +45,6 @@ def _format_time(time_ms: int) -> str:
     return f"{datetime.fromtimestamp(time_ms / 1000, UTC):%Y-%m-%d %H:%M:%S}Z"
 
 
-def _ask(node: Node, query: str, expected: Sequence[Sequence[Any]]) -> bool:
-    """Print a query and its answer. Return True if that is the expected one."""
-    print("   " + query.replace("\n", "\n   ") + "\n")
-    reply = node.sql(query)
-    print_rows(reply["cols"], [[f"{one:.2f}" if type(one) is float else one for one in row] for row in reply["rows"]])
-    problem = difference(reply["rows"], expected, is_ordered=True)
-    print(
-        f"   {reply['duration']:.1f} ms, " + ("as the agents have sent it" if problem is None else f"WRONG: {problem}")
-    )
-    return problem is None
-
-
 def _show_rollup(node: Node, ticks: list[Tick]) -> bool:
     print_title("A rollup", "keeps itself up to date, and includes the rows that arrived a second ago")
     view = (
@@ -62,7 +52,7 @@ def _show_rollup(node: Node, ticks: list[Tick]) -> bool:
         "SELECT date_trunc('minute', time) AS minute, tags['host'] AS host, avg(usage) AS mean, max(usage) AS peak\n"
         "FROM telegraf.cpu GROUP BY 1, 2"
     )
-    print("   " + view.replace("\n", "\n   ") + ";")
+    print_statement(f"{view};")
     node.sql(view)
     last_minute = ticks[-1].time_ms // 60_000 * 60_000
     values = defaultdict(list)
@@ -74,7 +64,7 @@ def _show_rollup(node: Node, ticks: list[Tick]) -> bool:
         "SELECT to_char(minute, 'HH24:MI') AS utc, host, mean, peak FROM cpu_by_minute\n"
         f"WHERE minute < '{_format_time(last_minute)}' ORDER BY peak DESC, utc, host LIMIT 5"
     )
-    return _ask(node, query, rows[:5])
+    return show_answer(node, query, rows[:5])
 
 
 def _show_promql(node: Node, ticks: list[Tick]) -> bool:
@@ -87,7 +77,7 @@ def _show_promql(node: Node, ticks: list[Tick]) -> bool:
         "SELECT labels['route']::text AS route, value AS per_second\n"
         f"FROM promql('{RATES}', '{_format_time(last.time_ms)}') ORDER BY 1"
     )
-    return _ask(node, query, sorted(rates.items()))
+    return show_answer(node, query, sorted(rates.items()))
 
 
 def _show_search(node: Node, ticks: list[Tick]) -> bool:
@@ -103,7 +93,7 @@ def _show_search(node: Node, ticks: list[Tick]) -> bool:
         f"WHERE MATCH(l.body, 'timeout {TROUBLED_HOST}') USING best_fields WITH (operator = 'and')\n"
         f"AND l.time < '{_format_time(ticks[-1].time_ms)}' ORDER BY l.time DESC LIMIT 3"
     )
-    return _ask(node, query, rows[:3])
+    return show_answer(node, query, rows[:3])
 
 
 def _show_alert(node: Node, ticks: list[Tick]) -> bool:
@@ -114,7 +104,7 @@ def _show_alert(node: Node, ticks: list[Tick]) -> bool:
         "SELECT service, field_text(attributes, 'db.host') AS host, count(*) AS value FROM otel.logs\n"
         "WHERE search(body, 'timeout level:error') AND time > now() - INTERVAL '10 minutes' GROUP BY 1, 2"
     )
-    print("   " + alert.replace("\n", "\n   ") + ";")
+    print_statement(f"{alert};")
     node.sql(alert)
     logs = (log for tick in ticks for log in tick.logs if "Timeout" in log.body)
     summaries = {f"{log.span.service} cannot reach {log.attributes['db.host']}" for log in logs}
@@ -122,13 +112,15 @@ def _show_alert(node: Node, ticks: list[Tick]) -> bool:
     for _ in polls(60, interval_s=0.3):
         if node.sql(query)["rows"]:
             break
-    return _ask(node, query, [("timeouts", "firing", summary) for summary in sorted(summaries)])
+    return show_answer(node, query, [("timeouts", "firing", summary) for summary in sorted(summaries)])
 
 
 def _kill_a_node(cluster: Cluster, agents: Agents) -> list[bool]:
     """Kill a node, and check that the others hold everything that was acknowledged before and meanwhile."""
-    node, *_, victim = cluster.nodes
-    node.wait_for_copies(120)
+    cluster.nodes[0].wait_for_copies(120)
+    # Losing this node shows the most, because a replica then has to enforce the constraint.
+    primary = orders.find_primary_of_customers(cluster.nodes[0])
+    node, *_, victim = sorted(cluster.nodes, key=lambda node: node.name == primary)
     print_title("A node dies", f"every shard has a copy on two nodes, and now {victim.name} is killed (kill -9)")
     victim.kill()
     ticks = agents.wait_until(time.time() * 1000 + _OUTAGE_MS)
@@ -147,8 +139,13 @@ def _kill_a_node(cluster: Cluster, agents: Agents) -> list[bool]:
         for name, (query, sent) in zip(TABLES.split(", "), counts.items(), strict=True)
     ]
     print_rows(("table", "acknowledged", "stored"), rows)
+    results = [
+        *(sent == stored for _, sent, stored in rows),
+        orders.show_join(node, f"gives the same answer without {victim.name}"),
+        orders.show_duplicate(node, f"is still refused, although it was {victim.name} that checked the addresses"),
+    ]
     victim.start()
     cluster.wait_ready()
     node.wait_for_copies(120)
-    print(f"   {victim.name} is back.")
-    return [sent == stored for _, sent, stored in rows]
+    print(f"\n   {victim.name} is back.")
+    return results

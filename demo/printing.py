@@ -1,15 +1,34 @@
-"""Prints the titles and results of the tours."""
+"""Prints the titles, statements and results of the tours."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any, Final
 
+from harness.answers import difference
+from harness.processes import Node
+
 ROWS_SHOWN_MAX: Final = 6
 
 
 def print_title(title: str, remark: str) -> None:
     print(f"\n\033[1m{title}\033[0m   {remark}")
+
+
+def print_statement(statement: str) -> None:
+    print("   " + statement.replace("\n", "\n   "))
+
+
+def show_answer(node: Node, query: str, expected: Sequence[Sequence[Any]]) -> bool:
+    """Print a query and its answer. Return True if that is the expected one."""
+    print_statement(query)
+    print()
+    reply = node.sql(query)
+    rows = reply["rows"]
+    print_rows(reply["cols"], [[f"{value:.2f}" if type(value) is float else value for value in row] for row in rows])
+    problem = difference(rows, expected, is_ordered=True)
+    print(f"   {reply['duration']:.1f} ms, " + ("as the shop has sent it" if problem is None else f"WRONG: {problem}"))
+    return problem is None
 
 
 def print_rows(columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> None:
