@@ -59,8 +59,6 @@ RULE_FILE_TIMEOUT_S: Final = 120.0
 MALLOC_ARENAS_MIN: Final = 2
 #: A node with at most this much memory returns freed memory immediately, which slows large aggregations and joins.
 TIGHT_MEMORY_BYTES: Final = 4_096 * limits.MIB
-#: A smaller node uses no transparent huge pages, whose unused parts take about 45 MiB under load.
-HUGE_PAGES_MEMORY_BYTES_MIN: Final = 512 * limits.MIB
 _FIRST_STEPS = """first steps:
   cratepy start                    one node, with its data in ./data
   http://127.0.0.1:4200            its console, in a browser
@@ -323,6 +321,18 @@ def _start(parsed: argparse.Namespace) -> int:
     ).run()
 
 
+def configure_allocators(memory_bytes: int) -> None:
+    """Choose how much free memory the allocators keep, wherever the environment does not.
+
+    Call this before threads are started, and before Arrow and the engine are loaded, which then read their settings.
+    """
+    portability.limit_malloc_arenas(max(MALLOC_ARENAS_MIN, machine.compute_threads()))
+    if memory_bytes <= TIGHT_MEMORY_BYTES:
+        os.environ.setdefault("MIMALLOC_PURGE_DELAY", "0")
+        # The kernel would fill the returned parts of huge pages again, which takes 45 to 75 MiB under load.
+        os.environ.setdefault("MIMALLOC_ALLOW_THP", "0")
+
+
 def _run_node(
     config: NodeConfig, name: str, log_level: int, service_manager: ServiceManager, assignment: Assignment | None = None
 ) -> int:
@@ -331,15 +341,9 @@ def _run_node(
     if assignment is not None:
         machine.divide_among(assignment.sharing)
         os.environ.setdefault("OMP_NUM_THREADS", str(machine.compute_threads()))  # The size of Arrow's thread pool.
-    portability.limit_malloc_arenas(max(MALLOC_ARENAS_MIN, machine.compute_threads()))
+    configure_allocators(machine.memory_bytes(limit=config.memory_limit))
     # Only small matrices are multiplied. NumPy's BLAS threads would compete with the imports and use memory.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-    if machine.memory_bytes(limit=config.memory_limit) <= TIGHT_MEMORY_BYTES:
-        os.environ.setdefault(
-            "MIMALLOC_PURGE_DELAY", "0"
-        )  # Read by Arrow's and the engine's allocators when they are loaded.
-    if machine.memory_bytes(limit=config.memory_limit) < HUGE_PAGES_MEMORY_BYTES_MIN:
-        os.environ.setdefault("MIMALLOC_ALLOW_THP", "0")
     hide_pandas()
     gc.disable()  # imports create no garbage, and collecting takes a tenth of their time
     from cratepy.model.cluster.machines import format_process_name
