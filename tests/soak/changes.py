@@ -8,7 +8,7 @@ import time
 
 from harness.processes import polls
 from tests.soak import warehouse
-from tests.soak.invariants import JOB_BY_CLAIM, MEMBER_BY_NAME
+from tests.soak.invariants import JOB_BY_CLAIM, MEMBER_BY_NAME, OLD_IDS
 from tests.soak.manual import follows
 from tests.soak.nodes import reserving_ports
 from tests.soak.site import WAIT_S
@@ -53,6 +53,22 @@ def run_large_join(site):
     site.sql("DROP TABLE report")
 
 
+@follows("operations/reindexing.md")
+def rebuild_text_indexes(site):
+    """Run the statement that the check names, and also rebuild a table of logs while its partitions come and go."""
+    query = "SELECT description FROM sys.checks WHERE id = 128 AND NOT passed"
+    failed = str(site.sql(query))
+    if "REINDEX TABLE app.jobs" not in failed:
+        site.journal.add(f"Check 128 does not name app.jobs: {failed}")
+    if site.sql(warehouse.NEW_SEARCH) != [[0]]:
+        site.journal.add("The index of app.jobs has changed its words before it was rebuilt.")
+    site.sql("REINDEX TABLE app.jobs")
+    if site.senders is not None:
+        site.sql("REINDEX TABLE shipped.logs")
+    if failed := site.sql(query):
+        site.journal.add(f"Check 128 still fails: {failed}")
+
+
 @follows("guides/indexes.md#creating-an-index", "reference/unique.md#adding-one-to-a-table-with-rows")
 def add_indexes(site):
     """Migrate the warehouse's tables while its workers write, and then let them rely on the new release."""
@@ -64,11 +80,14 @@ def add_indexes(site):
 
 @follows("guides/indexes.md#seeing-whether-it-is-used")
 def check_indexes(site):
-    """Expect the judges' lookups to use the indexes, and the workers to meet each kind of refusal."""
+    """Expect lookups to use the indexes, a search to find the new words, and the workers to be refused."""
     for query, index in ((JOB_BY_CLAIM, "jobs_by_claim"), (MEMBER_BY_NAME, "members_by_name")):
         plan = str(site.sql(f"EXPLAIN {query}", ["none"]))
         if f"by the index {index}" not in plan:
             site.journal.add(f"{query} does not use {index}: {plan}")
+    for node in site.nodes:
+        if (counts := node.sql(warehouse.NEW_SEARCH)["rows"]) != [[len(OLD_IDS)]]:
+            site.journal.add(f"{node.name} answers {warehouse.NEW_SEARCH} with {counts}.")
     began_at = time.time()
     site.warehouse.wait_until(began_at)
     site.journal.extend(site.warehouse.history.find_untried(since=began_at))

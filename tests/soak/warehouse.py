@@ -35,7 +35,7 @@ TABLES = (
     "CREATE TABLE app.shelves (id BIGINT PRIMARY KEY, amount INT, sales TEXT) CLUSTERED INTO 2 SHARDS",
     # It names no number of shards, so its unique index shrinks it to one while the workers write.
     "CREATE TABLE app.members (id TEXT PRIMARY KEY, name TEXT)",
-    f"INSERT INTO app.jobs SELECT g, 'taken', 'old' || g, 'Parcels for dock' || (g % {DOCKS}) {_OLD_ROWS}",
+    f"INSERT INTO app.jobs SELECT g, 'taken', 'old' || g, 'Women\u2019s parcels for dock' || (g % {DOCKS}) {_OLD_ROWS}",
     f"INSERT INTO app.members SELECT 'old' || g, 'name' || g {_OLD_ROWS}",
     "REFRESH TABLE app.jobs, app.members",
 )
@@ -44,6 +44,8 @@ MIGRATION = (
     "CREATE INDEX jobs_by_claim ON app.jobs (claim)",
     "CREATE UNIQUE INDEX members_by_name ON app.members (lower(name))",
 )
+#: It counts the old jobs once their index is rebuilt. Release 0.5.0 misses a word before a curly apostrophe.
+NEW_SEARCH = "SELECT count(*) FROM app.jobs WHERE MATCH(note, 'women')"
 _NEXT_JOB = "SELECT id FROM jobs WHERE state = 'new' ORDER BY id LIMIT 1"
 _CLAIM = "UPDATE jobs SET state = 'taken', claim = %s WHERE state = 'new' AND id = ({}) RETURNING id"
 _SALE = "UPDATE shelves SET amount = amount - 1, sales = sales || ' ' || %s::text WHERE amount > 0 AND id = ({})"
