@@ -28,8 +28,8 @@ from tests.named_limits import limits
 pytest_plugins = ["tests.scheduling", "tests.skips"]
 
 # Use the same examples in every run, so that a failure means a change. --seed and HYPOTHESIS_PROFILE=default search for
-# new ones. There is no deadline, because tests never assert on time.
-settings.register_profile("seeded", derandomize=True, deadline=None)
+# new ones. Neither running nor generating an example has a deadline, because tests never assert on time.
+settings.register_profile("seeded", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("fresh", derandomize=False, deadline=None, database=None, suppress_health_check=HealthCheck)
 if "HYPOTHESIS_PROFILE" not in os.environ:
     settings.load_profile("seeded")

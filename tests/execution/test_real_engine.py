@@ -4,7 +4,6 @@ work.
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -46,6 +45,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import BIGINT, BOOLEAN
+from tests.execution.engine.rendering.test_cancellation import becomes_idle
 from tests.execution.fakes import TABLE, TABLE_UUID, Server, scan, servers, table_definition, wait_until
 
 ROWS = 20_000
@@ -200,13 +200,10 @@ def endless(join: str) -> Relation:
 
 
 async def assert_idle(made: list[Server]) -> None:
-    """Assert that no job or phase is left on any node and that the process uses less than half a processor."""
+    """Assert that no job or phase is left on any node and that the process stops computing."""
     await wait_until(lambda: not any(server.execution.local_view().operations() for server in made))
     await wait_until(lambda: not any(server.execution.local_view().jobs() for server in made))
-    await trio.sleep(0.1)
-    before = time.process_time()
-    await trio.sleep(0.2)
-    assert time.process_time() - before < 0.1
+    assert await becomes_idle()
 
 
 @pytest.mark.parametrize("join", list(ENDLESS_JOINS))

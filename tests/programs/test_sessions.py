@@ -1,5 +1,6 @@
 """Batches, roles, resets and failed blocks. The expected values are PostgreSQL's wherever it has the feature."""
 
+import contextlib
 import json
 import urllib.error
 import urllib.request
@@ -7,7 +8,7 @@ import urllib.request
 import pytest
 from psycopg import errors
 
-from harness.processes import Cluster
+from harness.processes import Cluster, polls
 from tests import effort
 from tests.processes.waiting import wait_for
 
@@ -156,10 +157,18 @@ def test_a_role_lifts_neither_a_denial_nor_a_ceiling(connect):
     admin.execute("CREATE USER temp WITH (max_statement_time = '300ms'); GRANT clerk, visitor TO temp")
     admin.execute("DENY DQL ON TABLE salaries TO temp")
     session = connect(user="temp")
+
+    def set_role(role):
+        """Repeat the statement if it meets the ceiling itself, as it can on a busy machine."""
+        for _ in polls(60):
+            with contextlib.suppress(errors.QueryCanceled):
+                return session.execute(f"SET ROLE {role}")
+        raise AssertionError("SET ROLE is always cancelled")
+
     for role in ("clerk", "app", "crate"):
         with pytest.raises(errors.InsufficientPrivilege):
-            session.execute(f"SET ROLE {role}")
-    session.execute("SET ROLE visitor")
+            set_role(role)
+    set_role("visitor")
     with pytest.raises(errors.QueryCanceled):
         session.execute("SELECT pg_sleep(60)")
 

@@ -443,12 +443,11 @@ def test_a_stream_carries_batches_in_order_and_ends() -> None:
 def test_a_sender_waits_for_a_slow_receiver() -> None:
     async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
         for sender, receiver in await _both_ways(a, b):
-            sent = 0
-            with trio.move_on_after(0.1):
-                while sent < 100:
-                    await sender.send(BATCH)
-                    sent += 1
-            assert sent == limits.STREAM_CREDITS
+            for _ in range(limits.STREAM_CREDITS):
+                await sender.send(BATCH)
+            with trio.move_on_after(0.1) as waiting:
+                await sender.send(BATCH)
+            assert waiting.cancelled_caught
             assert await receiver.receive() is not None
             await sender.send(BATCH)
             receiver.close()

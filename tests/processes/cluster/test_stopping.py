@@ -35,7 +35,9 @@ def test_running_statements_finish_and_idle_clients_are_notified(tmp_path: Path)
         while not node.sql("SELECT count(*) FROM sys.jobs WHERE stmt LIKE '%pg_sleep(1)%' AND stmt NOT LIKE '%jobs%'")[
             "rows"
         ][0][0]:
-            pass
+            if not client.is_alive():  # On a busy machine, the whole statement can fall between two looks.
+                assert answers.pop() == "done"
+                client = _asked(node, answers)
         assert node.process is not None
         node.process.send_signal(signal.SIGTERM)
         # libpq treats an error as a notice if it arrives together with the end of a reply.
@@ -46,26 +48,28 @@ def test_running_statements_finish_and_idle_clients_are_notified(tmp_path: Path)
             node.sql("SELECT 1")
         client.join()
         assert answers == ["done"]
-        assert node.process.wait(10) == 0
+        assert node.process.wait(60) == 0
 
 
 def test_a_second_signal_stops_the_node_immediately(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 1) as cluster:
-        (node,) = cluster.nodes
+    cluster = Cluster(tmp_path, 1)
+    (node,) = cluster.nodes
+    node.patcher = ("tests.processes.patient_node",)
+    with cluster:
         assert node.process is not None
         with psycopg.connect(f"host=127.0.0.1 port={node.psql_port} user=crate", autocommit=True) as busy:
 
             def sleep() -> None:
                 with pytest.raises(psycopg.Error):
-                    busy.execute("SELECT pg_sleep(60)")
+                    busy.execute("SELECT pg_sleep(600)")
 
             waiting = threading.Thread(target=sleep)
             waiting.start()
             while not node.sql(
-                "SELECT count(*) FROM sys.jobs WHERE stmt LIKE '%sleep(60)%' AND stmt NOT LIKE '%jobs%'"
+                "SELECT count(*) FROM sys.jobs WHERE stmt LIKE '%sleep(600)%' AND stmt NOT LIKE '%jobs%'"
             )["rows"][0][0]:
                 pass
             node.process.send_signal(signal.SIGTERM)
             node.process.send_signal(signal.SIGINT)
-            assert node.process.wait(4) == 0
+            assert node.process.wait(60) == 0
             waiting.join()

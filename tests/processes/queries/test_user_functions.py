@@ -75,8 +75,10 @@ def test_objects_and_arrays_work_as_arguments_and_results(node):
     ("source", "said"),
     [
         ("def bad(x): return bytearray(1 << 32)", "limit of .* bytes of memory"),
+        # Only both buffers together exceed the limit of 512 MiB. The small one comes first, because a buffer is filled
+        # with zeros, and filling hundreds of MiB can exceed the limit of time on a busy machine.
         (
-            "function bad(x) { const all = []; for (;;) all.push(new ArrayBuffer(1 << 27)) }",
+            "function bad(x) { return [new ArrayBuffer(16 << 20), new ArrayBuffer(504 << 20)].length }",
             "limit of .* bytes of memory",
         ),
         ("def bad(x):\n import os\n os._exit(1)", "crashed"),

@@ -21,6 +21,7 @@ from cratepy.errors import DocumentMissing, NotJoined
 from cratepy.execution.results import Result
 from cratepy.server.postgres.listener import PostgresServer
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT
+from harness.processes import polls
 from tests.named_limits import limits
 from tests.protocols.postgres.frames import EXECUTE, STARTUP, bind, frame
 from tests.server.fakes import DUPLICATE, Fakes, big_result, columns_of, know_blocking, serving
@@ -637,6 +638,7 @@ def test_an_insert_reply_waits_for_durability_and_later_messages_wait_for_that_r
         # Later messages arrive both in the insert's packet and in one that comes while it waits.
         wire.send(*item, *item, frame(b"Q", b"select 1 as a\0"))
         wire.send(*item)
+        assert any(fakes.disk for _ in polls(30))
         wire.socket.settimeout(0.2)
         with pytest.raises(TimeoutError):
             wire.socket.recv(1)

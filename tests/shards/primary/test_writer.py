@@ -114,6 +114,7 @@ def test_a_flood_of_writes_waits_and_then_is_refused_while_the_disk_is_slow(
             # The buffer is checked once per 64 small writes or 4 MiB, and some writes had already passed the check.
             assert highest < BOUND + 4 * limits.MIB + 64 * len(TEXT)
             disk.is_fast.set()
+            monkeypatch.setattr(limits, "WRITE_BUFFER_WAIT_S", 60)
             await write(50)
             assert len(acknowledged) == len(acknowledged | {50_000 + i for i in range(30)})
             found = await trio.to_thread.run_sync(cluster.rows, ("c1",))

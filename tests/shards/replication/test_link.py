@@ -78,8 +78,7 @@ def test_recovery_is_retried_when_a_node_dies_during_the_file_transfer(tmp_path:
         shard.write(insert({f"r{n}": (n, "x" * 50) for n in range(300)}))
         shard.flush()
         link = _link(ReplicationGroup(shard, 1, confirmed=-1, on_wanted=lambda: None))
-        with trio.move_on_after(0.3):
-            await link.run(make_supervisor())
+        await _run_first_attempt(link, make_supervisor())
         assert link.problem == str(PeerUnavailable("n2", sent=True))
 
     trio.run(main)
@@ -93,17 +92,16 @@ def test_closing_a_demoted_primary_ends_only_the_current_attempt(tmp_path: Path)
         link = _link(ReplicationGroup(shard, 1, confirmed=-1, on_wanted=lambda: None))
         shard.replication.demote()
         shard.close()
-        with trio.move_on_after(0.3):
-            await link.run(make_supervisor())
+        await _run_first_attempt(link, make_supervisor())
         assert "is no longer the primary" in link.problem
 
     trio.run(main)
 
 
-async def _run_first_attempt(link: ReplicaLink) -> None:
+async def _run_first_attempt(link: ReplicaLink, tasks: TaskSupervisor | None = None) -> None:
     before = link.problem
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(link.run, make_supervisor(TaskSupervisor))
+        nursery.start_soon(link.run, tasks or make_supervisor(TaskSupervisor))
         while link.problem == before:  # noqa: ASYNC110
             await trio.sleep(0.01)
         link.scope.cancel()

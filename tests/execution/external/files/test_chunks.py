@@ -62,7 +62,7 @@ def changed(data: bytes, changes: list[tuple[int, bytes | int]]) -> bytes:
 @settings(
     max_examples=effort.choose(short=15, long=40),
     deadline=None,
-    suppress_health_check=[HealthCheck.function_scoped_fixture],
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(times=st.sampled_from([1, 3]), changes=CHANGES, chunk_bytes=st.sampled_from([1, 7, 50, 200]))
 def test_chunks_of_any_size_give_the_same_rows(

@@ -1,0 +1,11 @@
+"""Starts a node whose stop waits for running statements without a limit. Use it as the node's ``patcher``."""
+
+import math
+import sys
+
+from cratepy.server.cli import main
+from tests.named_limits import limits
+
+if __name__ == "__main__":
+    limits.STOP_STATEMENTS_S = math.inf
+    sys.exit(main(sys.argv[sys.argv.index("cratepy") + 1 :]))
