@@ -1,6 +1,7 @@
 """The steps that change a cluster while its clients keep working."""
 
 import contextlib
+import re
 import socket
 import ssl
 import struct
@@ -55,16 +56,16 @@ def run_large_join(site):
 
 @follows("operations/reindexing.md")
 def rebuild_text_indexes(site):
-    """Run the statement that the check names, and also rebuild a table of logs while its partitions come and go."""
+    """Run all statements that the check names, also those for logs, whose partitions come and go meanwhile."""
     query = "SELECT description FROM sys.checks WHERE id = 128 AND NOT passed"
     failed = str(site.sql(query))
     if "REINDEX TABLE app.jobs" not in failed:
         site.journal.add(f"Check 128 does not name app.jobs: {failed}")
     if site.sql(warehouse.NEW_SEARCH) != [[0]]:
         site.journal.add("The index of app.jobs has changed its words before it was rebuilt.")
-    site.sql("REINDEX TABLE app.jobs")
-    if site.senders is not None:
-        site.sql("REINDEX TABLE shipped.logs")
+    for statement in re.findall(r"REINDEX TABLE \w+\.\w+", failed):
+        site.journal.say(f"  {statement}")
+        site.sql(statement)
     if failed := site.sql(query):
         site.journal.add(f"Check 128 still fails: {failed}")
 
