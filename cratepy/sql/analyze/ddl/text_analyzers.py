@@ -129,7 +129,8 @@ def _resolve_component(context: Context, category: str, written: statement_tree.
     kind = settings.pop("type", None)
     if kind is not None and kind not in _KINDS[category]:
         raise SQLParseError(f"Non-existing built-in {category} type '{kind}'")
-    if kind is None and (kind := written.name) not in _KINDS[category]:
+    kind = kind or written.name
+    if kind not in _KINDS[category]:
         raise SQLParseError(f"Non-existing {category} '{kind}'")
     context.notices += describe_ignored_settings(category, kind, settings)
     return kind, tuple(settings.items())
