@@ -18,7 +18,10 @@ from cratepy.errors import AnalyzerUnknown, BadRequest
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS
 from cratepy.functions.analysis.index_analyzers import get_analyzer
 from tests import effort
-from tests.simulation.nodes.scripts import LocalNode, run_local_script
+from tests.simulation.cold.archive import CREATE_REPOSITORY, Archive
+from tests.simulation.nodes.scenarios import run_scenario
+from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
+from tests.simulation.nodes.world import World
 from tests.simulation.test_fresh_reads import open_session, run
 from tests.simulation.test_reindexing import create_old
 
@@ -129,6 +132,25 @@ def test_search_ranks_words_that_the_first_version_lacks(tmp_path: Path) -> None
         assert await node.sql("SELECT id FROM t WHERE search(body, 'புத்தகம்') ORDER BY _score DESC, id") == [(2,), (1,)]
 
     run_local_script(script, tmp_path)
+
+
+def test_search_finds_the_rows_of_both_versions_in_one_table() -> None:
+    async def script(world: World) -> None:
+        cluster = Archive(world)
+        columns = f"day INT, body {_INDEX.format('logs')}"
+        await create_old(cluster.node, f"CREATE TABLE t ({columns}) CLUSTERED INTO 1 SHARDS PARTITIONED BY (day)")
+        await cluster.sql(
+            CREATE_REPOSITORY, "INSERT INTO t SELECT unnest([1, 2]), unnest FROM unnest(['மேசை οδος', 'x'])"
+        )
+        await cluster.move(1)  # A cold partition keeps its version.
+        await cluster.sql("REINDEX TABLE t", "REFRESH TABLE t")
+        for word in ("மேசை", "οδος"):
+            assert await fetch(cluster.node, f"SELECT day FROM t WHERE search(body, '{word}') ORDER BY 1") == [
+                (1,),
+                (2,),
+            ]
+
+    run_scenario(script, nodes=1)
 
 
 def test_only_an_old_index_without_a_stemmer_gets_a_notice(tmp_path: Path) -> None:

@@ -73,7 +73,9 @@ LOWER_CASES: Final[Mapping[str, Callable[[str], str]]] = {
 #: The filters whose names end in ``_normalization``.
 NORMALIZATIONS: Final[Mapping[str, Callable[[str], str]]] = {
     # The forms of alef, yeh without dots, and teh marbuta.
-    "arabic": Rewriting(old="\u0622\u0623\u0625\u0649\u0629", new="\u0627\u0627\u0627\u064a\u0647", removed=_ARABIC_MARKS),
+    "arabic": Rewriting(
+        old="\u0622\u0623\u0625\u0649\u0629", new="\u0627\u0627\u0627\u064a\u0647", removed=_ARABIC_MARKS
+    ),
     # Letters that sound alike are united. After a virama (U+09CD), ya and ba only color or double the consonant.
     "bengali": Rewriting(
         ("\u0981", ""),
@@ -99,7 +101,8 @@ NORMALIZATIONS: Final[Mapping[str, Callable[[str], str]]] = {
     "indic": _normalize_indic,
     # The Persian forms of yeh, kaf and heh become the Arabic ones, since keyboards have either.
     "persian": Rewriting(
-        old="\u06cc\u06d2\u06d3\u06a9\u06c0\u06c1\u06c2", new="\u064a\u064a\u064a\u0643\u0647\u0647\u0647", removed="\u0654"
+        old="\u06cc\u06d2\u06d3\u06a9\u06c0\u06c1\u06c2", new="\u064a\u064a\u064a\u0643\u0647\u0647\u0647",
+        removed="\u0654",
     ),
     "romanian": Rewriting(old="şţŞŢ", new="șțȘȚ"),
     "scandinavian": Rewriting(
