@@ -36,18 +36,18 @@ _MARKS: Final = f"[{EXTENDERS}]*+"
 _LETTER_RUN: Final = f"[{LETTERS}][{LETTERS}{EXTENDERS}]*+"
 _DIGIT_RUN: Final = f"[{DIGITS}][{DIGITS}{EXTENDERS}]*+"
 _AFTER_HEBREW: Final = f"(?<={HEBREW}[{EXTENDERS}]*.)"
-_INNER_MARK: Final = f'(?:[{MID_LETTER}{MID_BOTH}]{_MARKS}|"{_AFTER_HEBREW}(?={HEBREW}))'
+_INNER_MARK: Final = f'(?>[{MID_LETTER}{MID_BOTH}]{_MARKS}|"{_AFTER_HEBREW}(?={HEBREW}))'
 _CONNECTOR_RUN: Final = f"[{CONNECTORS}][{CONNECTORS}{EXTENDERS}]*+"
 _UNSPACED_WORD: Final = (
-    f"(?![{EXTENDERS}])(?:[{SOUTH_EAST}][{SOUTH_EAST}{EXTENDERS}]*+|[{IDEOGRAPHS}]{_MARKS})"
+    f"(?![{EXTENDERS}])(?>[{SOUTH_EAST}][{SOUTH_EAST}{EXTENDERS}]*+|[{IDEOGRAPHS}]{_MARKS})"
     f"|[{KATAKANA}][{KATAKANA}{EXTENDERS}]*+"
     r"|\p{WB=RI}{1,2}"
-    rf"|\p{{ExtPict}}{_MARKS}(?:(?<=\u200d)\p{{ExtPict}}{_MARKS})*+"
+    rf"|\p{{ExtPict}}{_MARKS}(?>(?<=\u200d)\p{{ExtPict}}{_MARKS})*+"
 )
 #: A word of ``standard``. Connectors without a word are skipped at once, since trying each would take quadratic time.
 STANDARD_WORD: Final = (
-    f"(?:(?:{_CONNECTOR_RUN})?+(?:{_LETTER_RUN}(?:{_INNER_MARK}{_LETTER_RUN})*+"
-    f"|{_DIGIT_RUN}(?:[{MID_NUMBER}{MID_BOTH}]{_MARKS}{_DIGIT_RUN})*+))++(?:{_CONNECTOR_RUN})?+"
+    f"(?>(?>{_CONNECTOR_RUN})?+(?>{_LETTER_RUN}(?>{_INNER_MARK}{_LETTER_RUN})*+"
+    f"|{_DIGIT_RUN}(?>[{MID_NUMBER}{MID_BOTH}]{_MARKS}{_DIGIT_RUN})*+))++(?>{_CONNECTOR_RUN})?+"
     f"|{_UNSPACED_WORD}|{_CONNECTOR_RUN}(*SKIP)(*FAIL)"
 )
 #: A word of ``logs``, which has no punctuation.

@@ -10,10 +10,11 @@ import functools
 import re
 import unicodedata
 from collections.abc import Callable, Iterable
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal
 
 import regex
 
+from cratepy.support.records import dataclass
 from cratepy.types.normal_forms import normalize
 
 #: Invisible characters that do not end a word: soft hyphens, joiners, marks of direction and variation selectors.
@@ -34,7 +35,8 @@ _JOINED_LETTERS: Final = {
 }
 
 
-class Spelling(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Spelling:
     """The differences that an analyzer ignores. Calling it rewrites a text, always into Unicode's normal form C."""
 
     #: ``dotted`` turns ``İ`` into ``I``, whose lower case has no extra dot. ``all`` also unites the small letters that
@@ -53,7 +55,7 @@ class Spelling(NamedTuple):
 
 STANDARD_SPELLING: Final = Spelling("all", ignores_typography=True)
 #: The spelling of the ``logs`` analyzer, and of ``search`` without an index.
-LOGS_SPELLING: Final = STANDARD_SPELLING._replace(keeps_ascii_words=True)
+LOGS_SPELLING: Final = Spelling("all", ignores_typography=True, keeps_ascii_words=True)
 
 
 def add_spellings(words: Iterable[str]) -> set[str]:
@@ -75,7 +77,7 @@ def _compile(spelling: Spelling) -> Callable[[str], str]:
     last_characters = "".join(old[-1] for old in table)
     find_unusual = re.compile(f"[{last_characters}{_INVISIBLE * spelling.ignores_typography}]").findall
     # A joiner before a picture makes one emoji of two.
-    invisible = rf"(?:(?!\u200d\p{{ExtPict}})[{_INVISIBLE}])++"
+    invisible = rf"(?>(?!\u200d\p{{ExtPict}})[{_INVISIBLE}])++"
     kept = f"(?<=[A-Za-z0-9]){invisible}(?=[A-Za-z0-9])(*SKIP)(*FAIL)|" * spelling.keeps_ascii_words
     replace_invisible = regex.compile(f"{kept}{invisible}").sub
 

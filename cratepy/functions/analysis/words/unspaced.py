@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from cratepy.functions.analysis.words.boundaries import KATAKANA, SOUTH_EAST, compile_once
+from cratepy.support.records import dataclass
 
 #: The scripts of which ``cjk_bigram`` makes pairs, by their names in its setting ``ignored_scripts``.
 PAIRED_SCRIPTS: Final = {"han": r"\p{Han}", "hiragana": r"\p{Hiragana}", "katakana": KATAKANA, "hangul": r"\p{Hangul}"}
@@ -24,7 +25,8 @@ def separate_by_dictionary(text: str) -> str:
     return runs.sub(lambda run: " ".join(WordBreaker(run[0], "th")) + " ", text, concurrent=False)
 
 
-class PairTokenizer(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class PairTokenizer:
     """Makes overlapping pairs of Chinese, Japanese and Korean characters: ``東京都`` becomes ``東京`` and ``京都``.
 
     This does the work of the filter ``cjk_bigram``, because only a tokenizer sees which characters are adjacent.
