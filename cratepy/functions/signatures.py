@@ -138,6 +138,8 @@ class Declaration:
     #: One call may take over a millisecond, so it is not constant-folded. Unlike compilation, execution can be
     #: cancelled.
     is_costly: bool = False
+    #: The kernel reads each distinct value once and copies none, so large values that repeat need not be sliced.
+    shares_values: bool = False
     #: A package that the implementation imports on first use. The event loop never waits for that import.
     library: str | None = None
 

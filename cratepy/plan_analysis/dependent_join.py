@@ -35,6 +35,7 @@ from cratepy.functions.table_functions import POSITION, ordinality_of
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
+    Cast,
     Column,
     Expression,
     Literal,
@@ -87,7 +88,7 @@ from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.row_order import ARRIVAL
 from cratepy.plan_analysis.subquery_effects import split_outer_equality
 from cratepy.support.records import dataclass
-from cratepy.types.data_types import BIGINT, BOOLEAN, FLOAT_KINDS, TEXT, DataType, Field, TypeKind
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, FLOAT_KINDS, OBJECT, TEXT, DataType, Field, TypeKind
 
 #: The kinds of values that the engine cannot compare itself.
 _JOINED_BY_TEXT: Final = frozenset({TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.JSON})
@@ -510,8 +511,8 @@ def sign_items(columns: Sequence[OutputColumn], ids: Iterator[int]) -> tuple[Ite
     """Return additional outer values that tell the forms of equal values of the outer columns apart.
 
     A subquery can distinguish -0.0 from 0.0, and ``24 hours`` from ``1 day``, although they are equal. The domain must
-    therefore have a row for each form. The text of an array or a document also lets the results be joined back by
-    hashing, instead of comparing all pairs of rows.
+    therefore have a row for each form. The text of an array, a document or a place also lets the results be joined
+    back by hashing, instead of comparing all pairs of rows.
     """
     # 1 / x is minus infinity for -0.0, and infinity for 0.0.
     forms = [reciprocal(reference(column)) for column in columns if column.type.kind in FLOAT_KINDS]
@@ -520,6 +521,11 @@ def sign_items(columns: Sequence[OutputColumn], ids: Iterator[int]) -> tuple[Ite
         for column in columns
         if has_visible_forms(column.type) or column.type.kind in _JOINED_BY_TEXT
     ]
+    for value in map(reference, columns):
+        if value.type.kind == TypeKind.GEO_POINT:
+            forms += [exact_text(Call(axis, (value,), DOUBLE)) for axis in ("longitude", "latitude")]
+        elif value.type.kind == TypeKind.GEO_SHAPE:
+            forms.append(exact_text(Cast(value, OBJECT)))
     return tuple(Item(next(ids), "sign", form) for form in forms)
 
 

@@ -49,6 +49,11 @@ class JoinedPlaces(msgspec.Struct, frozen=True):
     left_side: int
     radius_side: int
 
+    @property
+    def has_shapes(self) -> bool:
+        """True unless this is a radius. The search then tests the pairs, so that no outline is repeated for each."""
+        return self.test.radius is None
+
 
 def find_joined_places(condition: Expression, left: Set[int]) -> JoinedPlaces | None:
     """Return the condition as a test between the sides of a join. ``left`` has the ids of the left side's columns."""

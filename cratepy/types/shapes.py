@@ -11,6 +11,7 @@ texts than this one.
 
 from __future__ import annotations
 
+import itertools
 import math
 import re
 from collections.abc import Iterator
@@ -32,7 +33,7 @@ _TYPES: Final = {
 _DEPTHS: Final[dict[str, int]] = dict(_TYPES.values())
 _RING_POINTS_MIN: Final = 4
 _POSITION_NUMBERS_MAX: Final = 4
-_TOKEN: Final = re.compile(r"\s*([A-Za-z]+|[(),]|[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)")
+_TOKEN: Final = re.compile(r"[A-Za-z]+|[(),]|[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?")
 
 
 def parse_wkt(text: str) -> dict[str, Any]:
@@ -76,7 +77,7 @@ def _check_coordinates(shape: dict[str, Any], name: str) -> dict[str, Any]:
     for ring in (ring for polygon in polygons for ring in polygon):
         if len(ring) < _RING_POINTS_MIN or ring[0][:2] != ring[-1][:2]:
             raise Unparsable("a ring must be closed")
-    for point in _flatten_points(shape["coordinates"]):
+    for point in _flatten_points(shape["coordinates"], _DEPTHS[name]):
         if not -180 <= point[0] <= 180 or not -90 <= point[1] <= 90:
             raise Unparsable("a point must be on the earth")
         if len(point) > 2 and not all(map(math.isfinite, point)):
@@ -84,17 +85,23 @@ def _check_coordinates(shape: dict[str, Any], name: str) -> dict[str, Any]:
     return shape
 
 
-def _flatten_points(coordinates: Any) -> list[list[float]]:
-    """Return all points of arbitrarily nested GeoJSON coordinates as one list."""
-    if coordinates and isinstance(coordinates[0], float):
+def _flatten_points(coordinates: Any, depth: int) -> list[list[float]]:
+    """Return all points of GeoJSON coordinates that are nested ``depth`` lists deep as one list."""
+    if not depth:
         return [coordinates]
-    return [point for part in coordinates for point in _flatten_points(part)]
+    points: list[Any] = coordinates
+    for _ in range(depth - 1):
+        points = [point for part in points for point in part]
+    return points
 
 
 def _to_float_coordinates(value: Any, depth: int) -> Any:
     """Convert positions nested ``depth`` lists deep to floats. Raise Unparsable for any other structure."""
     if not isinstance(value, list):
         raise Unparsable(str(value))
+    if depth == 1 and set(map(type, value)) == {list} and set(map(len, value)) == {2}:
+        if set(map(type, itertools.chain.from_iterable(value))) == {float}:
+            return value  # Most paths need no conversion.
     if depth:
         return [_to_float_coordinates(item, depth - 1) for item in value]
     if not 2 <= len(value) <= _POSITION_NUMBERS_MAX:
@@ -106,14 +113,9 @@ def _to_float_coordinates(value: Any, depth: int) -> Any:
 
 
 def _tokenize(text: str) -> list[str]:
-    tokens, position = [], 0
-    stripped = text.rstrip()
-    while position < len(stripped):
-        match = _TOKEN.match(stripped, position)
-        if match is None:
-            raise Unparsable(text)
-        tokens.append(match[1])
-        position = match.end()
+    tokens: list[str] = _TOKEN.findall(text)
+    if "".join(tokens) != "".join(text.split()):
+        raise Unparsable(text)  # The search has skipped something other than white space.
     return tokens
 
 

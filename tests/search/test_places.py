@@ -17,6 +17,7 @@ import numpy as np
 import pytest
 import shapely
 
+from cratepy.functions.scalar.geo import shape_kernels
 from tests import effort
 from tests.execution.scan.test_series_filters import Run, connect
 from tests.named_limits import limits
@@ -186,6 +187,10 @@ def test_joins_find_the_pairs_of_the_model(region: str, seed: int, tmp_path: Pat
             a is not b and measure(a.point, b.point) < radius
         ),
         "b.reach >= distance(b.p, a.p)": lambda a, b: measure(a.point, b.point) <= (b.reach or -1),
+        # The point cannot be computed for the rows that the first term excludes.
+        "a.kind * b.kind <> 0 AND within(CASE WHEN 2 / a.kind > 0 THEN a.p END, b.g)": (
+            lambda a, b: a.id * b.id % 3 and shapely.intersects(a.point, b.shape)
+        ),
         # The radius cannot be computed for the rows that the first term excludes.
         "a.kind * b.kind <> 0 AND distance(a.p, b.p) < b.reach * (2 / b.kind)": (
             lambda a, b: a.id * b.id % 3 and measure(a.point, b.point) < (b.reach or -1) * (2 // (b.id % 3))
@@ -205,13 +210,33 @@ def test_joins_find_the_pairs_of_the_model(region: str, seed: int, tmp_path: Pat
                 "SELECT a.id, count(b.id) FROM t a LEFT JOIN t b ON {} GROUP BY 1 ORDER BY 1": [
                     (a, len(ids)) for a, ids in partners
                 ],
+                "SELECT id, (SELECT max(b.id) FROM t b WHERE {}) FROM t a ORDER BY 1": [
+                    (a, max(ids, default=None)) for a, ids in partners
+                ],
                 "SELECT id FROM t a WHERE NOT EXISTS (SELECT 1 FROM t b WHERE {}) ORDER BY 1": [
                     (a,) for a, ids in partners if not ids
                 ],
             }
-            for query in generator.chance.sample(list(queries), effort.choose(short=1, long=4)):
+            for query in generator.chance.sample(list(queries), effort.choose(short=1, long=5)):
                 await compare(run, sql := query.format(condition), queries[query], "range_joins")
             assert "range_joins: taken" in (await run(f"EXPLAIN ANALYZE {sql}"))[-1][0], sql
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_join_does_not_repeat_an_outline_for_each_pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With the outline of a large country, that would be gigabytes. Only the engine's kernels use the patched name."""
+    monkeypatch.setattr(shape_kernels, "read_places", lambda _: pytest.fail("the engine has tested the pairs"))
+
+    async def script(node: LocalNode) -> None:
+        run = connect(node)
+        await run("CREATE TABLE z AS SELECT 1 AS n, 'POLYGON ((0 0, 9 0, 0 9, 0 0))'::geo_shape AS g")
+        await run("CREATE TABLE t AS SELECT m, [m % 10, 5]::geo_point AS p FROM generate_series(1, 2000) AS g (m)")
+        await run("REFRESH TABLE z, t")
+        for kind in ("INNER", "LEFT"):
+            assert await run(f"SELECT count(m + n) FROM t {kind} JOIN z ON within(p, g)") == [(1_000,)]
+        for point in ("POINT Z (1 1 5)", "POINT (1 1 5)"):
+            assert await run(f"SELECT n FROM z WHERE within('{point}', g)") == [(1,)]
 
     run_local_script(script, tmp_path)
 

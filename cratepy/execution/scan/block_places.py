@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 import numpy as np
+import pyarrow as pa
 
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.programs import ScanProgram
@@ -21,6 +22,7 @@ from cratepy.model.plan.walk import subexpressions
 from cratepy.plan_analysis.place_tests import Place
 from cratepy.resources.work_budget import leave_event_loop, spend_work
 from cratepy.runtime.abandonment import end_if_abandoned
+from cratepy.storage.chunks.column_cache import take_rows
 
 #: Rough times in nanoseconds: for searching any block, and for each point that is picked from it and tested.
 _BLOCK_NS, _POINT_NS = 40_000, 100
@@ -82,7 +84,7 @@ def find_shapes(rows: BlockRows, source: str, box: Boxes, *, is_split: bool) -> 
     if (missing := _keep_stored(rows, is_missing.copy().nonzero()[0])) is not None:
         assert missing.positions is not None
         found = []
-        for text in missing.column(source):
+        for text in read_shapes(missing, source):
             end_if_abandoned()
             found.append(
                 bound_shape(msgspec.json.decode(text.as_py()), is_split=is_split) if text.is_valid else NOWHERE
@@ -91,6 +93,12 @@ def find_shapes(rows: BlockRows, source: str, box: Boxes, *, is_split: bool) -> 
         boxes[:, stored] = np.array(found).T
         is_missing[stored] = False
     return _keep_stored(rows, overlap(boxes, np.array(box, np.float32)).nonzero()[0])
+
+
+def read_shapes(rows: BlockRows, source: str) -> pa.Array:
+    """Return the texts of some rows' shapes. ``BlockRows.column`` would parse a few of them and print them again."""
+    assert rows.positions is not None
+    return take_rows(rows.block.with_deleted.column(source), rows.block.stored_positions(rows.positions))
 
 
 def _load_points(rows: BlockRows, source: str) -> _Points:

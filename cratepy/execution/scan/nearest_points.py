@@ -51,7 +51,7 @@ class _Order(msgspec.Struct, frozen=True):
 def keep_nearest_points(scan: BlockScan, blocks: Sequence[BlockRows]) -> Sequence[BlockRows]:
     """Return those of the rows that the indexes have left which may be among the first."""
     order = scan.program.analyze(_find_order)
-    if order is None or not blocks:
+    if order is None or not blocks or scan.program.plan.matches:
         return blocks
     return run_path(AccessPath.BOUNDING_BOXES, scan.context, _search, scan, blocks, order) or blocks
 

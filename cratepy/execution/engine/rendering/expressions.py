@@ -883,6 +883,8 @@ def render_kernel_call(
 
     is_changing = declaration.volatility is Volatility.VOLATILE
     is_light = fast is not None and not declaration.is_costly
+    if declaration.shares_values:
+        ctx.batch_rows_max = min(ctx.batch_rows_max, BATCH_ROWS)
     inputs = arrow_types([kind for at, kind in enumerate(types) if at not in (constants or ())]) or [pa.float64()]
     kernel_name = ctx.add_kernel(
         (name, types, result, repr(constants)),
@@ -891,6 +893,7 @@ def render_kernel_call(
         arrow_type(result),
         is_volatile=is_changing,
         is_light=is_light,
+        checks_sizes=declaration.shares_values,
     )
     return f"{kernel_name}({', '.join(arguments) if types else _ROW_COUNTER})"
 

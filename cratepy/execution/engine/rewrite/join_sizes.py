@@ -35,14 +35,17 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import column_ids, output_ids
 from cratepy.plan_analysis.can_raise import strip_widening
 from cratepy.plan_analysis.join_bounds import JoinTerms, is_searchable
+from cratepy.plan_analysis.place_tests import JoinedPlaces
 from cratepy.types.value_sizes import has_variable_size
 
 #: The engine tests this many pairs in the time that it takes to plan a search.
 SEARCHED_PAIRS_MIN: Final = 1_000_000
 #: It tests this many pairs in the time that it takes to index one row or to search for one.
 _PAIRS_PER_ROW_MIN: Final = 32
-#: A test of two points or shapes takes at least as long as this many comparisons.
-_PLACE_TEST_COST: Final = 16
+#: A distance takes at least as long as this many comparisons.
+_DISTANCE_COST: Final = 16
+#: The engine would repeat an outline for each pair, so a search pays even for a single shape.
+_SHAPE_PAIRS_MIN: Final = 1_000
 #: Keys are frequent if two random rows have the same one with at least this chance.
 _FREQUENT_SHARE_MIN: Final = 0.02
 #: Values are few if each has at least this many rows of a sample, on average.
@@ -60,15 +63,17 @@ class JoinSizes:
     def __init__(self, inputs: Sequence[EngineInput], memory_bytes: int, status: FragmentStatus) -> None:
         self._inputs, self._memory_bytes, self._status = inputs, memory_bytes, status
 
-    def has_many_pairs(self, join: Join, keys: Sequence[Call], *, has_places: bool = False) -> bool:
+    def has_many_pairs(self, join: Join, keys: Sequence[Call], places: JoinedPlaces | None) -> bool:
         """Return True unless testing all pairs with equal keys is likely to be cheaper than a search.
 
         Filters are assumed to keep all rows, because a needless search costs little and a missing one much.
         """
         left, right = self.count_rows(join.left), self.count_rows(join.right)
         enough = max(SEARCHED_PAIRS_MIN, _PAIRS_PER_ROW_MIN * (left + right))
-        if has_places:
-            enough /= _PLACE_TEST_COST
+        if places is not None:
+            if places.has_shapes:
+                return left * right >= _SHAPE_PAIRS_MIN
+            enough /= _DISTANCE_COST
         if left * right < enough or not keys:
             return left * right >= enough
         left *= self._count_peers(join.left, [key.arguments[0] for key in keys])

@@ -223,7 +223,7 @@ class _Rewriter:
         terms = classify_terms(join.condition, output_ids(join.left))
         if not (terms.bounds or terms.places) or not may_try(AccessPath.RANGE_JOINS, self._context):
             return False
-        if not pays(self._context, self._sizes.has_many_pairs(join, terms.keys, has_places=terms.places is not None)):
+        if not pays(self._context, self._sizes.has_many_pairs(join, terms.keys, terms.places)):
             note_path(AccessPath.RANGE_JOINS, self._context, "the rows have few pairs")
             return False
         return True

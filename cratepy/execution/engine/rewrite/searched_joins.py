@@ -106,6 +106,8 @@ class SearchedJoin:
         rows: Relation = self._build_search(Search(order=order, limit=limit))
         # A test that can fail keeps the bounds as its guard, or the engine would move it below the search.
         repeats_bounds = order or not self._has_exact_runs() or any(map(may_fail, self.terms.residual))
+        if self._has_shapes and limit is None:
+            repeats_bounds = any(may_fail(term) and not is_mixed(term, self._left_ids) for term in self.terms.residual)
         tests = _safe_first(self.terms.pair_tests if repeats_bounds else self.terms.residual)
         if limit == 1:
             if kind != "left":
@@ -132,6 +134,10 @@ class SearchedJoin:
         has_pairs = Call("op_>", (item_reference(pairs), Literal(0, BIGINT)), BOOLEAN)
         return Project(Filter(rows, has_pairs), (*identity_items(output_columns(self.join.left)), *shown))
 
+    @property
+    def _has_shapes(self) -> bool:
+        return self.terms.places is not None and self.terms.places.has_shapes
+
     def _has_exact_runs(self) -> bool:
         """Return True if every candidate is within the bounds, whatever the rows are."""
         if self.terms.places is not None:
@@ -156,13 +162,14 @@ class SearchedJoin:
         """Return the join for a search that says what is wanted, but still lacks the join's condition."""
         join, terms = self.join, self.terms
         finds_matches = join.kind != "inner" or wanted.limit is not None or bool(wanted.aggregates)
+        repeatable = [test for test in terms.pair_tests if not is_volatile(test)]
         search = replace(
             wanted,
             bounds=tuple(map(self._prepare_bound, terms.bounds)),
             places=terms.places,
             guard=self._precompute(conjunction(terms.left_filters)),
             residual=self._precompute(_in_turn(_safe_first(terms.residual))) if finds_matches else TRUE,
-            written=_in_turn(_safe_first(terms.pair_tests)) if finds_matches else TRUE,
+            written=_in_turn(_safe_first(repeatable)) if finds_matches or self._has_shapes else TRUE,
             keeps_unmatched=join.kind == "left",
         )
         keys = []

@@ -15,6 +15,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import CrateError
+from cratepy.execution.engine.batch_sizes import check_batch
 from cratepy.execution.engine.partitioning import take
 from cratepy.execution.engine.search.order_codes import OrderCodes
 from cratepy.execution.engine.search.run_aggregates import RunAggregate
@@ -103,6 +104,8 @@ class JoinIndex:
     def find_candidates(self, groups: pa.Array, columns: Columns) -> Runs:
         """Return runs that include the wanted matches of the left rows."""
         probe, limit = self._probe(groups, columns), self._search.limit
+        if limit is None and self._search.places is not None and self._search.places.has_shapes:
+            return self._collect_matches(probe, len(groups))
         runs = probe.runs if limit is None else self._cut_runs(probe, limit)
         if not self._search.keeps_unmatched:
             return runs
@@ -197,6 +200,15 @@ class JoinIndex:
             yield runs
         if self._search.keeps_unmatched:
             yield self._pair_with_nulls(is_matched)
+
+    def _collect_matches(self, probe: _Probe, count: int) -> Runs:
+        """Return exactly the pairs of the join. Raise BatchTooLarge if they need a shorter batch."""
+        chunks, size = [probe.runs.select(np.arange(0))], 0
+        for runs in self._list_matches(probe, count):
+            chunks.append(runs)
+            check_batch(size := size + sum(part.nbytes for part in runs))
+        runs = Runs(*map(np.concatenate, zip(*chunks, strict=True)))
+        return runs.select(runs.rows.argsort(kind="stable"))
 
     def _test_pairs(self, probe: _Probe, runs: Runs) -> Iterator[tuple[np.ndarray, np.ndarray]]:
         """Yield the index of the run and the position of each match, in chunks."""

@@ -15,7 +15,14 @@ import numpy as np
 
 from cratepy import limits
 from cratepy.errors import CrateError, SQLParseError
-from cratepy.execution.scan.block_places import find_points, find_shapes, find_stored_place, is_constant, read_points
+from cratepy.execution.scan.block_places import (
+    find_points,
+    find_shapes,
+    find_stored_place,
+    is_constant,
+    read_points,
+    read_shapes,
+)
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.indexes.interface import Blocks, ScanRequest, Selection
 from cratepy.execution.scan.programs import ScanProgram
@@ -90,7 +97,9 @@ def _decide(request: ScanRequest, given: Blocks, bits: Sequence[int], piece_rows
         return Declined("the statement calls a user-defined function")
     if (searches := request.remember(_prepare_searches)) is None:
         return Declined("a constant cannot be computed")
-    limit = None if request.text_matches else request.find_limit(given.decided | sum(bits))
+    limit = (
+        None if request.program.plan.matches or request.text_matches else request.find_limit(given.decided | sum(bits))
+    )
     wanted = math.inf if limit is None else limit
     kept = []
     for part in given.parts:
@@ -169,7 +178,7 @@ def _search_shapes(column: _ColumnTest, shape: Shape, rows: BlockRows) -> BlockR
     is_split = column.test.places[column.side].is_split
     if (near := find_shapes(rows, column.source, shape.box, is_split=is_split)) is None:
         return None
-    texts, masks = near.column(column.source), []
+    texts, masks = read_shapes(near, column.source), []
     for start in range(0, len(texts), TESTED_SHAPES_MAX):
         piece = texts.slice(start, TESTED_SHAPES_MAX)
         places = read_places(piece, is_split=is_split), repeat_shape(shape, len(piece))

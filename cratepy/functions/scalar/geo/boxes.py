@@ -46,7 +46,7 @@ def bound_circles(centres: Any, metres: Any) -> np.ndarray:
     """Return the boxes of all points within some metres of the centres. As in SQL, NaN is the largest radius."""
     x, y = centres
     angle = np.maximum(np.fmin((metres + _MARGIN_M) / EARTH_RADIUS_M, math.pi), 0)
-    height = np.degrees(angle)
+    height = np.where(abs(y) > 90, math.inf, np.degrees(angle))  # A parameter of the type point can be anywhere.
     with np.errstate(invalid="ignore"):
         # The meridians that touch a circle do so nearer to the pole than its centre is.
         width = np.degrees(np.arcsin(np.sin(angle) / np.cos(np.radians(y))))

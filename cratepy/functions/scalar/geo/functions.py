@@ -79,6 +79,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("geo_shape,geo_shape -> boolean", "geo_point,geo_shape -> boolean"),
         row_of=_within_row,
         arrow=_for_all_types(relation_kernel, "within"),
+        shares_values=True,
         is_costly=True,
         library="shapely",
     ),
@@ -87,6 +88,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("geo_shape,geo_shape -> boolean"),
         row_of=_intersects_row,
         arrow=_for_all_types(relation_kernel, "intersects"),
+        shares_values=True,
         is_costly=True,
         library="shapely",
     ),
@@ -96,7 +98,13 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=area,
         arrow=_for_all_types(area_kernel),
     ),
-    Declaration(name=SPLIT_AT_DATE_LINE, signatures=(), row=split_at_date_line, arrow=_for_all_types(split_kernel)),
+    Declaration(
+        name=SPLIT_AT_DATE_LINE,
+        signatures=(),
+        row=split_at_date_line,
+        arrow=_for_all_types(split_kernel),
+        shares_values=True,
+    ),
     Declaration(
         name="geohash", signatures=signatures("geo_point -> text"), row=geohash, arrow=_for_all_types(geohash_kernel)
     ),

@@ -25,13 +25,23 @@ def crosses_itself(shape: dict[str, Any]) -> bool:
     """Return True if two edges of one polygon are found to cross. Edges that only touch do not count."""
     for rings in (rings for kind, rings in simple_shapes(split_at_date_line(shape)) if kind == "polygon"):
         spend_work(_EDGE_NS * sum(map(len, rings)))
+        if len(rings) == 1 and _is_star_shaped(rings[0]):
+            continue
         open_edges: list[_Edge] = []
         for edge in sorted(sorted(ends) for ring in rings for ends in pairwise(ring)):  # From west to east.
             open_edges = [other for other in open_edges[-OPEN_EDGES_MAX:] if other[1][0] > edge[0][0]]
-            if any(_separates(edge, other) and _separates(other, edge) for other in open_edges):
-                return True
+            for other in open_edges:
+                if _separates(edge, other) and _separates(other, edge):
+                    return True
             open_edges.append(edge)
     return False
+
+
+def _is_star_shaped(ring: list[list[float]]) -> bool:
+    """Return True if a ring goes round the mean of its vertices once without turning back, as most small ones do."""
+    x, y = (sum(values) / len(ring) for values in zip(*ring, strict=True))
+    turns = [(ax - x) * (by - y) - (ay - y) * (bx - x) for (ax, ay), (bx, by) in pairwise(ring)]
+    return (min(turns) > 0 or max(turns) < 0) and sum([a[1] <= y < b[1] for a, b in pairwise(ring)]) == 1
 
 
 def _separates(edge: _Edge, other: _Edge) -> bool:

@@ -125,7 +125,9 @@ _RANDOM_UUID_ALIASES: Final = frozenset(
     {"uuid_generate_v4", "uuidv4", "pg_catalog.uuidv4"}
     | {f"{schema}.{name}" for schema in ("public", "extensions") for name in ("uuid_generate_v4", "gen_random_uuid")}
 )
-_SHAPE_TEXT: Final = re.compile(r"\s*(?:\{|LINE|POLY|MULTI|GEOM)", re.IGNORECASE)
+_SHAPE_TEXT: Final = re.compile(
+    r"\s*(?:\{|LINE|POLY|MULTI|GEOM|POINT\s*+(?:Z|\(\s*+\S++\s++\S++\s++[-+.\d]))", re.IGNORECASE
+)
 _ACCEPT_IGNORE_NULLS: Final = frozenset({"lag", "lead", "first_value", "last_value", "nth_value"})
 
 

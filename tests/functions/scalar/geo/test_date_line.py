@@ -47,6 +47,10 @@ def test_the_shapes_of_flat_maps_stay_as_they_are(text: str) -> None:
     assert split_at_date_line(shape := parse_wkt(text)) is shape
 
 
+def test_a_pentagram_crosses_itself_although_it_always_turns_one_way() -> None:
+    assert crosses_itself(parse_wkt("POLYGON ((0 10, 6 -8, -9 3, 9 3, -6 -8, 0 10))"))
+
+
 def test_neither_the_date_line_nor_heights_change_an_area() -> None:
     across = split_at_date_line(parse_wkt("POLYGON Z ((170 0 1, -170 3 2, 175 9 3, 170 0 4))"))
     assert math.isclose(area(across), area(parse_wkt("POLYGON ((0 0 7, 20 3 7, 5 9 7, 0 0 7))")))
@@ -56,6 +60,6 @@ def test_heights_are_kept_and_checked() -> None:
     assert parse_wkt("point zm (1 2 3 4)")["coordinates"] == [1, 2, 3, 4]
     line = {"type": "LineString", "coordinates": [[1, 2, -8000.5], [3, 4]]}
     assert validate_shape(line) == parse_wkt("LINESTRING (1 2 -8000.5, 3 4)") == line
-    for text in ("POINT M (1 2 3)", "POINT (1 2 3 4 5)", "POINT (1 2 nan)", "POINT (1 2 3", "POINT Z"):
+    for text in ("POINT M (1 2 3)", "POINT (1 2 3 4 5)", "POINT (1 2 nan)", "POINT (1 2 3", "POINT Z", "POINT (1; 2)"):
         with pytest.raises(Unparsable):
             parse_wkt(text)
