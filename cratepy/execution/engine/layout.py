@@ -14,6 +14,7 @@ from cratepy import limits
 from cratepy.execution.batches import batch_bytes, widest_row_bytes
 from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS, WIDE_ROW_BYTES, limit_batch_rows
 from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
+from cratepy.execution.engine.search.searched_shapes import find_unrepeated_shapes
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
 from cratepy.model.plan.expressions import Aggregate
 from cratepy.model.plan.relations import (
@@ -118,12 +119,12 @@ def repeated_row_bytes(relation: Relation, inputs: Sequence[EngineInput]) -> int
     """
     if not any(isinstance(node, Join | ProjectSet | WindowCalculation) for node in operators(relation)):
         return 0
-    return input_row_bytes(inputs)
+    return input_row_bytes(inputs, find_unrepeated_shapes(relation))
 
 
-def input_row_bytes(inputs: Sequence[EngineInput]) -> int:
-    """Estimate the sum of the row sizes of those inputs that have strings or lists."""
-    return sum(_row_bytes(given) for given in inputs if isinstance(given, FragmentInput))
+def input_row_bytes(inputs: Sequence[EngineInput], ignored: frozenset[int] = frozenset()) -> int:
+    """Estimate the sum of the row sizes of those inputs that have strings or lists, without the ``ignored`` columns."""
+    return sum(_row_bytes(given, ignored) for given in inputs if isinstance(given, FragmentInput))
 
 
 def computed_row_bytes(relation: Relation) -> int:
@@ -155,7 +156,7 @@ def _groups_by_lists(operator: Relation) -> bool:
     return any(key.type.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR) for key in keys)
 
 
-def _row_bytes(given: FragmentInput) -> int:
+def _row_bytes(given: FragmentInput, ignored: frozenset[int]) -> int:
     """Estimate a row's size in bytes: the widest row of a small input, or an average row of a large one.
 
     Return 0 if all columns have a fixed size.
@@ -164,6 +165,9 @@ def _row_bytes(given: FragmentInput) -> int:
         return 0
     rows = given.row_count
     batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
+    if ignored:
+        kept = [index for index, column in enumerate(given.columns) if column.id not in ignored]
+        batches = [batch.select(kept) for batch in batches if kept]
     if rows <= limits.EAGER_SCAN_ROWS_MAX:
         held = max(map(widest_row_bytes, batches), default=0)
     else:

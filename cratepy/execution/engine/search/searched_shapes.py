@@ -1,0 +1,56 @@
+"""Finds the columns of shapes that only the search of a join reads.
+
+The engine shortens its batches if a join may repeat a wide row. One country's outline would leave a few rows in each,
+although the pairs that a search returns do not have that column.
+"""
+
+from __future__ import annotations
+
+from cratepy.execution.engine.search.sorted_join import SortedJoin
+from cratepy.model.plan.relations import (
+    Aggregation,
+    ExchangeInput,
+    Filter,
+    Join,
+    Limit,
+    Project,
+    Relation,
+    Sort,
+    children,
+)
+from cratepy.model.plan.walk import column_ids, expressions_of, operators, output_ids
+from cratepy.types.data_types import GEO_SHAPE
+
+
+def find_unrepeated_shapes(relation: Relation) -> frozenset[int]:
+    """Return the ids of the inputs' shapes that no operator repeats, if the tree searches places."""
+    steps = list(operators(relation))
+    if not any(isinstance(step, SortedJoin) and step.search.places for step in steps):
+        return frozenset()
+    columns = (column for step in steps if isinstance(step, ExchangeInput) for column in step.columns)
+    shapes = frozenset(column.id for column in columns if column.type == GEO_SHAPE)
+    return shapes - _find_repeated(relation, needed=output_ids(relation), repeated=frozenset())
+
+
+def _find_repeated(step: Relation, *, needed: frozenset[int], repeated: frozenset[int]) -> frozenset[int]:
+    """Return the repeated columns of the leaves, given the outputs that the operators above need and repeat."""
+    if not children(step):
+        return repeated
+    given = frozenset[int]().union(*map(output_ids, children(step)))
+    match step:
+        case Project() | Aggregation():
+            items = step.items if isinstance(step, Project) else (*step.keys, *step.aggregates)
+            used = [item for item in items if item.id in needed or isinstance(step, Aggregation)]
+            needed = column_ids(*(item.expression for item in used))
+            repeated = column_ids(*(item.expression for item in items if item.id in repeated))
+        case Filter() | Sort() | Limit():
+            needed |= column_ids(*expressions_of(step))
+        case SortedJoin():
+            needed, repeated = given, needed
+        case Join():
+            needed = repeated = needed | column_ids(*expressions_of(step))
+        case _:
+            needed = repeated = given
+    return frozenset[int]().union(
+        *(_find_repeated(child, needed=needed, repeated=repeated) for child in children(step))
+    )
