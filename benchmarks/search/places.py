@@ -46,7 +46,8 @@ def run(versions: Versions) -> Iterator[Claim]:
 
     searches = _list_searches(point, polygon)
     queries = [query for query, _ in searches]
-    yield from versions.ask("places", queries)
+    # At larger sizes, each query costs the earlier version several seconds.
+    yield from versions.ask("places", queries if len(shops) <= POINTS else queries[:3])
     with start_postgis(shops=shops, zones=zones) as postgis:
         if postgis is not None:
             yield from _ask_postgis(versions, postgis, [*searches, *_list_joins()])
