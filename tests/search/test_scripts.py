@@ -17,6 +17,7 @@ import pytest
 from cratepy.errors import AnalyzerUnknown, BadRequest
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS
 from cratepy.functions.analysis.index_analyzers import get_analyzer
+from cratepy.functions.analysis.index_values import FieldEncoder
 from tests import effort
 from tests.simulation.cold.archive import CREATE_REPOSITORY, Archive
 from tests.simulation.nodes.scenarios import run_scenario
@@ -59,9 +60,10 @@ def test_every_analyzer_indexes_the_tokens_of_each_word_of_every_script(seed: in
     assert len(rows) > 100
     for name in _ANALYZERS:
         analyzer = get_analyzer(BUILTIN_ANALYZERS[name])
-        values = analyzer.column_values(pa.array([respell(chance, " - ".join(words), name) for words in rows.values()]))
+        encoder = FieldEncoder(analyzer, ())
+        values = encoder.encode_column(pa.array([respell(chance, " - ".join(words), name) for words in rows.values()]))
         for (script, words), value in zip(rows.items(), values, strict=True):
-            indexed = analyzer.native.analyze(value) if isinstance(value, str) else [t.text for t in value.tokens]
+            indexed = encoder.native.analyze(value) if isinstance(value, str) else [t.text for t in value.tokens]
             for word in words:
                 wanted = {token.text for token in analyzer.tokens(respell(chance, word, name))}
                 assert set() < wanted <= set(indexed), (name, script, word)
