@@ -232,7 +232,8 @@ def _cover(group: SearchableGroup, query: Any, wanted: Sequence[np.ndarray] | No
         return None
     hit_share, cost, ranges = hits / group.documents, 0.0, list[tuple[int, int]]()
     for ordinal, base, segment_rows in zip(group.ordinals, group.tie_bases, group.rows, strict=True):
-        if len(ties := wanted[ordinal] + base):
+        ties: np.ndarray = wanted[ordinal] + base
+        if len(ties):
             cost += count_cover_cost(ties, segment_rows, hit_share)
             gaps = np.flatnonzero(np.diff(ties) * hit_share > _count_range_cost(segment_rows))
             ranges += zip([int(ties[0]), *ties[gaps + 1].tolist()], [*ties[gaps].tolist(), int(ties[-1])], strict=True)

@@ -166,7 +166,8 @@ class RowSearch:
 
     def read_documents(self, source: str, block: LiveBlock, positions: np.ndarray) -> pa.Array:
         """Return ``_doc`` or ``_raw`` of some rows, which the block would build for all. Raises ShardFailed."""
-        rows = block.stored_positions(positions).astype(np.int64) + block.live.segment.starts[block.index]
+        start = block.live.segment.starts[block.index]
+        rows: np.ndarray = block.stored_positions(positions).astype(np.int64) + start
         try:
             return self._fetcher.column(source, self._ordinals[id(block.live)], block.index, rows)
         except SegmentDamaged as error:
@@ -215,7 +216,7 @@ class RowSearch:
     def _split(self, rows: BitMap) -> list[np.ndarray]:
         """Return the rows of each segment, counted from its start."""
         numbers = to_numbers(rows)
-        bounds = pairwise(numbers.searchsorted(np.array(self._starts)).tolist())
+        bounds = pairwise(np.asarray(numbers.searchsorted(self._starts)).tolist())
         return [numbers[first:end] - start for start, (first, end) in zip(self._starts, bounds, strict=False)]
 
     def _split_if_few(self, rows: BitMap, hits: int) -> list[np.ndarray] | None:

@@ -49,7 +49,7 @@ class RowNumbering:
             if count == rows.row_count > 0:
                 yield rows
             elif count:
-                stored = to_numbers(selected & _span(start, block.stored.row_count)) - start
+                stored: np.ndarray = to_numbers(selected & _span(start, block.stored.row_count)) - start
                 yield rows.with_positions(block.live_positions(stored.astype(np.uint16)))
 
 
