@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import bisect
 import itertools
 from collections.abc import Sequence
 from typing import Final, NamedTuple
@@ -113,10 +114,12 @@ def _search_exact(selected: _Selected, query: _Query) -> list[Neighbour]:
         return (stored, matrix), stored.nbytes + (0 if is_file_view else matrix.nbytes)
 
     stored, matrix = whole.compute_cached(source, "matrix", make)
-    mask = np.zeros(whole.row_count, bool)
-    live = slice(None) if selected.block.selection is None else selected.block.selection
-    mask[live] = True if selected.allowed is None else selected.allowed
-    kept = np.flatnonzero(mask[stored])
+    live = np.arange(selected.block.row_count) if selected.allowed is None else selected.allowed.nonzero()[0]
+    kept = selected.block.stored_positions(live)
+    if len(stored) < whole.row_count:  # The matrix lacks the rows without a usable vector.
+        mask = np.zeros(whole.row_count, bool)
+        mask[kept] = True
+        (kept,) = mask[stored].nonzero()
     if measure is Measure.COSINE:
         norms = whole.compute_cached(source, "norms", lambda: (compute_norms(matrix), stored.nbytes))
         kept = kept[norms[kept] > 0]
@@ -145,29 +148,27 @@ def _search_index(blocks: Sequence[_Selected], query: _Query) -> list[Neighbour]
         graphs = open_graphs(segment, source, len(target), measure)
     except SegmentDamaged as error:
         raise blocks[0].block.fail_as_corrupt(error) from error
-    starts = np.asarray(segment.starts)
+    starts = segment.starts
     by_index = {selected.block.index: selected for selected in blocks}
 
-    def split(rows: np.ndarray) -> list[tuple[_Selected, np.ndarray, np.ndarray]]:
-        """Return each searched block with some of the rows, the mask of those, and their stored positions."""
-        indexes = starts.searchsorted(rows, "right") - 1
-        masks = ((index, indexes == index) for index in np.flatnonzero(np.bincount(indexes)).tolist())
-        return [(by_index[index], mask, rows[mask] - starts[index]) for index, mask in masks if index in by_index]
+    def locate(distance: float, row: int) -> Neighbour:
+        index = bisect.bisect_right(starts, row) - 1
+        selected = by_index[index]
+        return Neighbour(distance, selected.number, int(selected.to_live(np.asarray(row - starts[index]))))
 
     def is_allowed(rows: np.ndarray) -> np.ndarray:
         flags = np.full(len(rows), allowed_rows == segment.rows)
         if allowed_rows < segment.rows:
-            for selected, mask, stored in split(rows):
-                flags[mask] = selected.allows(stored)
+            indexes = np.searchsorted(starts, rows, "right") - 1
+            for index in by_index.keys() & np.bincount(indexes).nonzero()[0].tolist():
+                mask = indexes == index
+                flags[mask] = by_index[index].allows(rows[mask] - starts[index])
         return flags
 
     while all(graph.effort and graph.count_candidates(expected) <= affordable for graph in graphs):
         found = [graph.search(target, count, graph.count_candidates(expected), is_allowed) for graph in graphs]
-        distances = np.concatenate([near.distances for near in found])
-        nearest = find_smallest(distances, count)
-        rows, distances = np.concatenate([near.rows for near in found])[nearest], distances[nearest]
-        if len(rows) == count and distances.max() <= min(near.horizon for near in found):
-            parts = (selected.list_neighbours(stored, distances[mask]) for selected, mask, stored in split(rows))
-            return list(itertools.chain.from_iterable(parts))
+        pairs = sorted(pair for near in found for pair in zip(near.distances.tolist(), near.rows.tolist(), strict=True))
+        if len(pairs) >= count and pairs[count - 1][0] <= min(near.horizon for near in found):
+            return list(itertools.starmap(locate, pairs[:count]))
         expected = _WIDENING * max(expected, CANDIDATES // 2)
     return []

@@ -28,7 +28,7 @@ _CELL_WIDTH: Final = 8
 #: A hub's squared distance from the centre is below this fraction of the median.
 _HUB_FRACTION: Final = 0.5
 #: Every search compares all hubs.
-_HUBS_MAX: Final = 512
+_HUBS_MAX: Final = 64
 
 
 def find_leaders(matrix: np.ndarray, chance: np.random.Generator, check: Callable[[], None]) -> np.ndarray:
