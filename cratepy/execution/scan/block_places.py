@@ -77,6 +77,7 @@ def find_shapes(rows: BlockRows, source: str, box: Boxes, *, is_split: bool) -> 
     block = rows.block.with_deleted
 
     def make() -> tuple[tuple[np.ndarray, np.ndarray], int]:
+        arrays: tuple[np.ndarray, np.ndarray]
         arrays = np.full((4, block.row_count), np.nan, np.float32), np.ones(block.row_count, bool)
         return arrays, sum(array.nbytes for array in arrays) + _ENTRY_BYTES
 

@@ -31,7 +31,7 @@ def overlap(first: Boxes, second: Boxes) -> Any:
 
 def bound_shape(shape: dict[str, Any], *, is_split: bool = False) -> Box:
     """Return the box of a shape, or with ``is_split``, that of its pieces on both sides of the date line."""
-    vertices = []
+    vertices: list[list[float]] = []
     for kind, coordinates in simple_shapes(shape):
         for path in coordinates if kind == "polygon" else [[coordinates] if kind == "point" else coordinates]:
             vertices += path
