@@ -59,11 +59,11 @@ def rebuild_text_indexes(site):
     """Run all statements that the check names, also those for logs, whose partitions come and go meanwhile."""
     query = "SELECT description FROM sys.checks WHERE id = 128 AND NOT passed"
     failed = str(site.sql(query))
-    if "REINDEX TABLE app.jobs" not in failed:
+    if 'REINDEX TABLE "app"."jobs"' not in failed:
         site.journal.add(f"Check 128 does not name app.jobs: {failed}")
     if site.sql(warehouse.NEW_SEARCH) != [[0]]:
         site.journal.add("The index of app.jobs has changed its words before it was rebuilt.")
-    for statement in re.findall(r"REINDEX TABLE \w+\.\w+", failed):
+    for statement in re.findall(r'REINDEX TABLE "\w+"\."\w+"', failed):
         site.journal.say(f"  {statement}")
         site.sql(statement)
     if failed := site.sql(query):
