@@ -16,8 +16,9 @@ from tests.search.naive_matcher import Language, matches
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 
 _WORDS = ("oak", "oaks", "oka", "table", "cable", "tab", "the", "стол", "сотл", "new", "york", "ny", "new york")
-#: More completions and neighbours than ``max_expansions`` allows.
 _RARE_WORDS = tuple(f"tab{first}{second}" for first in "abcdefghi" for second in "abcdefghi")
+#: These words are more frequent than the rare ones, and more than ``max_expansions`` allows.
+_CROWD = " ".join(f"tab{number}" for number in range(55))
 _LANGUAGES = {
     "plain": Language(),
     "stop words": Language(stop_words=("the",)),
@@ -87,6 +88,8 @@ async def _fill_table(node: LocalNode, chance: random.Random) -> dict[int, dict[
         weights, values = [chance.random() ** 3 for _ in _WORDS], []
         for key in range(len(rows), len(rows) + size):
             body, tags = _draw_text(chance, weights, 8), [_draw_text(chance, weights, 3) for _ in range(2)]
+            if key % 16 == 1:
+                body, tags = _CROWD, [_CROWD]
             rows[key] = {"body": [body], "tags": tags}
             values.append(f"({key}, {repr(body) if body else 'NULL'}, {tags})")
         await node.sql(f"INSERT INTO t VALUES {', '.join(values)}")

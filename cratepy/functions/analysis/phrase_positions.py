@@ -72,7 +72,7 @@ def _place_in_order(
 ) -> tuple[np.ndarray, np.ndarray]:
     """Give each word the first free position, and return the smallest and largest shifts of the matches that remain."""
     positions = np.append(positions, _FAR)
-    taken = starts + words[0].offset - 1
+    taken: np.ndarray = starts + words[0].offset - 1
     for word in words:
         taken = positions[positions.searchsorted(np.maximum(starts + word.offset, taken + 1))]
         ends = np.maximum(ends, taken - word.offset)

@@ -79,7 +79,8 @@ class Combiner(NamedTuple):
             order = rows.argsort(kind="stable")
             firsts = np.flatnonzero(np.diff(rows[order], prepend=-1))
             scores = np.concatenate([np.asarray(hits.scores) for hits in here.values()])[order]
-            counted = np.repeat([int(number < len(parts)) for number in here], [len(h.rows) for h in here.values()])
+            sizes = [len(hits.rows) for hits in here.values()]
+            counted: np.ndarray = np.repeat([int(number < len(parts)) for number in here], sizes)
             best, total = np.maximum.reduceat(scores, firsts), np.add.reduceat(scores, firsts)
             if len(kept := np.flatnonzero(np.add.reduceat(counted[order], firsts) >= minimum)):
                 merged[ordinal] = Hits(rows[order[firsts[kept]]], (best + tie_breaker * (total - best))[kept])

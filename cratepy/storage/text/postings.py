@@ -69,7 +69,7 @@ class FieldIndex:
     def read_occurrences(self, term: TermEntry, wanted: np.ndarray) -> np.ndarray:
         """Return the ascending occurrences of a term in some ascending rows. Only their blocks are decoded."""
         rows, counts, ends = self._read_postings(term, wanted)
-        kept = rows.searchsorted(wanted)
+        kept: np.ndarray = np.asarray(rows.searchsorted(wanted))
         kept = kept[rows.take(kept, mode="clip") == wanted] if len(rows) else _NONE
         if not len(kept):
             return _NONE
@@ -95,7 +95,7 @@ class FieldIndex:
         blocks = np.bincount(last_rows.searchsorted(wanted))[:block_count].nonzero()[0]
         parts = []
         if len(blocks):
-            steps = packed.read_whole(np.add.outer((0, 1), 2 * blocks)) + 1
+            steps: np.ndarray = packed.read_whole(np.add.outer((0, 1), 2 * blocks)) + 1
             rows, ends = steps.cumsum(axis=2)
             rows += last_rows[blocks, None] - rows[:, -1:]
             ends += totals[blocks, None] - ends[:, -1:]
@@ -110,18 +110,19 @@ class FieldIndex:
         data = self._positions
         block_count, at = decode_number(data, term.positions_start)
         if not block_count:
-            return _read_numbers(data, at, indexes[-1] + 1).take(indexes)
+            return _read_numbers(data, at, int(indexes[-1]) + 1).take(indexes)
         packed = _PackedBlocks(data, at + block_count, np.frombuffer(data, np.uint8, block_count, at))
         split = indexes.searchsorted(block_count * _BLOCK)
-        steps, others = packed.read(*np.divmod(indexes[:split], _BLOCK)), indexes[split:] - block_count * _BLOCK
-        return np.append(steps, _read_numbers(data, packed.end, others[-1] + 1)[others]) if len(others) else steps
+        steps = packed.read(*np.divmod(indexes[:split], _BLOCK))
+        rest: np.ndarray = indexes[split:] - block_count * _BLOCK
+        return np.append(steps, _read_numbers(data, packed.end, int(rest[-1]) + 1)[rest]) if len(rest) else steps
 
 
 class _PackedBlocks:
     """Consecutive full blocks. Each deals its numbers to four lanes, whose words of 32 bits take turns."""
 
     def __init__(self, data: memoryview, start: int, widths: np.ndarray) -> None:
-        self._widths = widths.astype(np.int64)
+        self._widths: np.ndarray = widths.astype(np.int64)
         ends = 4 * self._widths.cumsum()
         self._starts = ends - 4 * self._widths
         self.end = start + 4 * int(ends[-1])

@@ -159,7 +159,7 @@ class TermDictionary:
         """Return whether each node ends a term, and for all their edges the node's index, the label and the target."""
         data: np.ndarray = np.frombuffer(self._data, np.uint8)
         nodes = _read_node(lambda at: data[at].astype(np.int64), addresses)
-        parents = np.repeat(np.arange(len(addresses)), nodes.edge_count)
+        parents: np.ndarray = np.repeat(np.arange(len(addresses)), nodes.edge_count)
         edges = np.arange(1, len(parents) + 1) - (nodes.edge_count.cumsum() - nodes.edge_count)[parents]
         common = np.frombuffer(_COMMON_LABELS, np.uint8)[nodes.common_label][parents]
         labels = np.where(common, common, data[nodes.labels_end[parents] - edges])
