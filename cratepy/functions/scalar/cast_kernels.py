@@ -12,8 +12,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from cratepy.functions.kernel_utils import PartialResult, as_large_string, leave_nulls, to_mask
-from cratepy.functions.scalar.geo.points import cast_to_points
+from cratepy.functions.kernel_utils import PartialResult, as_large_string, leave_nulls, to_mask, to_numbers
 from cratepy.functions.scalar.list_elements import Elements, build_lists
 from cratepy.functions.scalar.time.interval_texts import format_intervals, parse_intervals
 from cratepy.functions.sliced_kernels import in_slices
@@ -80,6 +79,15 @@ def cast_elements(cast: Kernel, lists: pa.Array) -> pa.Array:
     values = cast(elements.values) if len(elements.values) else cast(pa.nulls(1, elements.values.type))[:0]
     is_unsure = leave_nulls(values, elements.values).needs_fallback
     return null_rows(build_lists(elements.lengths, values, lists.is_null()), elements.rows[is_unsure])
+
+
+def cast_to_points(lists: pa.Array) -> pa.Array:
+    """Cast lists of doubles, such as ``[lon, lat]``, to points. If one is invalid, leave all to the row function."""
+    numbers = lists.flatten()
+    are_pairs = not numbers.null_count and (to_numbers(lists.value_lengths().drop_null()) == 2).all()
+    if are_pairs and (abs(to_numbers(numbers).reshape(-1, 2)) <= (180, 90)).all():
+        return lists
+    return pa.nulls(len(lists), lists.type)
 
 
 def _fit_characters(target: DataType, texts: pa.Array, *, is_implicit: bool) -> PartialResult:

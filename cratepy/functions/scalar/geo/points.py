@@ -85,14 +85,3 @@ def _list_geohash_digits(coordinates: Any) -> list[Any]:
         lows[axis] += is_upper * widths[axis]
         digits[bit // 5] = digits[bit // 5] * 2 + is_upper
     return digits
-
-
-def cast_to_points(lists: pa.Array) -> pa.Array:
-    """Cast lists of doubles, such as ``[lon, lat]``, to points. Give NULL where the row function has to decide."""
-    is_null = null_mask(lists)
-    lengths = to_numbers(lists.value_lengths())
-    if lists.flatten().null_count or ((lengths if is_null is None else lengths[~is_null]) != 2).any():
-        return pa.nulls(len(lists), lists.type)
-    longitudes, latitudes = np.abs(read_coordinates(lists))
-    is_valid = (longitudes <= 180) & (latitudes <= 90)
-    return lists if is_valid.all() else lists.take(pa.array(np.arange(len(lists)), mask=~is_valid))

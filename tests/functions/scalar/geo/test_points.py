@@ -5,7 +5,8 @@ from __future__ import annotations
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.scalar.geo.points import cast_to_points, distance, distance_kernel, geohash, geohash_kernel
+from cratepy.functions.scalar.cast_kernels import cast_to_points
+from cratepy.functions.scalar.geo.points import distance, distance_kernel, geohash, geohash_kernel
 from tests import effort
 
 
@@ -21,6 +22,6 @@ def test_kernels_and_row_functions_agree_exactly() -> None:
 
 
 def test_the_cast_leaves_invalid_points_to_the_row_function() -> None:
-    assert cast_to_points(pa.array([[1.0, 2.0], None, [1.0, 91.0]])).to_pylist() == [[1.0, 2.0], None, None]
-    for invalid in ([1.0], [1.0, None], [1.0, 2.0, 3.0], [np.nan, 0.0]):
+    assert cast_to_points(pa.array([[1.0, 2.0], None])).to_pylist() == [[1.0, 2.0], None]
+    for invalid in ([1.0], [1.0, 91.0], [1.0, None], [1.0, 2.0, 3.0], [np.nan, 0.0]):
         assert cast_to_points(pa.array([invalid])).to_pylist() == [None]
