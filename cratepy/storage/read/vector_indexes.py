@@ -142,7 +142,8 @@ def _read_vectors(
         positions, matrix = to_matrix(block.column(source), length)
         for start in range(0, len(positions), _READ_AT_ONCE):
             check()
-            rows, vectors = positions[start : start + _READ_AT_ONCE] + first, matrix[start : start + _READ_AT_ONCE]
+            rows: np.ndarray = positions[start : start + _READ_AT_ONCE] + first
+            vectors = matrix[start : start + _READ_AT_ONCE]
             if measure is Measure.COSINE:
                 has_direction = vectors.any(axis=1)
                 rows, vectors = rows[has_direction], normalize(vectors[has_direction])
@@ -152,7 +153,8 @@ def _read_vectors(
 
 def _take_vectors(vectors: Iterator[_Vectors], length: int, count: int) -> _Vectors:
     """Return at least the next ``count`` vectors, or all that are left."""
-    rows, matrix = np.empty(count + _READ_AT_ONCE, np.int64), np.empty((count + _READ_AT_ONCE, length), np.float32)
+    rows: np.ndarray = np.empty(count + _READ_AT_ONCE, np.int64)
+    matrix: np.ndarray = np.empty((count + _READ_AT_ONCE, length), np.float32)
     end = 0
     for more_rows, more_vectors in vectors:
         start, end = end, end + len(more_rows)

@@ -58,7 +58,7 @@ class _Selected(NamedTuple):
     def to_live(self, stored: np.ndarray) -> np.ndarray:
         """Convert positions that count deleted rows into those that do not."""
         selection = self.block.selection
-        return stored if selection is None else selection[:-1].searchsorted(stored.astype(selection.dtype))
+        return stored if selection is None else np.asarray(selection[:-1].searchsorted(stored.astype(selection.dtype)))
 
     def allows(self, stored: np.ndarray) -> np.ndarray:
         """Return a mask of the stored positions whose rows are live and allowed."""
@@ -117,7 +117,7 @@ def _search_exact(selected: _Selected, query: _Query) -> list[Neighbour]:
     live = np.arange(selected.block.row_count) if selected.allowed is None else selected.allowed.nonzero()[0]
     kept = selected.block.stored_positions(live)
     if len(stored) < whole.row_count:  # The matrix lacks the rows without a usable vector.
-        mask = np.zeros(whole.row_count, bool)
+        mask: np.ndarray = np.zeros(whole.row_count, bool)
         mask[kept] = True
         (kept,) = mask[stored].nonzero()
     if measure is Measure.COSINE:

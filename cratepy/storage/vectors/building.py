@@ -40,7 +40,7 @@ def build_graph(rows: np.ndarray, matrix: np.ndarray, measure: Measure, check: C
     followers = np.flatnonzero(~is_leader)
     followers = followers[leaders[followers].argsort(kind="stable")]
     heads, starts, sizes = np.unique(leaders[followers], return_index=True, return_counts=True)
-    groups = np.empty(len(heads), GROUP)
+    groups: np.ndarray = np.empty(len(heads), GROUP)
     groups["leader"], groups["start"], groups["size"] = rows[heads], len(compared) + starts, sizes
     groups["radius"] = np.maximum.reduceat(measure_gaps(matrix, followers, leaders[followers]), starts)
     unlinked = np.concatenate([compared, followers])

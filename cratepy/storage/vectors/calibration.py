@@ -18,7 +18,7 @@ from cratepy.types.vector_measures import Measure
 PROBES: Final = 64
 _NEIGHBOURS: Final = 10
 #: The recall at which each effort is enough. It is above the 0.95 that users should see, since the probes are a sample.
-_EFFORTS: Final = {0.5: 0.995, **dict.fromkeys((1, 2, 4, 8, 16), 0.975)}
+_EFFORTS: Final[dict[float, float]] = {0.5: 0.995, **dict.fromkeys((1, 2, 4, 8, 16), 0.975)}
 #: Distances within this fraction of each other count as equal, because a graph computes with single precision.
 _TOLERANCE: Final = 1e-5
 
@@ -52,7 +52,7 @@ def _find_limits(probes: np.ndarray, matrices: Iterable[np.ndarray], measure: Me
     squares = (probes * probes).sum(axis=1)
     best = np.full((len(probes), _NEIGHBOURS), np.inf)
     for matrix in matrices:
-        doubles = matrix.astype(np.float64)
+        doubles: np.ndarray = matrix.astype(np.float64)
         distances = -(probes @ doubles.T)
         if measure is not Measure.DOT_PRODUCT:
             distances = np.abs(2 * distances + squares[:, None] + (doubles * doubles).sum(axis=1))

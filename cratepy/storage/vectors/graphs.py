@@ -100,7 +100,7 @@ class Graph(NamedTuple):
         if not len(groups):
             return rows[:0]
         sizes = groups["size"]
-        owners = np.repeat(np.arange(len(groups)), sizes)
+        owners: np.ndarray = np.repeat(np.arange(len(groups)), sizes)
         positions = np.arange(len(owners)) + (groups["start"] + sizes - sizes.cumsum())[owners]
         is_kept = is_allowed(self.rows[positions])
         positions, owners = positions[is_kept], owners[is_kept]

@@ -43,7 +43,7 @@ def find_leaders(matrix: np.ndarray, chance: np.random.Generator, check: Callabl
         check()
         axes = (chance.normal(size=(length, _GRID_AXES)) / (_CELL_WIDTH * reach or 1)).astype(np.float32)
         shifts, factors = chance.random(_GRID_AXES), chance.integers(2**62, size=_GRID_AXES)
-        cells = np.empty(len(left), np.int64)
+        cells: np.ndarray = np.empty(len(left), np.int64)
         for part in slice_rows(len(left), length):
             cells[part] = np.floor(matrix[left[part]] @ axes + shifts).astype(np.int64) @ factors
         _, first, inverse = np.unique(cells, return_index=True, return_inverse=True)
@@ -68,7 +68,7 @@ def _measure_spacing(sample: np.ndarray) -> float:
     """Return the distance to the nearest neighbour that few rows exceed. The median could be that of duplicates."""
     if len(sample) < 2:
         return 0
-    doubles = sample.astype(np.float64)
+    doubles: np.ndarray = sample.astype(np.float64)
     products = doubles @ doubles.T
     squares = products.diagonal() + products.diagonal()[:, None] - 2 * products
     return float(np.sqrt(np.quantile(np.sort(squares.clip(0))[:, 1], 0.9)))

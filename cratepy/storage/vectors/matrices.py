@@ -44,7 +44,7 @@ def compare_all(matrix: np.ndarray, target: np.ndarray, measure: Measure) -> np.
     """Return the distances of all rows from ``target``, with single precision."""
     if measure is Measure.DOT_PRODUCT:
         return -np.einsum("ij,j->i", matrix, target)
-    distances = np.empty(len(matrix), np.float32)
+    distances: np.ndarray = np.empty(len(matrix), np.float32)
     for part in slice_rows(*matrix.shape):
         differences = matrix[part] - target
         np.einsum("ij,ij->i", differences, differences, out=distances[part])

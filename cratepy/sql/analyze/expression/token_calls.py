@@ -17,7 +17,7 @@ def add_custom_analyzers(context: Context, function: str, arguments: tuple[Expre
     if function != TEXT_TOKENS:
         return arguments
     defaults = (Literal(DEFAULT_ANALYZER, TEXT), Literal(NEWEST_ANALYZER_VERSION, INTEGER))
-    text, name, version = (*arguments, *defaults[len(arguments) - 1 :])
+    text, name, version = list(arguments) + list(defaults[len(arguments) - 1 :])
     custom = context.catalog.state.analyzers.values()
     wanted = [analyzer for analyzer in custom if not isinstance(name, Literal) or name.value == analyzer.name]
     return text, name, version, Literal(msgspec.json.encode(wanted).decode(), TEXT)
