@@ -20,6 +20,7 @@ from typing import Any, Final
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.types.parsing import Unparsable
+from cratepy.types.shape_paths import may_cross_date_line, signed_area
 
 #: WKT word → (GeoJSON type, nesting of coordinates below the list of the word's own parentheses).
 _TYPES: Final = {
@@ -73,8 +74,7 @@ def _check_depth(depth: int) -> None:
 
 def _check_coordinates(shape: dict[str, Any], name: str) -> dict[str, Any]:
     """Return the shape, or raise Unparsable if a polygon ring is not closed or a coordinate is out of range."""
-    polygons = {"Polygon": [shape["coordinates"]], "MultiPolygon": shape["coordinates"]}.get(name, [])
-    for ring in (ring for polygon in polygons for ring in polygon):
+    for ring in (ring for polygon in _list_polygons(shape, name) for ring in polygon):
         if len(ring) < _RING_POINTS_MIN or ring[0][:2] != ring[-1][:2]:
             raise Unparsable("a ring must be closed")
     for point in _flatten_points(shape["coordinates"], _DEPTHS[name]):
@@ -83,6 +83,10 @@ def _check_coordinates(shape: dict[str, Any], name: str) -> dict[str, Any]:
         if len(point) > 2 and not all(map(math.isfinite, point)):
             raise Unparsable("a height must be finite")
     return shape
+
+
+def _list_polygons(shape: dict[str, Any], name: str) -> Any:
+    return {"Polygon": [shape["coordinates"]], "MultiPolygon": shape["coordinates"]}.get(name, [])
 
 
 def _flatten_points(coordinates: Any, depth: int) -> list[list[float]]:
@@ -135,7 +139,23 @@ def _parse_shape(tokens: list[str], position: int, text: str, collections: int) 
         point, position = _parse_point(tokens, position, text)
         return _check_coordinates({"coordinates": point, "type": name}, name), _expect(tokens, position, ")", text)
     coordinates, position = _parse_coordinate_list(tokens, position + 1, depth, text)
-    return _check_coordinates({"coordinates": coordinates, "type": name}, name), position
+    return _orient(_check_coordinates({"coordinates": coordinates, "type": name}, name)), position
+
+
+def _orient(shape: dict[str, Any]) -> dict[str, Any]:
+    """Keep the meaning of WKT, where a polygon crosses the date line whichever way it turns, unlike in GeoJSON."""
+    shells = [rings[0] for rings in _list_polygons(shape, shape["type"]) if may_cross_date_line(rings[0])]
+    if all(signed_area(shell) <= 0 for shell in shells):
+        return shape
+    for shell in shells:
+        if signed_area(shell) < 0:
+            shell.reverse()  # All parts of a MultiPolygon share one orientation.
+    return {"coordinates": shape["coordinates"], "orientation": "clockwise", "type": shape["type"]}
+
+
+def is_clockwise(shape: dict[str, Any]) -> bool:
+    """Return True if a shape says that its outer rings run clockwise, by CrateDB's extension of GeoJSON."""
+    return str(shape.get("orientation")).lower() in ("clockwise", "cw", "left")
 
 
 def _parse_collection(tokens: list[str], position: int, text: str, collections: int) -> tuple[dict[str, Any], int]:
@@ -154,6 +174,8 @@ def _parse_collection(tokens: list[str], position: int, text: str, collections: 
 def _parse_coordinate_list(tokens: list[str], position: int, depth: int, text: str) -> tuple[list[Any], int]:
     """Parse a list of points nested ``depth`` levels deep, and return it with the index of the next token."""
     position = _expect(tokens, position, "(", text)
+    if depth == 1 and (pairs := _parse_pairs(tokens, position)):
+        return pairs, position + 3 * len(pairs)
     items: list[Any] = []
     while True:
         item: Any
@@ -169,6 +191,17 @@ def _parse_coordinate_list(tokens: list[str], position: int, depth: int, text: s
             position += 1
             continue
         return items, _expect(tokens, position, ")", text)
+
+
+def _parse_pairs(tokens: list[str], position: int) -> list[list[float]] | None:
+    """Parse the usual ``x y, x y)`` at once, or return None if the list has another form."""
+    try:
+        path = tokens[position : tokens.index(")", position)]
+        if len(path) % 3 != 2 or set(path[2::3]) != {","}:
+            return None
+        return [[float(x), float(y)] for x, y in zip(path[::3], path[1::3], strict=True)]
+    except ValueError:
+        return None
 
 
 def _parse_point(tokens: list[str], position: int, text: str) -> tuple[list[float], int]:
@@ -189,22 +222,32 @@ def _expect(tokens: list[str], position: int, wanted: str, text: str) -> int:
     return position + 1
 
 
+def list_members(shape: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the shapes in a collection and in its nested ones. Any other shape is its own only member."""
+    if shape["type"].lower() != "geometrycollection":
+        return [shape]
+    return [member for part in shape["geometries"] for member in list_members(part)]
+
+
 def simple_shapes(shape: dict[str, Any]) -> Iterator[tuple[str, Any]]:
     """Yield (kind, coordinates) for each point, linestring and polygon in a GeoJSON shape, without heights."""
-    kind = shape["type"].lower()
-    if kind == "geometrycollection":
-        for part in shape["geometries"]:
-            yield from simple_shapes(part)
-    elif kind.startswith("multi"):
-        for part in shape["coordinates"]:
-            yield kind.removeprefix("multi"), _drop_heights(kind, part)
-    else:
-        yield kind, _drop_heights(kind, shape["coordinates"])
+    return ((kind, _drop_heights(kind, coordinates)) for kind, coordinates in _list_parts(shape))
+
+
+def has_heights(shape: dict[str, Any]) -> bool:
+    return any(coordinates != _drop_heights(kind, coordinates) for kind, coordinates in _list_parts(shape))
+
+
+def _list_parts(shape: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+    for member in list_members(shape):
+        kind = member["type"].lower()
+        for part in member["coordinates"] if kind.startswith("multi") else [member["coordinates"]]:
+            yield kind.removeprefix("multi"), part
 
 
 def _drop_heights(kind: str, coordinates: list[Any]) -> list[Any]:
-    if kind.endswith("point"):
+    if kind == "point":
         return coordinates[:2]
-    if kind.endswith("polygon"):
+    if kind == "polygon":
         return [_drop_heights("linestring", ring) for ring in coordinates]
     return coordinates if sum(map(len, coordinates)) == 2 * len(coordinates) else [point[:2] for point in coordinates]

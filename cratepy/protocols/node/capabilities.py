@@ -120,6 +120,7 @@ class Capability(IntEnum):
     STATEMENT_TOTALS = 27  # Answers ``statements/totals`` and ``statements/reset``.
     PLAIN_SCORES = 28  # Scores the columns of a MATCH that have no full-text index.
     ANALYZER_VERSION_2 = 28  # Keeps the version of the analyzer of an index, and has the second one.
+    SHAPE_HEIGHTS = 28  # Takes shapes whose positions have heights.
     VECTOR_MEASURES = 28  # Searches vectors by the cosine and the dot product, and takes 4,096 dimensions.
 
 

@@ -33,8 +33,8 @@ from cratepy.execution.writes.rows.key_rules import add_generated_keys, add_key_
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.execution.writes.rows.row_expressions import evaluate, is_deterministic
+from cratepy.execution.writes.rows.shape_checks import check_shapes
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.scalar.geo.outlines import CROSSING_WARNING, crosses_itself
 from cratepy.functions.scalar.json.json_documents import to_document
 from cratepy.model.catalog.key_rules import find_checked_array
 from cratepy.model.catalog.schema import ColumnDefinition
@@ -52,7 +52,7 @@ from cratepy.storage.text.fields import refused_rows
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, stored_type
 from cratepy.types.casts import format_for_message
-from cratepy.types.data_types import BOOLEAN, GEO_SHAPE, JSON, DataType, innermost
+from cratepy.types.data_types import BOOLEAN, JSON, DataType, innermost
 from cratepy.types.fixed_width import from_numpy, view_numbers
 from cratepy.types.utf8 import escape_invalid_utf8, find_invalid_utf8
 
@@ -366,8 +366,7 @@ def check_columns(block: RowBlock) -> None:
             block.columns[oid] = enforce_length(array, column, block.errors)
         if innermost(column.type) == JSON:
             _check_json(block, array, column.type)
-        if column.type == GEO_SHAPE and any(map(crosses_itself, filter(None, from_arrow(array, GEO_SHAPE)))):
-            block.warnings[CROSSING_WARNING] = None
+        check_shapes(block, array, column.type)
     for oid in (*block.layout.key, *(part.oid for part in block.layout.partitioned_by)):
         if oid in block.columns:
             check_key_bytes(block.columns[oid], block.layout.by_oid[oid], block.errors)

@@ -5,10 +5,10 @@ It is the fraction of the bounding box that the shape fills on the plane, times 
 
 from __future__ import annotations
 
-import itertools
 import math
 from typing import Any, Final
 
+from cratepy.types.shape_paths import signed_area
 from cratepy.types.shapes import simple_shapes
 
 _DEGREES_PER_RADIAN: Final = 180 / math.pi
@@ -25,22 +25,10 @@ def area(shape: dict[str, Any]) -> float:
     rings = [ring for polygon in polygons for ring in polygon]
     if not rings:
         return 0.0
-    flat = math.fsum(
-        _planar_area(ring) if index == 0 else -_planar_area(ring) for p in polygons for index, ring in enumerate(p)
-    )
+    flat = math.fsum(abs(signed_area(ring)) * (-1 if index else 1) for p in polygons for index, ring in enumerate(p))
     xs, ys = [x for ring in rings for x, _ in ring], [y for ring in rings for _, y in ring]
     width, height = max(xs) - min(xs), max(ys) - min(ys)
     if flat <= 0 or not width or not height:
         return 0.0
     box = _DEGREES_PER_RADIAN * width * (math.sin(math.radians(max(ys))) - math.sin(math.radians(min(ys))))
     return box * (flat / (width * height))
-
-
-def _planar_area(ring: list[list[float]]) -> float:
-    """Return the planar area of a ring.
-
-    Offsets from its first vertex keep small shapes far from the origin accurate.
-    """
-    x0, y0 = ring[0]
-    moved = [(x - x0, y - y0) for x, y in ring]
-    return abs(math.fsum(a[0] * b[1] - b[0] * a[1] for a, b in itertools.pairwise(moved))) / 2

@@ -1,37 +1,47 @@
 """Splits the lines and polygons that cross the date line, so that plane geometry can compare them.
 
-As in Spatial4j, which CrateDB uses, an edge between longitudes that are over 180° apart takes the shorter way. The line
-from 179 to -179 thus becomes one from 179 to 180 and one from -180 to -179. Two kinds of paths stay flat, because maps
-draw the world and Antarctica so: those that only reach the date line, and rings that would go round the earth.
+An edge between longitudes that are over 180° apart takes the shorter way. The line from 179 to -179 thus becomes one
+from 179 to 180 and one from -180 to -179. A path that only reaches the date line stays flat, because maps draw the
+world so. As in CrateDB, so does a polygon that has the right orientation on a flat map.
 """
 
 from __future__ import annotations
 
+import math
 from itertools import pairwise
 from typing import Any, Final
 
+from cratepy.functions.scalar.geo.outlines import has_crossing_edges
 from cratepy.resources.work_budget import spend_work
 from cratepy.runtime.abandonment import end_if_abandoned
-from cratepy.types.shapes import simple_shapes
+from cratepy.types.shape_paths import (
+    Path,
+    count_laps,
+    follows_pole,
+    list_long_edges,
+    may_cross_date_line,
+    passes_date_line,
+    signed_area,
+)
+from cratepy.types.shapes import is_clockwise, list_members, simple_shapes
 
 SPLIT_AT_DATE_LINE: Final = "_split_at_date_line"
 #: The rough time in nanoseconds for testing a point against an edge.
 _EDGE_NS: Final = 100
-
-_Path = list[list[float]]
 
 
 def split_at_date_line(shape: dict[str, Any]) -> dict[str, Any]:
     """Return the pieces of a shape on both sides of the date line, or the same object if it does not cross that."""
     pieces: list[tuple[str, Any]] = []
     is_split = False
-    for kind, coordinates in simple_shapes(shape):
-        found: list[Any] = [coordinates]
-        if kind == "linestring" and _passes(coordinates, is_ring=False):
-            found, is_split = _cut(coordinates), True
-        elif kind == "polygon" and coordinates and _passes(coordinates[0], is_ring=True) and _returns(coordinates[0]):
-            found, is_split = _split_polygon(coordinates), True
-        pieces += [(kind, piece) for piece in found]
+    for member in list_members(shape):
+        for kind, coordinates in simple_shapes(member):
+            found: list[Any] = [coordinates]
+            if kind == "linestring" and passes_date_line(coordinates, is_ring=False):
+                found, is_split = _cut(coordinates), True
+            elif kind == "polygon" and coordinates and _crosses(coordinates[0], member):
+                found, is_split = _split_polygon(coordinates), True
+            pieces += [(kind, piece) for piece in found]
     if not is_split:
         return shape
     if shape["type"].lower().endswith("polygon"):
@@ -42,22 +52,21 @@ def split_at_date_line(shape: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _passes(path: _Path, *, is_ring: bool) -> bool:
-    """Return True if a path gets from one side of the date line to the other."""
-    if not path or max(path)[0] - min(path)[0] <= 180 or len(_cut(path)) == 1:
+def _crosses(shell: Path, shape: dict[str, Any]) -> bool:
+    """Return True if the long edges of an outer ring of the shape take the shorter way."""
+    if not (edges := list_long_edges(shell)):
         return False
-    longitudes = [x for x, _ in path if -180 < x < 180]
-    return any(abs(a - b) > 180 for a, b in pairwise(longitudes + longitudes[:1] if is_ring else longitudes))
-
-
-def _returns(ring: _Path) -> bool:
-    """Return True if a ring crosses the date line as often eastward as westward, and does not run along a pole."""
-    if any(abs(a - b) == 360 and abs(y) == 90 for (a, y), (b, _) in pairwise(ring)):
+    area = signed_area(shell)
+    if may_cross_date_line(shell):
+        # Maps for a globe, such as D3's, run clockwise but have a vertex wherever they cross.
+        if (area > 0) == is_clockwise(shape) or all(180 in (abs(start[0]), abs(end[0])) for start, end in edges):
+            return True
+    elif count_laps(shell) != 1 or follows_pole(shell):
         return False
-    return not sum(1 if a > b else -1 for (a, _), (b, _) in pairwise(ring) if abs(a - b) > 180)
+    return not area or has_crossing_edges([shell])  # It makes no sense on a flat map.
 
 
-def _cut(path: _Path) -> list[_Path]:
+def _cut(path: Path) -> list[Path]:
     """Cut a path wherever it crosses the date line. Both pieces get a vertex there."""
     pieces = [[path[0]]]
     for start, end in pairwise(path):
@@ -72,15 +81,18 @@ def _cut(path: _Path) -> list[_Path]:
     return pieces
 
 
-def _split_polygon(rings: list[_Path]) -> list[list[_Path]]:
+def _split_polygon(rings: list[Path]) -> list[list[Path]]:
     """Return the polygons on both sides. A hole that crosses the date line becomes a notch in each."""
-    arcs: list[_Path] = []
+    arcs: list[Path] = []
     holes = []
     for ring in rings:
-        if len(pieces := _cut(ring)) > 1 and _returns(ring):
+        if len(pieces := _cut(ring)) > 1 and not follows_pole(ring):
             arcs += [pieces[-1] + pieces[0][1:], *pieces[1:-1]]
         else:
             holes.append(ring)
+    if sum(arc[0][0] != arc[-1][0] for arc in arcs) % 2:  # A single ring round the earth encloses the nearer pole.
+        pole = math.copysign(90, sum(y for _, y in rings[0]))
+        arcs.append([[-180.0, pole], [180.0, pole]])
     polygons = [[shell] for shell in _close_arcs(arcs)]
     for hole in holes:
         # A hole may touch its shell in one vertex, but not in the middle of an edge as well.
@@ -90,7 +102,7 @@ def _split_polygon(rings: list[_Path]) -> list[list[_Path]]:
     return polygons
 
 
-def _close_arcs(arcs: list[_Path]) -> list[_Path]:
+def _close_arcs(arcs: list[Path]) -> list[Path]:
     """Join paths that begin and end on the date line into rings.
 
     From south to north, the line is inside the polygon between the first two ends, between the next two, and so on.
@@ -100,7 +112,7 @@ def _close_arcs(arcs: list[_Path]) -> list[_Path]:
     rings = []
     used: set[int] = set()
     for first in range(len(arcs)):
-        ring: _Path = []
+        ring: Path = []
         number, end = first, 0
         while number not in used:
             used.add(number)
@@ -111,7 +123,7 @@ def _close_arcs(arcs: list[_Path]) -> list[_Path]:
     return rings
 
 
-def _encloses(ring: _Path, point: list[float]) -> bool:
+def _encloses(ring: Path, point: list[float]) -> bool:
     spend_work(_EDGE_NS * len(ring))
     end_if_abandoned()
     x, y = point

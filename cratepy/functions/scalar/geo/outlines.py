@@ -6,13 +6,11 @@ This may run on the event loop, which must not wait for the import of shapely.
 from __future__ import annotations
 
 from itertools import pairwise
-from typing import Any, Final
+from typing import Final
 
-from cratepy.functions.scalar.geo.date_line import split_at_date_line
 from cratepy.resources.work_budget import spend_work
-from cratepy.types.shapes import simple_shapes
+from cratepy.types.shape_paths import Path
 
-CROSSING_WARNING: Final = "A polygon crosses itself. The parts that it encloses twice count as outside of it"
 #: The other edges that an edge is compared with, which keeps the search linear. A meridian rarely meets as many.
 OPEN_EDGES_MAX: Final = 64
 #: The rough time in nanoseconds for comparing an edge with the others.
@@ -21,23 +19,22 @@ _EDGE_NS: Final = 5_000
 _Edge = list[list[float]]
 
 
-def crosses_itself(shape: dict[str, Any]) -> bool:
-    """Return True if two edges of one polygon are found to cross. Edges that only touch do not count."""
-    for rings in (rings for kind, rings in simple_shapes(split_at_date_line(shape)) if kind == "polygon"):
-        spend_work(_EDGE_NS * sum(map(len, rings)))
-        if len(rings) == 1 and _is_star_shaped(rings[0]):
-            continue
-        open_edges: list[_Edge] = []
-        for edge in sorted(sorted(ends) for ring in rings for ends in pairwise(ring)):  # From west to east.
-            open_edges = [other for other in open_edges[-OPEN_EDGES_MAX:] if other[1][0] > edge[0][0]]
-            for other in open_edges:
-                if _separates(edge, other) and _separates(other, edge):
-                    return True
-            open_edges.append(edge)
+def has_crossing_edges(rings: list[Path]) -> bool:
+    """Return True if two edges are found to cross on a flat map. Edges that only touch do not count."""
+    spend_work(_EDGE_NS * sum(map(len, rings)))
+    if len(rings) == 1 and _is_star_shaped(rings[0]):
+        return False
+    open_edges: list[_Edge] = []
+    for edge in sorted(sorted(ends) for ring in rings for ends in pairwise(ring)):  # From west to east.
+        open_edges = [other for other in open_edges[-OPEN_EDGES_MAX:] if other[1][0] > edge[0][0]]
+        for other in open_edges:
+            if _separates(edge, other) and _separates(other, edge):
+                return True
+        open_edges.append(edge)
     return False
 
 
-def _is_star_shaped(ring: list[list[float]]) -> bool:
+def _is_star_shaped(ring: Path) -> bool:
     """Return True if a ring goes round the mean of its vertices once without turning back, as most small ones do."""
     x, y = (sum(values) / len(ring) for values in zip(*ring, strict=True))
     turns = [(ax - x) * (by - y) - (ay - y) * (bx - x) for (ax, ay), (bx, by) in pairwise(ring)]

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from cratepy.functions.scalar.geo.date_line import SPLIT_AT_DATE_LINE, split_at_date_line
-from cratepy.functions.scalar.geo.outlines import CROSSING_WARNING, crosses_itself
+from cratepy.functions.scalar.geo.shape_warnings import list_shape_warnings
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.plan.expressions import Call, Cast, Expression, InList, Literal
 from cratepy.sql.analyze.context import Context, Stored
@@ -20,7 +20,7 @@ SHAPE_FUNCTIONS: Final = frozenset({"within", "intersects", "area"})
 
 
 def prepare_shape(context: Context, value: Expression) -> Expression:
-    """Let a shape cross the date line, and warn of a constant polygon that crosses itself."""
+    """Let a shape cross the date line, and warn of a doubtful constant."""
     if value.type != GEO_SHAPE:
         return value
     constant = value.argument if isinstance(value, Cast) else value
@@ -28,9 +28,13 @@ def prepare_shape(context: Context, value: Expression) -> Expression:
         return value
     if isinstance(constant, Literal):
         shape = try_convert(constant.value, constant.type, GEO_SHAPE)
-        if shape is not None and crosses_itself(shape):
-            context.notices.append(WarningText(CROSSING_WARNING))
-        if shape is None or split_at_date_line(shape) is shape:
+        if shape is None:
+            return value
+        is_split = split_at_date_line(shape) is not shape
+        if is_split and not _is_revised(context):
+            return value
+        context.notices.extend(map(WarningText, dict.fromkeys(list_shape_warnings(shape))))
+        if not is_split:
             return value
     return Call(SPLIT_AT_DATE_LINE, (value,), GEO_SHAPE) if _is_revised(context) else value
 
