@@ -16,6 +16,7 @@ from cratepy.model.plan.walk import conjunction, count_nodes, has_columns, map_k
 from cratepy.plan_analysis.can_raise import may_fail, strip_widening
 from cratepy.plan_analysis.implied_comparisons import orient
 from cratepy.plan_analysis.join_bounds import bound_unequal, classify_terms, is_searchable
+from cratepy.plan_analysis.place_tests import find_nearest_places
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import BIGINT, BOOLEAN, FLOAT_KINDS
 
@@ -64,7 +65,8 @@ def reads_range_join(relation: Relation, order: tuple[SortKey, ...] = ()) -> boo
     if below is None or below.join.follows_key:
         return False
     left, order = output_ids(below.join.left), map_keys(order, lambda key: substitute(key, below.values))
-    return bool(classify_terms(bound_unequal(below.join).condition, left).bounds or split_by_distance(order, left))
+    terms = classify_terms(bound_unequal(below.join).condition, left)
+    return bool(terms.bounds or terms.places or split_by_distance(order, left) or find_nearest_places(order, left))
 
 
 def find_first_rows(relation: Filter) -> FirstRows | None:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Set
+from collections.abc import Sequence, Set
 from typing import Final
 
 import msgspec
 import numpy as np
 
 from cratepy.functions.scalar.geo.date_line import SPLIT_AT_DATE_LINE
-from cratepy.model.plan.expressions import Call, Expression, Literal
+from cratepy.model.plan.expressions import Call, Expression, Literal, SortKey
 from cratepy.model.plan.walk import column_ids
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import DOUBLE
@@ -48,17 +48,30 @@ class JoinedPlaces(msgspec.Struct, frozen=True):
     #: The index of the test's place on the left side, and of the one whose side also gives the radius.
     left_side: int
     radius_side: int
+    #: If this is not 0, the test only names two points, and each left row needs this many of its nearest matches.
+    nearest: int = 0
 
     @property
     def has_shapes(self) -> bool:
-        """True unless this is a radius. The search then tests the pairs, so that no outline is repeated for each."""
-        return self.test.radius is None
+        """True unless this is a distance. The search then tests the pairs, so that no outline is repeated for each."""
+        return self.test.radius is None and not self.nearest
 
 
 def find_joined_places(condition: Expression, left: Set[int]) -> JoinedPlaces | None:
     """Return the condition as a test between the sides of a join. ``left`` has the ids of the left side's columns."""
-    if (test := find_place_test(condition)) is None:
+    test = find_place_test(condition)
+    return test and _assign_sides(test, left)
+
+
+def find_nearest_places(order: Sequence[SortKey], left: Set[int], count: int = 1) -> JoinedPlaces | None:
+    """Return the search for the first ``count`` matches, if the order begins with a distance between the sides."""
+    if not order or order[0].is_descending or order[0].nulls_first or not (found := find_distance(order[0].expression)):
         return None
+    joined = _assign_sides(PlaceTest("distance", found[0]), left)
+    return joined and msgspec.structs.replace(joined, nearest=count)
+
+
+def _assign_sides(test: PlaceTest, left: Set[int]) -> JoinedPlaces | None:
     of_radius = frozenset() if test.radius is None else column_ids(test.radius)
     for side in (0, 1):
         of_left, of_right = column_ids(test.places[side].value), column_ids(test.places[1 - side].value)

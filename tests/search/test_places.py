@@ -17,6 +17,10 @@ import numpy as np
 import pytest
 import shapely
 
+from cratepy.errors import CrateError
+from cratepy.execution.engine.search import runs
+from cratepy.execution.engine.search.join_index import JoinIndex
+from cratepy.execution.writes import block_writer, updater
 from cratepy.functions.scalar.geo import shape_kernels
 from tests import effort
 from tests.execution.scan.test_series_filters import Run, connect
@@ -90,10 +94,11 @@ class Generator:
         """Return a literal in WKT or GeoJSON. Some shapes get heights."""
         if place is None:
             return "NULL"
+        is_wkt = kind == "geo_point" or self.chance.random() < 0.5
+        place = place if is_wkt else shapely.orient_polygons(place)  # GeoJSON prescribes the direction of rings.
         place = shapely.transform(place, lambda xy: xy - np.round(xy / 360) * 360)
         if kind == "geo_shape" and self.chance.random() < 0.3:
             place = shapely.force_3d(place, 812.5)
-        is_wkt = kind == "geo_point" or self.chance.random() < 0.5
         return f"'{place.wkt if is_wkt else json.dumps(place.__geo_interface__)}'::{kind}"
 
     def write_row(self, row: Row) -> str:
@@ -220,6 +225,69 @@ def test_joins_find_the_pairs_of_the_model(region: str, seed: int, tmp_path: Pat
             for query in generator.chance.sample(list(queries), effort.choose(short=1, long=5)):
                 await compare(run, sql := query.format(condition), queries[query], "range_joins")
             assert "range_joins: taken" in (await run(f"EXPLAIN ANALYZE {sql}"))[-1][0], sql
+
+    run_local_script(script, tmp_path)
+
+
+@pytest.mark.parametrize("region", _REGIONS)
+def test_each_row_finds_its_nearest_points(region: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runs, "TESTED_PAIRS_MAX", 500)
+    conditions = {
+        "true": lambda a, b: True,
+        "a.kind = b.kind AND a.id <> b.id": lambda a, b: a != b and a % 3 == b % 3,
+        "b.id > a.id AND a.kind > 0": lambda a, b: b > a and a % 3,
+    }
+    queries = (
+        "SELECT a.id, x.id FROM t a LEFT JOIN LATERAL (SELECT id FROM t b WHERE {0} ORDER BY {1} LIMIT {2}) x ON true",
+        "SELECT a, b FROM (SELECT a.id AS a, b.id AS b, row_number() OVER (PARTITION BY a.id ORDER BY {1}) AS n"
+        " FROM t a LEFT JOIN t b ON {0}) x WHERE n <= {2}",
+    )
+
+    async def script(node: LocalNode) -> None:
+        run, generator = connect(node), Generator(region, 0)
+        rows = await load(run, generator, 70)
+        for condition, holds in conditions.items():
+            limit, wanted = generator.chance.choice((1, 4)), []
+            for a in rows:
+                ranked = sorted((min(math.inf, measure(a.point, b.point)), b.id) for b in rows if holds(a.id, b.id))
+                wanted += sorted((a.id, b) for _, b in ranked[:limit]) or [(a.id, None)]
+            for query in generator.chance.sample(queries, effort.choose(short=1, long=2)):
+                sql = query.format(condition, "distance(b.p, a.p) / 1000, b.id", limit)
+                assert await run(f"{sql} ORDER BY 1, 2") == wanted, sql
+
+    run_local_script(script, tmp_path)
+
+
+def test_only_the_nearest_points_and_their_ties_are_sorted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    found, find = [], JoinIndex.find_candidates
+    monkeypatch.setattr(JoinIndex, "find_candidates", lambda *given: found.append(some := find(*given)) or some)
+
+    async def script(node: LocalNode) -> None:
+        run = connect(node)
+        await run("CREATE TABLE t AS SELECT n, [n / 3 * 0.1, 5]::geo_point AS p FROM generate_series(0, 599) AS g (n)")
+        await run("REFRESH TABLE t")
+        nearest = "SELECT n FROM t b ORDER BY distance(a.p, b.p), n DESC LIMIT 1"
+        assert await run(f"SELECT ({nearest}) FROM t a ORDER BY a.n") == [(n // 3 * 3 + 2,) for n in range(600)]
+        assert 0 < sum((some.ends - some.starts).sum() for some in found) <= 3 * 600
+
+    run_local_script(script, tmp_path)
+
+
+def test_heights_wait_for_older_nodes(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await node.sql("CREATE TABLE t (id int PRIMARY KEY, g geo_shape, a geo_shape[], o object AS (g geo_shape))")
+        for number, (column, value) in enumerate((("g", "'%s'"), ("a", "['%s']"), ("o", "{g = '%s'}"))):
+            insert = f"INSERT INTO t (id, {column}) VALUES (%s, {value})"
+            high = "LINESTRING (0 0, 1 1 5)"
+            statements = insert % (number + 10, high), f"UPDATE t SET {column} = {value % high} WHERE id = {number}"
+            with pytest.MonkeyPatch.context() as patch:
+                for module in (block_writer, updater):
+                    patch.setattr(module, "lowest_protocol_level", lambda _: 21)
+                assert await node.sql(insert % (number, "POINT (1 1)")) == 1
+                for statement in statements:
+                    with pytest.raises(CrateError, match="A shape with heights"):
+                        await node.sql(statement)
+            assert [await node.sql(statement) for statement in statements] == [1, 1]
 
     run_local_script(script, tmp_path)
 

@@ -55,8 +55,9 @@ from cratepy.model.plan.walk import (
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path, pays
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.dependent_join import sign_items
-from cratepy.plan_analysis.join_bounds import bound_unequal, classify_terms
+from cratepy.plan_analysis.join_bounds import JoinTerms, bound_unequal, classify_terms
 from cratepy.plan_analysis.join_readers import JoinBelow, find_first_rows, find_join_below, split_by_distance
+from cratepy.plan_analysis.place_tests import find_nearest_places
 from cratepy.plan_analysis.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import BOOLEAN
@@ -121,6 +122,7 @@ class _Rewriter:
             if partition <= left and (
                 pairs := self._search_in_order(bound_unequal(join), order, limit)
                 or self._search_by_distance(join, order, limit)
+                or self._search_nearest_points(join, order, limit)
             ):
                 rows = _project(pairs, below, first.numbered.child)
                 return replace(relation, child=replace(first.numbered, child=rows))
@@ -148,6 +150,16 @@ class _Rewriter:
                 return None
             branches.append(pairs)
         return SetOperation(kind="union_all", children=tuple(branches), columns=output_columns(join))
+
+    def _search_nearest_points(self, join: Join, order: tuple[SortKey, ...], limit: int) -> Relation | None:
+        """Search around each left point, unless the condition has a radius or a band that leaves few pairs."""
+        left = output_ids(join.left)
+        nearest, terms = find_nearest_places(order, left, limit), classify_terms(join.condition, left)
+        if nearest is None or terms.places or len(terms.bounds) > 1:
+            return None
+        searched = SearchedJoin(join, self._ids, nearest)
+        is_chosen = self._can_index(searched) and searched.can_find_matches and self._pays(join, searched.terms)
+        return searched.build_pairs() if is_chosen else None
 
     def _search_filtered(self, relation: Filter) -> Relation | None:
         """Search by the conditions above a product, which is how a correlated subquery arrives."""
@@ -216,11 +228,11 @@ class _Rewriter:
         # The pairs may be many, so the hash table is built from the left rows.
         return pairs and Join(join.kind, left, pairs, conjunction(equalities), likely_rows=(1, 2))
 
-    def _pays(self, join: Join) -> bool:
+    def _pays(self, join: Join, terms: JoinTerms | None = None) -> bool:
         """Return True if the join has bounds and enough pairs for a search, and the session allows one."""
         if join.follows_key or join.kind == ASOF:
             return False
-        terms = classify_terms(join.condition, output_ids(join.left))
+        terms = terms or classify_terms(join.condition, output_ids(join.left))
         if not (terms.bounds or terms.places) or not may_try(AccessPath.RANGE_JOINS, self._context):
             return False
         if not pays(self._context, self._sizes.has_many_pairs(join, terms.keys, terms.places)):

@@ -42,6 +42,7 @@ from cratepy.model.plan.walk import (
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.implied_comparisons import INEQUALITIES, is_mixed, to_sort_value
 from cratepy.plan_analysis.join_bounds import Bound, classify_terms, is_searchable
+from cratepy.plan_analysis.place_tests import JoinedPlaces
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import BIGINT, BOOLEAN, DataType
@@ -72,10 +73,12 @@ def is_known(value: Expression) -> Expression:
 class SearchedJoin:
     """An inner, left, semi or anti join, of which one of the ``build`` methods makes a search."""
 
-    def __init__(self, join: Join, ids: Iterator[int]) -> None:
+    def __init__(self, join: Join, ids: Iterator[int], nearest: JoinedPlaces | None = None) -> None:
         self.join, self._ids = join, ids
         self._left_ids = output_ids(join.left)
         self.terms = classify_terms(join.condition, self._left_ids)
+        if nearest is not None:
+            self.terms.places, self.terms.bounds, self.terms.residual = nearest, [], self.terms.pair_tests
         self._left_items: list[Item] = []
         self._right_items: list[Item] = []
 
@@ -162,6 +165,7 @@ class SearchedJoin:
         """Return the join for a search that says what is wanted, but still lacks the join's condition."""
         join, terms = self.join, self.terms
         finds_matches = join.kind != "inner" or wanted.limit is not None or bool(wanted.aggregates)
+        finds_matches |= bool(terms.places and terms.places.nearest)
         repeatable = [test for test in terms.pair_tests if not is_volatile(test)]
         search = replace(
             wanted,

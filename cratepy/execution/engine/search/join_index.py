@@ -17,9 +17,10 @@ import pyarrow as pa
 from cratepy.errors import CrateError
 from cratepy.execution.engine.batch_sizes import check_batch
 from cratepy.execution.engine.partitioning import take
+from cratepy.execution.engine.search.nearest_places import find_nearest
 from cratepy.execution.engine.search.order_codes import OrderCodes
 from cratepy.execution.engine.search.run_aggregates import RunAggregate
-from cratepy.execution.engine.search.runs import TESTED_PAIRS_MAX, Runs, join_pairs
+from cratepy.execution.engine.search.runs import TESTED_PAIRS_MAX, Runs, join_pairs, merge_runs
 from cratepy.execution.engine.search.sorted_join import Search
 from cratepy.execution.engine.search.sorted_places import SidePlaces, SortedPlaces
 from cratepy.execution.engine.search.sorted_rows import BoundCodes, SortedRows, limit_span
@@ -111,8 +112,7 @@ class JoinIndex:
             return runs
         is_matched: np.ndarray = np.zeros(len(groups), bool)
         is_matched[(self._cut_runs(probe, 1) if limit is None else runs).rows] = True
-        runs = Runs(*map(np.append, runs.select(is_matched.take(runs.rows)), self._pair_with_nulls(is_matched)))
-        return runs.select(runs.rows.argsort(kind="stable"))
+        return merge_runs([runs.select(is_matched.take(runs.rows)), self._pair_with_nulls(is_matched)])
 
     def aggregate(self, groups: pa.Array, columns: Columns) -> list[pa.Array]:
         """Return each aggregate of the matches of each left row."""
@@ -155,17 +155,28 @@ class JoinIndex:
         is_asked = to_mask(groups.is_valid())
         if search.guard != TRUE:
             is_asked = is_asked & to_mask(self._compute(search.guard, columns, count))
-        if isinstance(self._sorted, SortedRows):
-            runs = self._sorted.find_runs(is_asked.nonzero()[0], to_numbers(groups), thresholds)
-            test_bounds = partial(self._sorted.test_bounds, thresholds=thresholds)
-        else:
-            left = self._try_places(self._sorted.joined, self._sorted.joined.left_side, columns, count)
-            runs = self._sorted.find_runs(is_asked.nonzero()[0], to_numbers(groups), left)
-            test_bounds = partial(self._sorted.test_pairs, left=left)
-            has_all_bounds = left.places is not None and self._sorted.right.places is not None
+        (rows,) = is_asked.nonzero()
+        if isinstance(self._sorted, SortedPlaces):
+            return self._probe_places(self._sorted, rows, to_numbers(groups), columns)
+        runs = self._sorted.find_runs(rows, to_numbers(groups), thresholds)
+        test_bounds = partial(self._sorted.test_bounds, thresholds=thresholds)
         test = search.residual if has_all_bounds else search.written
         is_exact = self._sorted.is_exact and test == TRUE
         return _Probe(columns=columns, test_bounds=test_bounds, test=test, runs=runs, is_exact=is_exact)
+
+    def _probe_places(self, index: SortedPlaces, rows: np.ndarray, groups: np.ndarray, columns: Columns) -> _Probe:
+        left = self._try_places(index.joined, index.joined.left_side, columns, len(groups))
+        test = self._search.written if left.places is None or index.right.places is None else self._search.residual
+        probe = partial(
+            _Probe, columns=columns, test_bounds=partial(index.test_pairs, left=left), test=test, is_exact=False
+        )
+        if wanted := index.joined.nearest:
+            found = find_nearest(
+                index, rows, groups, left, wanted, lambda runs: self._test_pairs(probe(runs=runs), runs)
+            )
+        else:
+            found = index.find_runs(rows, groups, left.boxes.take(rows, axis=1))
+        return probe(runs=found)
 
     def _cut_runs(self, probe: _Probe, wanted: int) -> Runs:
         """Return the runs that have a match, each from its first match to at least its ``wanted``-th."""
@@ -207,8 +218,7 @@ class JoinIndex:
         for runs in self._list_matches(probe, count):
             chunks.append(runs)
             check_batch(size := size + sum(part.nbytes for part in runs))
-        runs = Runs(*map(np.concatenate, zip(*chunks, strict=True)))
-        return runs.select(runs.rows.argsort(kind="stable"))
+        return merge_runs(chunks)
 
     def _test_pairs(self, probe: _Probe, runs: Runs) -> Iterator[tuple[np.ndarray, np.ndarray]]:
         """Yield the index of the run and the position of each match, in chunks."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -44,3 +44,9 @@ def join_pairs(rows: np.ndarray, positions: np.ndarray) -> Runs:
     """Return the longest runs that consist of these pairs."""
     (firsts,) = ((np.diff(rows, prepend=-1) != 0) | (np.diff(positions, prepend=0) != 1)).nonzero()
     return Runs(rows[firsts], positions[firsts], positions[firsts] + np.diff(firsts, append=len(rows)))
+
+
+def merge_runs(chunks: Sequence[Runs]) -> Runs:
+    """Return the runs of one or more chunks, ordered by their rows."""
+    runs = Runs(*map(np.concatenate, zip(*chunks, strict=True)))
+    return runs.select(runs.rows.argsort(kind="stable"))

@@ -41,9 +41,11 @@ class SortedPlaces:
     is_exact = False
 
     def __init__(self, sizes: np.ndarray, joined: JoinedPlaces, right: SidePlaces) -> None:
-        self.joined, self.right, self._group_count = joined, right, len(sizes)
-        (rows,) = (~np.isnan(right.boxes).any(axis=0)).nonzero()
-        west, south, east, north = right.boxes.take(rows, axis=1)
+        self.joined, self.right, self.sizes = joined, right, sizes
+        # NULL may be among the nearest points, so it gets a place beyond the pole.
+        boxes = np.nan_to_num(right.boxes, nan=360) if joined.nearest else right.boxes
+        (rows,) = (~np.isnan(boxes).any(axis=0)).nonzero()
+        west, south, east, north = boxes.take(rows, axis=1)
         layers = _SIZE_EDGES.searchsorted(np.maximum(east - west, north - south))
         strips: np.ndarray = np.zeros(len(rows), np.int64)
         spans: list[tuple[float, float]] = []
@@ -62,9 +64,9 @@ class SortedPlaces:
         self._wests = wests.take(order)
         self._easts = np.maximum.accumulate(self._make_keys(strips, groups, east).take(order))
 
-    def find_runs(self, rows: np.ndarray, groups: np.ndarray, left: SidePlaces) -> Runs:
-        """Return the candidates of some rows of a batch, given the group and the place of all its rows."""
-        west, south, east, north = left.boxes.take(rows, axis=1)
+    def find_runs(self, rows: np.ndarray, groups: np.ndarray, boxes: np.ndarray) -> Runs:
+        """Return the candidates of some rows of a batch, given their boxes and the groups of all its rows."""
+        west, south, east, north = boxes
         found, strips = ((south[:, None] <= self._norths) & (north[:, None] >= self._souths)).nonzero()
         rows = rows.take(found)
         groups = groups.take(rows)
@@ -73,10 +75,10 @@ class SortedPlaces:
         return Runs(rows, starts, ends).drop_empty()
 
     def test_pairs(self, rows: np.ndarray, positions: np.ndarray, left: SidePlaces) -> np.ndarray:
-        """Return a mask of the candidates that pass the test. All do if the places of a side are unknown."""
+        """Return a mask of the candidates that pass the test. All do without a test or known places."""
         test, left_side = self.joined.test, self.joined.left_side
         right, others = self.right, self.rows.take(positions)
-        if left.places is None or right.places is None:
+        if self.joined.nearest or left.places is None or right.places is None:
             return np.ones(len(rows), bool)
         places = left.places.take(rows), right.places.take(others)
         for radii, chosen in ((left.radii, rows), (right.radii, others)):
@@ -86,5 +88,5 @@ class SortedPlaces:
 
     def _make_keys(self, strips: np.ndarray, groups: np.ndarray, longitudes: np.ndarray) -> np.ndarray:
         steps = ((longitudes.clip(-180, 180) + 180) * ((2**_LONGITUDE_BITS - 1) / 360)).astype(np.int64)
-        keys: np.ndarray = (strips * self._group_count + groups) << _LONGITUDE_BITS | steps
+        keys: np.ndarray = (strips * len(self.sizes) + groups) << _LONGITUDE_BITS | steps
         return keys

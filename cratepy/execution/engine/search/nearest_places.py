@@ -1,0 +1,76 @@
+"""Narrows the candidates of each left row of a join to its nearest matches, by searching in growing circles."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+import numpy as np
+
+from cratepy.execution.engine.batch_sizes import check_batch
+from cratepy.execution.engine.search.runs import Runs, join_pairs, merge_runs
+from cratepy.execution.engine.search.sorted_places import SidePlaces, SortedPlaces
+from cratepy.functions.scalar.geo.boxes import bound_circles
+from cratepy.functions.scalar.geo.points import measure_distances
+from cratepy.runtime.abandonment import end_if_abandoned
+
+#: The radii of the rounds. The last one covers the earth.
+_RADII_M: Final = np.geomspace(30, 21e6, 14)
+#: Distances this close count as ties, because they may be equal after a division.
+_TIE_M: Final = 1e-3
+#: Fewer rows than this, beyond those that are wanted, are sorted faster than they are searched.
+_SPARE_ROWS_MIN: Final = 8
+
+
+def find_nearest(
+    index: SortedPlaces,
+    rows: np.ndarray,
+    groups: np.ndarray,
+    left: SidePlaces,
+    wanted: int,
+    list_matches: Callable[[Runs], Iterator[tuple[np.ndarray, np.ndarray]]],
+) -> Runs:
+    """Return runs that include the nearest matches of some rows of a batch, with their ties.
+
+    A row with too few matches at a known distance gets its whole group, because NULL distances come next.
+    """
+    count, found, size = len(groups), [], 0
+    is_done: np.ndarray = np.zeros(count, bool)
+    if left.places is not None and index.right.places is not None:
+        centres, points = left.places.boxes[:2], index.right.places.boxes[:2]
+        rounds: np.ndarray = np.zeros(count, np.int64)
+        active = rows[index.sizes[groups[rows]] > wanted + _SPARE_ROWS_MIN]
+        while len(active):
+            end_if_abandoned()
+            radii = _RADII_M.take(rounds, mode="clip")
+            runs = index.find_runs(active, groups, bound_circles(centres[:, active], radii[active]))
+            inside: np.ndarray = np.zeros(count, np.int64)
+            chunks = []
+            for indexes, positions in list_matches(runs):
+                owners = runs.rows[indexes]
+                metres = measure_distances(centres[:, owners], points[:, index.rows[positions]])
+                inside += np.bincount(owners[metres <= radii[owners]], minlength=count)
+                (kept,) = (metres <= radii[owners] + _TIE_M).nonzero()
+                kept = kept[_are_nearest(owners[kept], metres[kept], wanted)]
+                chunks.append(join_pairs(owners[kept], positions[kept]))
+                check_batch(size := size + sum(part.nbytes for part in chunks[-1]))
+            is_done |= inside >= wanted
+            found += [chunk.select(is_done[chunk.rows]) for chunk in chunks]
+            active = active[~is_done[active] & (rounds[active] < len(_RADII_M) - 1)]
+            # Once a circle holds most of a group, further small steps would only repeat its tests.
+            tested = np.bincount(runs.rows, runs.ends - runs.starts, minlength=count)[active]
+            rounds[active] += np.where(2 * tested > index.sizes[groups[active]], len(_RADII_M), 1)
+    rest = rows[~is_done[rows]]
+    everywhere = np.tile([-np.inf, -np.inf, np.inf, np.inf], (len(rest), 1)).T
+    return merge_runs([*found, index.find_runs(rest, groups, everywhere)])
+
+
+def _are_nearest(owners: np.ndarray, metres: np.ndarray, wanted: int) -> np.ndarray:
+    """Return a mask of the pairs that are among the nearest of their left row. Those rows must ascend."""
+    (firsts,) = np.diff(owners, prepend=-1).nonzero()
+    counts = np.diff(firsts, append=len(owners))
+    if wanted == 1:
+        reaches = np.minimum.reduceat(metres, firsts)
+    else:
+        reaches = metres[np.lexsort((metres, owners))[firsts + np.minimum(counts, wanted) - 1]]
+    return np.asarray(metres <= reaches.repeat(counts) + _TIE_M)
