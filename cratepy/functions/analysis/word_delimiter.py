@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+import re
 import unicodedata
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -18,20 +19,18 @@ from cratepy.functions.analysis.readings import Reading, Rewrite, Terms, charge_
 from cratepy.functions.analysis.settings import Settings, boolean_setting, list_setting, rules_setting
 from cratepy.functions.analysis.words.spelling import add_spellings
 
-#: The types of characters are sets of bits. A word is never split between two characters that share one.
-_DELIMITER, _LOWER, _UPPER, _DIGIT = 0, 1, 2, 4
-_ALPHA: Final = _LOWER | _UPPER
-_TYPES: Final = {
-    "LOWER": _LOWER,
-    "UPPER": _UPPER,
-    "ALPHA": _ALPHA,
-    "DIGIT": _DIGIT,
-    "ALPHANUM": _ALPHA | _DIGIT,
-    "SUBWORD_DELIM": _DELIMITER,
-}
-_TYPES_BY_CATEGORY: Final = {"Ll": _LOWER, "Lu": _UPPER, "L": _ALPHA, "M": _ALPHA, "N": _DIGIT}
+#: A word is split by a pattern over its outline, which has a symbol for each character: ``Wi-Fi6`` is ``Aa-Aa0``.
+#: ``x`` is a letter without case, and ``*`` fits beside both letters and digits.
+_SYMBOLS: Final = {"LOWER": "a", "UPPER": "A", "ALPHA": "x", "DIGIT": "0", "ALPHANUM": "*", "SUBWORD_DELIM": "-"}
+_SYMBOLS_BY_CATEGORY: Final = {"Ll": "a", "Lu": "A", "L": "x", "M": "x", "N": "0"}
+#: The neighbours in an outline that each option separates.
+_CUTS: Final = {"split_on_case_change": "aA", "split_on_numerics": "[aAx]0|0[aAx]"}
+_POSSESSIVE: Final = re.compile("(?<=.)['\u2019][sS]")
+#: The outline of a possessive, with the character before it.
+_POSSESSIVE_OUTLINE: Final = re.compile(r"[aAx*]-.(?![^-])")
+#: The kinds of parts.
+_WORD, _NUMBER = range(2)
 _CHARACTERS_CACHED_MAX: Final = 4096
-_POSSESSIVES: Final = ("'s", "'S", "\u2019s", "\u2019S")
 
 
 def word_delimiter_filter(settings: Settings) -> RewritingFilter:
@@ -42,22 +41,22 @@ def word_delimiter_filter(settings: Settings) -> RewritingFilter:
 class _WordDelimiter:
     def __init__(self, settings: Settings) -> None:
         flag = functools.partial(boolean_setting, settings)
-        self._generates = {_ALPHA: flag("generate_word_parts", True), _DIGIT: flag("generate_number_parts", True)}
-        self._catenates = {_ALPHA: flag("catenate_words", False), _DIGIT: flag("catenate_numbers", False)}
+        self._generates = {_WORD: flag("generate_word_parts", True), _NUMBER: flag("generate_number_parts", True)}
+        self._catenates = {_WORD: flag("catenate_words", False), _NUMBER: flag("catenate_numbers", False)}
         self._catenates_all = flag("catenate_all", False)
         self._keeps_original = flag("preserve_original", False)
-        self._splits_on_case = flag("split_on_case_change", True)
-        self._splits_on_numerics = flag("split_on_numerics", True)
+        cuts = "|".join([".-", *(pair for option, pair in _CUTS.items() if flag(option, True))])
+        self._find_parts = re.compile(f"(?=[^-]).*?(?={cuts}|.$).").finditer
         self._drops_possessive = flag("stem_english_possessive", True)
         self._protected = add_spellings(set(list_setting(settings, "protected_words", "")))
-        self._types: dict[str, int] = {}
+        self._symbols: dict[str, str] = {}
         for character, name in rules_setting(settings, "type_table").items():
-            if len(character) != 1 or name not in _TYPES:
+            if len(character) != 1 or name not in _SYMBOLS:
                 raise BadRequest(
-                    f"Invalid Mapping Rule : [{character} => {name}]. It needs one character, and one of {list(_TYPES)}"
+                    f"Invalid Mapping Rule : [{character} => {name}]. It needs one character, and one of {[*_SYMBOLS]}"
                 )
-            self._types[character] = _TYPES[name]
-        self._retypes_letters = any(map(str.isalpha, self._types))
+            self._symbols[character] = _SYMBOLS[name]
+        self._retypes_letters = any(map(str.isalpha, self._symbols))
 
     def find_rewrites(self, reading: Reading) -> list[Rewrite]:
         rewrites = []
@@ -73,9 +72,9 @@ class _WordDelimiter:
 
     def _list_readings(self, word: str) -> Iterator[Reading]:
         """Yield the readings of a word, starting with its parts. Some may be empty or repeated."""
-        parts = [(word, _ALPHA)] if word in self._protected else list(self._split(word))
+        parts = [(word, _WORD)] if word in self._protected else list(self._split(word))
         if len(parts) > 1:
-            for joined in ((), (_ALPHA,), (_DIGIT,), (_ALPHA, _DIGIT)):
+            for joined in ((), (_WORD,), (_NUMBER,), (_WORD, _NUMBER)):
                 if all(self._catenates[kind] for kind in joined):
                     yield list(self._join_runs(parts, joined))
         if len(parts) == 1 or (parts and self._catenates_all):
@@ -92,32 +91,22 @@ class _WordDelimiter:
                 yield ("".join(text for text, _ in run),)
 
     def _split(self, word: str) -> Iterator[tuple[str, int]]:
-        """Yield each part of a word, with ``_ALPHA`` or ``_DIGIT`` for what it starts with."""
-        types = [*(self._types.get(character, _classify(character)) for character in word), _DELIMITER]
-        start = 0
-        while start < len(word):
-            end = start + 1
-            if types[start]:
-                while types[end] and not self._is_break(types[end - 1], types[end]):
-                    end += 1
-                yield word[start:end], _ALPHA if types[start] & _ALPHA else _DIGIT
-                is_possessive = word.startswith(_POSSESSIVES, end) and types[end - 1] & _ALPHA and not types[end + 2]
-                if is_possessive and self._drops_possessive:
-                    end += 2
-            start = end
-
-    def _is_break(self, before: int, after: int) -> bool:
-        if before & after:
-            return False
-        if before & _ALPHA and after & _ALPHA:
-            return self._splits_on_case and before == _LOWER
-        return self._splits_on_numerics
+        """Yield each part of a word with its kind. One that starts with a digit is a number."""
+        outline = "".join([self._symbols.get(character) or _to_symbol(character) for character in word])
+        if self._drops_possessive:
+            symbols = list(outline)
+            for found in _POSSESSIVE.finditer(word):
+                if _POSSESSIVE_OUTLINE.match(outline, found.start() - 1):
+                    symbols[found.start() : found.end()] = "--"
+            outline = "".join(symbols)
+        for part in self._find_parts(outline):
+            yield word[part.start() : part.end()], _NUMBER if part[0][0] == "0" else _WORD
 
 
 @functools.lru_cache(_CHARACTERS_CACHED_MAX)
-def _classify(character: str) -> int:
-    """Return the type of a character. As in Lucene, those beyond the basic plane, such as emoji, split nothing."""
+def _to_symbol(character: str) -> str:
+    """Return a character's symbol. As in Lucene, those beyond the basic plane, such as emoji, split nothing."""
     if character > "\uffff":
-        return _ALPHA | _DIGIT
+        return "*"
     category = unicodedata.category(character)
-    return _TYPES_BY_CATEGORY.get(category) or _TYPES_BY_CATEGORY.get(category[0], _DELIMITER)
+    return _SYMBOLS_BY_CATEGORY.get(category) or _SYMBOLS_BY_CATEGORY.get(category[0], "-")
