@@ -131,3 +131,12 @@ def test_a_setting_without_effect_gives_a_notice(tmp_path: Path) -> None:
         assert not (await run(node, filtered("synonym WITH (synonyms = ['&, and'], lenient = true)"))).notices
 
     run_local_script(script, tmp_path)
+
+
+def test_a_name_that_earlier_releases_left_to_users_stays_free(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        for name in ("irish", "standard_html_strip"):
+            await node.sql(f"CREATE ANALYZER {name} (TOKENIZER keyword)")
+            assert await node.sql(f"SELECT token FROM text_tokens('A b', '{name}')") == [("A b",)]
+
+    run_local_script(script, tmp_path)

@@ -100,8 +100,10 @@ _SEARCHES = (
     ("⚠\ufe0fwarning", "warning", "warning", "arning"),
     ("ship 👍🏽 it", "👍", "👍", '"ship it"'),
     ("新ｶﾞｲﾄﾞ本", "ガイド", "ｶﾞｲﾄﾞ", '"新 ガイド"'),
+    ("漢\u0301 字", "漢", "漢", "漢字"),
     ("ร้านนี้wifi", "wifi", "wifi", "wif"),
     ("ＷＩＤＥ", "ｗｉｄｅ", "ＷＩＤＥ", "ｗｉｄ"),
+    ("add ½ cup", "½", "½", '"add cup"'),
     ("20 m² frei", "m²", "m²", "m³"),
     ("ℹ\ufe0f info", "info", "info", "\u200e"),
 )
@@ -171,7 +173,7 @@ def test_text_tokens_shows_the_tokens_of_any_analyzer(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         for arguments, expected in {
             "'Red foxes'": [("red", 1), ("foxes", 2)],
-            "'Hôtel du port', 'french'": [("hotel", 1), ("port", 3)],
+            "'Hôtel du port', 'french'": [("hôtel", 1), ("hotel", 1), ("port", 3)],
             "'Hôtel', 'french', 1": [("hôtel", 1)],
             "NULL, 'french'": [],
         }.items():
@@ -194,5 +196,17 @@ def test_text_tokens_shows_the_tokens_of_any_analyzer(tmp_path: Path) -> None:
         for arguments in ("'a', 'french', 3", "repeat('a', 100001)"):
             with pytest.raises(BadRequest):
                 await node.sql(f"SELECT * FROM text_tokens({arguments})")
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_word_with_two_stems_counts_once(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await node.sql(f"CREATE TABLE t (body {_INDEX.format('french')}) CLUSTERED INTO 1 SHARDS")
+        await node.sql("INSERT INTO t VALUES ('hôtel nord'), ('port forêt')")
+        await node.sql("REFRESH TABLE t")
+        first, second = await node.sql("SELECT _score FROM t WHERE MATCH(body, 'hôtel port')")
+        assert first == second
+        assert await node.sql(f"SELECT count(*) FROM t WHERE MATCH(body, '{'hôtel ' * 1000}')") == [(1,)]
 
     run_local_script(script, tmp_path)

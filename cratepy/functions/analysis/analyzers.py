@@ -70,6 +70,8 @@ _BUILTIN_BY_VERSION: Final = {
     NEWEST_ANALYZER_VERSION: BUILTIN_ANALYZERS,
 }
 
+#: The names that no custom analyzer may have. Earlier releases left those of the other built-in ones to users.
+RESERVED_ANALYZER_NAMES: Final = frozenset(_FIRST_ANALYZERS) - {LOGS_ANALYZER}
 #: The names that CREATE ANALYZER accepts.
 TOKENIZER_NAMES: Final = tuple(sorted(TOKENIZERS))
 TOKEN_FILTER_NAMES: Final = tuple(sorted(TOKEN_FILTERS))

@@ -20,6 +20,7 @@ from cratepy.functions.analysis.filter_kinds import (
     RewritingFilter,
     StackingFilter,
     TokenFilter,
+    VariantsFilter,
 )
 from cratepy.functions.analysis.readings import (
     POSITION_GAP,
@@ -41,7 +42,7 @@ FILTERED_WORDS_BYTES_MAX: Final = 12 * MIB
 _ENTRY_BYTES: Final = 130
 _TERM_BYTES: Final = 60
 
-ChainedFilter = NativeFilter | TokenFilter | RewritingFilter
+ChainedFilter = NativeFilter | TokenFilter | VariantsFilter | RewritingFilter
 _Step = Callable[[Reading], Reading] | RewritingFilter
 
 
@@ -140,17 +141,18 @@ def _trace_rewrite(rewrite: Rewrite, origins: Sequence[tuple[int, int]]) -> Rewr
 class _WordCache(dict[str | Terms, Terms]):
     """Applies filters to a word, or to the terms of one position, and remembers the result until it is full.
 
-    A change returns "" to remove a term. ``expand`` comes last, so that the result tells what to charge to the budget.
+    A change returns "" to remove a term. ``last`` comes last, so that the result tells what to charge to the budget.
     """
 
-    def __init__(self, changes: Sequence[Callable[[str], str]], expand: Callable[[str], Iterable[str]] | None) -> None:
+    def __init__(self, changes: Sequence[Callable[[str], str]], last: StackingFilter | VariantsFilter | None) -> None:
         self._changes = changes
-        self.expand = expand
+        self.expand = _call_each(last) if isinstance(last, VariantsFilter) else last.expand if last else None
+        self._is_charged = isinstance(last, StackingFilter)
         self._bytes = 0
 
     def __call__(self, words: Iterable[str | Terms]) -> Reading:
         found = map(self.__getitem__, words)
-        return list(found) if self.expand is None else collect_cached_terms(found)
+        return collect_cached_terms(found) if self._is_charged else list(found)
 
     def __missing__(self, key: str | Terms) -> Terms:
         terms: Terms
@@ -163,9 +165,11 @@ class _WordCache(dict[str | Terms, Terms]):
             else:
                 terms = (word,)
                 if self.expand is not None and (made := self.expand(word)) != terms:
-                    terms = tuple(collect_within_budget(made, len))
+                    terms = tuple(collect_within_budget(made, len) if self._is_charged else made)
         else:
             terms = tuple(itertools.chain.from_iterable(self(key)))
+            if self.expand is not None and not self._is_charged:
+                terms = tuple(dict.fromkeys(terms))  # Each further filter would otherwise multiply equal variants.
         self[key] = terms
         self._bytes += _ENTRY_BYTES + len(key) + _TERM_BYTES * len(terms) + len("".join(terms))
         if self._bytes > FILTERED_WORDS_BYTES_MAX:
@@ -181,8 +185,8 @@ def _build_steps(filters: Sequence[ChainedFilter]) -> Iterator[_Step]:
         if isinstance(token_filter, PerTokenFilter):
             changes.append(token_filter.change)
             continue
-        if isinstance(token_filter, StackingFilter):
-            yield _WordCache(changes, token_filter.expand)
+        if isinstance(token_filter, StackingFilter | VariantsFilter):
+            yield _WordCache(changes, token_filter)
         else:
             if changes:
                 yield _WordCache(changes, None)
@@ -196,13 +200,13 @@ def _apply(token_filter: TokenFilter, reading: Reading) -> Reading:
     return to_reading(token_filter(to_tokens(reading)), len(reading))
 
 
-def _wrap_native_filters(filters: Sequence[ChainedFilter]) -> Iterator[TokenFilter | RewritingFilter]:
+def _wrap_native_filters(filters: Sequence[ChainedFilter]) -> Iterator[TokenFilter | VariantsFilter | RewritingFilter]:
     """Replace each run of tantivy's filters with one Python filter."""
     for is_native, run in itertools.groupby(filters, key=runs_in_tantivy):
         if is_native:
             yield PerTokenFilter(_call_native(cast(list[NativeFilter], list(run))))
         else:
-            yield from (_keep_original(other) if isinstance(other, NativeFilter) else other for other in run)
+            yield from (other for other in run if not isinstance(other, NativeFilter))
 
 
 def _call_native(filters: Sequence[NativeFilter]) -> Callable[[str], str]:
@@ -212,13 +216,13 @@ def _call_native(filters: Sequence[NativeFilter]) -> Callable[[str], str]:
     return lambda word: "".join(analyze(word))
 
 
-def _keep_original(token_filter: NativeFilter) -> StackingFilter:
-    change = _call_native([token_filter])
-    return StackingFilter(lambda word: dict.fromkeys((change(word), word)), growth=5)  # One letter may fold to four.
+def _call_each(variants: VariantsFilter) -> Callable[[str], Iterable[str]]:
+    changes = [_call_native([part]) if isinstance(part, NativeFilter) else part.change for part in variants.filters]
+    return lambda word: dict.fromkeys([change(word) or word for change in changes])
 
 
 def runs_in_tantivy(token_filter: ChainedFilter) -> bool:
-    return isinstance(token_filter, NativeFilter) and not token_filter.keeps_original
+    return isinstance(token_filter, NativeFilter)
 
 
 def build_native_analyzer(base: tantivy.Tokenizer, filters: Sequence[NativeFilter]) -> tantivy.TextAnalyzer:

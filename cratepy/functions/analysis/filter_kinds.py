@@ -24,8 +24,6 @@ class NativeFilter:
     kind: Literal["lowercase", "ascii_fold", "stop", "stemmer"]
     language: str = ""
     words: tuple[str, ...] = ()
-    #: True if a token that the filter changes is also kept as it was.
-    keeps_original: bool = False
 
 
 TokenFilter = Callable[[list[Token]], list[Token]]
@@ -54,6 +52,16 @@ class StackingFilter:
     def __call__(self, tokens: list[Token]) -> list[Token]:
         made = (Token(text, token.position) for token in tokens for text in self.expand(token.text))
         return collect_within_budget(made, lambda token: len(token.text))
+
+
+@dataclass(frozen=True, slots=True)
+class VariantsFilter:
+    """A token filter that puts the distinct results of a few filters at a token's position, such as its two stems.
+
+    Its cost is proportional to the text, so it is not charged to the analysis budget.
+    """
+
+    filters: tuple[NativeFilter | PerTokenFilter, ...]
 
 
 @dataclass(frozen=True, slots=True)

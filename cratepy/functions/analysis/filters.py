@@ -18,6 +18,7 @@ from cratepy.functions.analysis.filter_kinds import (
     RewritingFilter,
     StackingFilter,
     TokenFilter,
+    VariantsFilter,
 )
 from cratepy.functions.analysis.first_filters import first_synonym_filter
 from cratepy.functions.analysis.language_filters import LANGUAGE_FILTERS
@@ -34,7 +35,7 @@ from cratepy.functions.analysis.tokenizers import Token, gram_sizes
 from cratepy.functions.analysis.word_delimiter import word_delimiter_filter
 from cratepy.functions.analysis.words.spelling import add_spellings
 
-Filter = NativeFilter | TokenFilter | RewritingFilter | SynonymRules
+Filter = NativeFilter | TokenFilter | VariantsFilter | RewritingFilter | SynonymRules
 
 
 def build_token_filter(name: str, settings: Settings) -> Filter:
@@ -58,6 +59,11 @@ def filter_kind(name: str, settings: Settings) -> str:
 def _collect_tokens(tokens: Iterable[Token]) -> list[Token]:
     """Collect the output of a filter that multiplies tokens, charging it to the analysis budget."""
     return collect_within_budget(tokens, lambda token: len(token.text))
+
+
+def _folding_filter(settings: Settings) -> Filter:
+    fold = NativeFilter("ascii_fold")
+    return VariantsFilter((fold, PerTokenFilter(str))) if recent_flag(settings, "preserve_original", False) else fold
 
 
 def _length_filter(settings: Settings) -> TokenFilter:
@@ -170,9 +176,7 @@ def _since_second_version(name: str, make: Callable[[Settings], Filter]) -> Call
 TOKEN_FILTERS: Final[Mapping[str, Callable[[Settings], Filter]]] = {
     "standard": lambda settings: PerTokenFilter(str),
     **LANGUAGE_FILTERS,
-    "asciifolding": lambda settings: NativeFilter(
-        "ascii_fold", keeps_original=recent_flag(settings, "preserve_original", False)
-    ),
+    "asciifolding": _folding_filter,
     "reverse": lambda settings: PerTokenFilter(lambda text: text[::-1]),
     "trim": lambda settings: PerTokenFilter(str.strip),
     "pattern_replace": _replacing_filter,

@@ -32,7 +32,7 @@ from cratepy.functions.analysis.budget import AnalysisTooCostly, bounded_analysi
 from cratepy.functions.analysis.char_filters import build_char_filter
 from cratepy.functions.analysis.column_tokenizer import build_column_tokenizer, separate_column_words
 from cratepy.functions.analysis.filter_chains import ChainedFilter, FilterChain, build_native_analyzer, runs_in_tantivy
-from cratepy.functions.analysis.filter_kinds import CharFilter, NativeFilter, StackingFilter
+from cratepy.functions.analysis.filter_kinds import CharFilter, NativeFilter, StackingFilter, VariantsFilter
 from cratepy.functions.analysis.filters import COSTLY_FILTERS, SKIPPED_BY_SYNONYMS, build_token_filter, filter_kind
 from cratepy.functions.analysis.readings import Reading, merge_readings, to_tokens
 from cratepy.functions.analysis.settings import with_version
@@ -186,7 +186,10 @@ class Analyzer:
         Words that a synonym rule replaces together, such as ``new york``, count as one. Raises AnalysisTooCostly.
         """
         if not self.chain.has_rewrites:
-            return [[word] for word in self.group_by_word(text, self.tokens(text))]
+            grouped = self.group_by_word(text, self.tokens(text))
+            if self.chain.may_stack and not self.may_be_costly and not self.splits_words:
+                return [[[variant] for variant in word] for word in grouped]  # Only the best variant is to be scored.
+            return [[word] for word in grouped]
         with bounded_analysis():
             words = self._split_text(text)
             ends = self._list_word_ends(text) if self.splits_words else [len(words)]
@@ -250,6 +253,8 @@ def _bound_growth(definition: AnalyzerDefinition, filters: Sequence[ChainedFilte
     for (name, settings), made in zip(definition.token_filters, filters, strict=True):
         if isinstance(made, StackingFilter):
             growth *= 1 + made.growth
+        elif isinstance(made, VariantsFilter):
+            growth *= len(made.filters)
         elif filter_kind(name, dict(settings)) in (*COSTLY_FILTERS, "fingerprint"):
             return math.inf
     return math.inf if may_be_costly(others) else growth

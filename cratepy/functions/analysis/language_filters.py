@@ -10,7 +10,7 @@ from typing import Final
 
 from cratepy.errors import BadRequest, UnsupportedFeature
 from cratepy.functions.analysis import first_languages
-from cratepy.functions.analysis.filter_kinds import WORDS_MAX, NativeFilter, PerTokenFilter, TokenFilter
+from cratepy.functions.analysis.filter_kinds import WORDS_MAX, NativeFilter, PerTokenFilter, TokenFilter, VariantsFilter
 from cratepy.functions.analysis.settings import Settings, boolean_setting, is_first_version, list_setting
 from cratepy.functions.analysis.words.light_stemmers import LIGHT_STEMMERS
 from cratepy.functions.analysis.words.normalization import LOWER_CASES, NORMALIZATIONS
@@ -19,10 +19,13 @@ from cratepy.functions.analysis.words.spelling import add_spellings
 from cratepy.functions.analysis.words.stop_words import read_stop_words
 from cratepy.types.normal_forms import normalize
 
-#: The languages whose stemmer is tantivy's, which needs no Python. Its Dutch one is another algorithm than Lucene's.
-_NATIVE_STEMMERS: Final = frozenset(first_languages.STEMMERS.values()) - {"dutch"}
+#: The languages whose stemmer is tantivy's, which needs no Python.
+_NATIVE_STEMMERS: Final = frozenset(first_languages.STEMMERS.values())
+#: The languages of one stemming filter.
+STEMMER_LANGUAGES_MAX: Final = 2
 
-_Factory = Callable[[Settings], NativeFilter | TokenFilter]
+_Filter = NativeFilter | TokenFilter | VariantsFilter
+_Factory = Callable[[Settings], _Filter]
 
 
 def _lowercase_filter(settings: Settings) -> NativeFilter | TokenFilter:
@@ -50,15 +53,19 @@ def _stop_filter(settings: Settings) -> NativeFilter | TokenFilter:
     return PerTokenFilter(lambda word: "" if word.lower() in lowered else word)
 
 
-def _stemmer_filter(settings: Settings) -> NativeFilter | TokenFilter:
-    """Build the stemming filter for the configured language, English by default."""
-    return _build_stemmer(settings.get("language", settings.get("name", "english")).lower())
+def _stemmer_filter(settings: Settings) -> _Filter:
+    """Build the filter that gives a word its stem in each configured language, English by default."""
+    names = list_setting(settings, "language", settings.get("name", "english"))
+    if not 1 <= len(names) <= STEMMER_LANGUAGES_MAX:
+        raise BadRequest(f"A stemmer takes 1 to {STEMMER_LANGUAGES_MAX} languages, not {len(names)}")
+    stemmers = tuple(_build_stemmer(name.lower()) for name in names)
+    return VariantsFilter(stemmers) if stemmers[1:] else stemmers[0]
 
 
-def _build_stemmer(name: str) -> NativeFilter | TokenFilter:
+def _build_stemmer(name: str) -> NativeFilter | PerTokenFilter:
     if name in LIGHT_STEMMERS:
         return PerTokenFilter(LIGHT_STEMMERS[name])
-    language = name if name.endswith("kp") else first_languages.STEMMERS.get(name, name)
+    language = first_languages.STEMMERS.get(name, name)
     if language in _NATIVE_STEMMERS:
         return NativeFilter("stemmer", language=language)
     if (stem := build_snowball_stemmer(language)) is None:
@@ -114,7 +121,7 @@ def _change_by(change: Callable[[str], str]) -> _Factory:
     return lambda settings: PerTokenFilter(change)
 
 
-def _build_for_version(name: str, settings: Settings) -> NativeFilter | TokenFilter:
+def _build_for_version(name: str, settings: Settings) -> _Filter:
     if not is_first_version(settings) or name in first_languages.UNCHANGED_FILTERS:
         return _FILTERS[name](settings)
     if name not in first_languages.FILTERS:
@@ -128,11 +135,9 @@ _FILTERS: Final[Mapping[str, _Factory]] = {
     "stemmer": _stemmer_filter,
     "snowball": _stemmer_filter,
     "porter_stem": _stem_by("english"),
+    "brazilian_stem": _stem_by("light_brazilian"),
     "kstem": _stem_by("english"),
-    **{
-        f"{name}_stem": _stem_by(name)
-        for name in ("arabic", "brazilian", "czech", "dutch", "french", "german", "russian")
-    },
+    **{f"{name}_stem": _stem_by(name) for name in ("arabic", "czech", "dutch", "french", "german", "russian")},
     **{f"{name}_normalization": _change_by(change) for name, change in NORMALIZATIONS.items()},
     "uppercase": lambda settings: PerTokenFilter(str.upper),
     "apostrophe": lambda settings: PerTokenFilter(_apostrophe),

@@ -1,4 +1,8 @@
-"""Defines the built-in analyzer of each language, with the steps of CrateDB's."""
+"""Defines the built-in analyzer of each language, with the steps of CrateDB's.
+
+Where CrateDB has another stemmer than Snowball's, a word gets both stems. Only Snowball's unites the French ``manger``
+and ``mangeait``, and only the other unites ``sécurité`` and ``securite``.
+"""
 
 from __future__ import annotations
 
@@ -12,22 +16,24 @@ _USUAL_STEPS: Final = "lowercase stop stemmer"
 #: The token filters of the languages that need others than the usual ones. A colon precedes a filter's main setting,
 #: which is otherwise that of the language.
 _STEPS: Final = {
-    "arabic": "lowercase decimal_digit stop arabic_normalization stemmer",
+    "arabic": "lowercase decimal_digit stop stemmer:arabic,light_arabic",
     "bengali": "lowercase decimal_digit indic_normalization bengali_normalization stop stemmer",
+    "brazilian": "lowercase stop stemmer:portuguese,light_brazilian",
     "catalan": "elision lowercase stop stemmer",
     "chinese": "lowercase",
-    "cjk": "lowercase cjk_bigram stop",
-    "french": "elision lowercase stop stemmer:light_french",
-    "german": "lowercase stop german_normalization stemmer:light_german",
+    "cjk": "cjk_width lowercase cjk_bigram stop:_english_",
+    "dutch": "lowercase stop stemmer:dutch,dutch_porter",
+    "french": "elision lowercase stop stemmer:french,light_french",
+    "german": "lowercase stop stemmer",
     "greek": "lowercase:greek stop stemmer",
     "hindi": "lowercase decimal_digit indic_normalization hindi_normalization stop stemmer",
     "irish": "elision:d,m,b lowercase:irish stop:_irish_,h,n,t stemmer",
-    "italian": "elision lowercase stop stemmer:light_italian",
+    "italian": "elision lowercase stop stemmer:italian,light_italian",
     "persian": "lowercase decimal_digit arabic_normalization persian_normalization stop stemmer",
-    "portuguese": "lowercase stop stemmer:light_portuguese",
+    "portuguese": "lowercase stop stemmer:portuguese,light_portuguese",
     "romanian": "lowercase stop romanian_normalization stemmer",
     "sorani": "sorani_normalization lowercase decimal_digit stop stemmer",
-    "spanish": "lowercase stop stemmer:light_spanish",
+    "spanish": "lowercase stop stemmer:spanish,light_spanish",
     "thai": "lowercase decimal_digit stop",
     "turkish": "apostrophe lowercase:turkish stop stemmer",
 }

@@ -24,6 +24,8 @@ CONTEXT_WORDS: Final = 8
 #: The most combinations of neighbouring rewrites that an index holds, and that a phrase looks for.
 INDEXED_COMBINATIONS_MAX: Final = 9
 QUERY_COMBINATIONS_MAX: Final = 256
+#: Beyond those, the most combinations that are made so that any two neighbours occur in all of theirs.
+PAIR_COMBINATIONS_MAX: Final = 25
 
 #: The terms at one position. A removed stop word leaves none.
 Terms = tuple[str, ...]
@@ -128,12 +130,18 @@ def _list_forks(rewrites: Sequence[Rewrite]) -> Iterator[Rewrite]:
 def _combine(rewrites: Sequence[Rewrite], count_max: int) -> Iterable[Sequence[Sequence[Any]]]:
     """Return the ways to choose a reading of each rewrite, starting with the first of each.
 
-    If there are more than ``count_max``, return only enough of them for every reading to occur.
+    If there are more than ``count_max``, return those in which every second rewrite makes the same choice, which
+    still has all pairs of neighbours. If even they are too many, return only enough for every reading to occur.
     """
     choices = [rewrite.readings for rewrite in rewrites]
     if math.prod(float(len(readings)) for readings in choices) <= max(count_max, 1):
         return itertools.product(*choices)
-    return ([readings[at % len(readings)] for readings in choices] for at in range(max(map(len, choices))))
+    counts = [max(map(len, choices[parity::2]), default=1) for parity in (0, 1)]
+    if count_max >= INDEXED_COMBINATIONS_MAX and math.prod(counts) <= PAIR_COMBINATIONS_MAX:
+        picks = list(itertools.product(*map(range, counts)))
+    else:
+        picks = [(pick, pick) for pick in range(max(counts))]
+    return ([readings[pick[at % 2] % len(readings)] for at, readings in enumerate(choices)] for pick in picks)
 
 
 def _splice(

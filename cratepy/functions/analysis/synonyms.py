@@ -112,6 +112,7 @@ def build_synonym_filter(
                 node = node.children.setdefault(fold(terms[0]) if terms else _REMOVED, _Node())
             node.targets = [*(node.targets or ()), *targets]
             node.keeps_original |= reading in targets
+    _add_written_stems(root, analyzed, fold)
     trie = _Trie(root, fold)
     if all(len(reading) == 1 for readings in analyzed.values() for reading in readings):
         growths = (
@@ -120,6 +121,19 @@ def build_synonym_filter(
         )
         return StackingFilter(trie.replace_term, 1 + max(growths, default=0))
     return RewritingFilter(trie.find_rewrites)
+
+
+def _add_written_stems(root: _Node, analyzed: Mapping[str, Sequence[Reading]], fold: Callable[[str], str]) -> None:
+    """Treat a term that is spelled like an entry as that entry, even if the analyzer changes the entry.
+
+    The first version needed rules in stems, such as ``televis, tv``, and a stemmer shortens ``televis`` once more.
+    """
+    for entry, readings in analyzed.items():
+        if len(readings) == 1 and len(readings[0]) == 1 and entry not in (terms := readings[0][0]):
+            node, meant = root.children.setdefault(fold(entry), _Node()), root.children.get(fold(terms[0]))
+            if node.targets is None:
+                node.targets = list(readings) if meant is None or meant.targets is None else meant.targets
+                node.keeps_original = readings[0] in node.targets
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import random
 from typing import Any
@@ -105,8 +106,29 @@ def test_a_synonym_may_span_words_that_already_have_several_readings() -> None:
 def test_many_synonyms_in_one_text_do_not_multiply_without_bound() -> None:
     analyzer = build(synonyms("ny, new york"))
     assert len(analyzer.query_phrases("ny " * 8)) == limits.QUERY_COMBINATIONS_MAX
-    assert len(analyzer.query_phrases("ny " * 2000)) == 2
-    assert len(analyzer.tokens("ny " * 2000)) == 6000
+    assert len(analyzer.query_phrases("ny " * 2000)) == 4
+    assert len(analyzer.tokens("ny " * 2000)) == 12_000
+
+
+def test_an_index_has_two_neighbours_in_every_combination() -> None:
+    rules = [[word, f"{word} x", f"y {word}", f"{word} z {word}"] for word in "abcde"]
+    passages = build(synonyms(*map(",".join, rules))).chain.list_passages(list("abcde"))
+    indexed = " / ".join(" ".join(term for (term,) in passage) for passage in passages)
+    for neighbours in itertools.pairwise(rules):
+        assert [pair for pair in itertools.product(*neighbours) if " ".join(pair) not in indexed] == []
+
+
+@pytest.mark.parametrize("rule", ["televis, tv", "televis => tv", "tv => televis", "television, tv"])
+def test_a_rule_may_be_written_in_stems_as_the_first_version_required(rule: str) -> None:
+    analyzer = build(STEM, synonyms(rule))  # The stem of "televis" is "televi".
+    assert set(analyzer.tokens("television")) & set(analyzer.tokens("tv"))
+
+
+def test_a_text_that_a_write_accepts_is_indexed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "ANALYSIS_TOKENS_MAX", 100)
+    analyzer, rows = build(part("asciifolding", preserve_original=True)), [["café " * 200]]
+    assert not list(analyzer.check(rows))
+    assert None not in FieldEncoder(analyzer, ()).encode_rows(rows)
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,8 @@
 """Finds words by Unicode Annex 29, "Word boundaries", with the character properties of the ``regex`` package.
 
 As in Lucene, each ideograph and Hiragana character is a word, a run of Thai, Lao, Khmer or Burmese stays together, and
-an emoji is a word. Unlike there, a narrow no-break space, which French puts before ``!``, ends a word, and an
-underscore does not join Katakana.
+an emoji is a word. Unlike there, a narrow no-break space, which French puts before ``!``, ends a word, an
+underscore does not join Katakana, and a stray mark is no part of the ideograph before it.
 
 The classes below are the contents of ``[…]``. Every way to find words is built from them.
 """
@@ -22,7 +22,8 @@ EXTENDERS: Final = r"\p{WB=Extend}\p{WB=FO}\p{WB=ZWJ}"
 KATAKANA: Final = r"\p{WB=KA}"
 #: Thai, Lao, Khmer, Burmese and the other scripts whose words only a dictionary can tell apart.
 SOUTH_EAST: Final = r"\p{LB=SA}"
-IDEOGRAPHS: Final = r"\p{Han}\p{Hiragana}\p{Ideographic}"
+#: Each of these is a word. They include the signs for numbers, such as ``½`` and ``²``, which Lucene drops.
+IDEOGRAPHS: Final = r"\p{Han}\p{Hiragana}\p{Ideographic}\p{No}"
 #: The characters with which an emoji begins.
 PICTURES: Final = r"\p{ExtPict}\p{WB=RI}"
 #: The underscore and its relatives.
@@ -39,7 +40,7 @@ _AFTER_HEBREW: Final = f"(?<={HEBREW}[{EXTENDERS}]*.)"
 _INNER_MARK: Final = f'(?>[{MID_LETTER}{MID_BOTH}]{_MARKS}|"{_AFTER_HEBREW}(?={HEBREW}))'
 _CONNECTOR_RUN: Final = f"[{CONNECTORS}][{CONNECTORS}{EXTENDERS}]*+"
 _UNSPACED_WORD: Final = (
-    f"(?![{EXTENDERS}])(?>[{SOUTH_EAST}][{SOUTH_EAST}{EXTENDERS}]*+|[{IDEOGRAPHS}]{_MARKS})"
+    f"(?![{EXTENDERS}])(?>[{SOUTH_EAST}][{SOUTH_EAST}{EXTENDERS}]*+|[{IDEOGRAPHS}])"
     f"|[{KATAKANA}][{KATAKANA}{EXTENDERS}]*+"
     r"|\p{WB=RI}{1,2}"
     rf"|\p{{ExtPict}}{_MARKS}(?>(?<=\u200d)\p{{ExtPict}}{_MARKS})*+"

@@ -46,6 +46,8 @@ def separate_texts(texts: Sequence[str], *, has_inner_marks: bool, word_chars_ma
     places = np.flatnonzero(kinds != _EXTENDER)
     kinds = kinds.take(places)
     is_hard = kinds == _HARD
+    if len(places) < len(points):  # An emoji keeps its marks, and an ideograph does not.
+        is_hard[:-1] |= (kinds[:-1] == _SINGLE) & (np.diff(places) > 1)
     if has_inner_marks:
         is_hard[_join_at_marks(kinds)] = True
     kinds[kinds == _DIGIT] = _LETTER

@@ -1,7 +1,8 @@
 """Stems the languages for which CrateDB does not use Snowball, mostly by removing only the endings of nouns.
 
 The algorithms are Jacques Savoy's for French, German, Italian, Portuguese and Spanish, and the others that Lucene has
-chosen for its analyzers. They give Lucene's stems, except for Galician, which has fewer rules here.
+chosen for its analyzers. They give Lucene's stems, except for Galician, which has fewer rules here. The file NOTICE
+credits the lists of endings.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from cratepy.functions.analysis.words.endings import Endings, chain, combine
-from cratepy.functions.analysis.words.normalization import Rewriting
+from cratepy.functions.analysis.words.normalization import NORMALIZATIONS, Rewriting
 
 _ACCENTED, _PLAIN = "àáâäòóôöùúûüìíîï", "aaaaoooouuuuiiii"
 _remove_accents: Final = Rewriting(old=_ACCENTED + "èéêë", new=_PLAIN + "eeee")
@@ -85,6 +86,7 @@ _stem_bengali: Final = Endings({
     """,
 })  # fmt: skip
 _stem_arabic: Final = chain(
+    NORMALIZATIONS["arabic"],
     Rewriting(("^(?:(?:[وبكف]?ال|لل)(?=..)|و(?=...))", "")),
     *(Endings({2: ending}) for ending in ("ها", "ان", "ات", "ون", "ين", "يه", "ية", "ه", "ة", "ي")),
 )
@@ -172,14 +174,14 @@ _stem_galician: Final = chain(
 
 #: The stemmers by their names in the setting ``language``.
 LIGHT_STEMMERS: Final[Mapping[str, Callable[[str], str]]] = {
-    "arabic": _stem_arabic,
     "bengali": _stem_bengali,
-    "brazilian": _stem_brazilian,
     "bulgarian": _stem_bulgarian,
     "czech": _stem_czech,
     "galician": _stem_galician,
     "hindi": _stem_hindi,
     "latvian": _stem_latvian,
+    "light_arabic": _stem_arabic,
+    "light_brazilian": _stem_brazilian,
     "light_french": _stem_french,
     "light_german": _stem_german,
     "light_italian": _stem_italian,

@@ -5,20 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-#: The names that mean another algorithm in Lucene than in Snowball 3.
-_ALGORITHMS: Final = {"dutch": "dutch_porter", "dutch_kp": "dutch", "kp": "dutch"}
 #: The words whose stem would differ from that of their plural.
-_EXCEPTIONS: Final = {"dutch": {"fiets": "fiets", "bromfiets": "bromfiets", "ei": "eier", "kind": "kinder"}}
+_EXCEPTIONS: Final = {"dutch_porter": {"fiets": "fiets", "bromfiets": "bromfiets", "ei": "eier", "kind": "kinder"}}
 
 
 def build_snowball_stemmer(language: str) -> Callable[[str], str] | None:
     """Return the function that stems a word in lower case, or None if Snowball lacks the language."""
     import Stemmer
 
-    if (algorithm := _ALGORITHMS.get(language, language)) not in Stemmer.algorithms():
+    if language not in Stemmer.algorithms():
         return None
     # Without its cache, a stemmer runs no Python code and keeps the interpreter's lock, so threads can share it.
-    stem, exceptions = Stemmer.Stemmer(algorithm, 0).stemWord, _EXCEPTIONS.get(language, {})
+    stem, exceptions = Stemmer.Stemmer(language, 0).stemWord, _EXCEPTIONS.get(language, {})
     if language == "indonesian":
         return lambda word: _restore_indonesian_t(word, stem(word))
     return lambda word: exceptions.get(word) or stem(word) or word

@@ -16,7 +16,7 @@ from cratepy.errors import AnalyzerUnknown, BadRequest, SQLParseError, Unsupport
 from cratepy.functions.analysis.analyzers import (
     BUILTIN_ANALYZERS,
     CHAR_FILTER_NAMES,
-    LOGS_ANALYZER,
+    RESERVED_ANALYZER_NAMES,
     TOKEN_FILTER_NAMES,
     TOKENIZER_NAMES,
     check_analyzer,
@@ -49,7 +49,7 @@ def create_analyzer(context: Context, node: statement_tree.CreateAnalyzerNode) -
     """Return the command for CREATE ANALYZER. Raise SQLParseError, AnalyzerUnknown or UnsupportedFeature."""
     if node.name == "default":
         raise SQLParseError("Overriding the default analyzer is forbidden")
-    if node.name in BUILTIN_ANALYZERS and node.name != LOGS_ANALYZER:  # Earlier versions left that name to users.
+    if node.name in RESERVED_ANALYZER_NAMES:
         raise SQLParseError(f"Cannot override builtin analyzer '{node.name}'")
     try:
         analyzer = _build_definition(context, node)
