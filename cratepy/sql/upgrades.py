@@ -82,6 +82,7 @@ CONSTRUCTS: Final = {
     "A unique constraint": Capability.UNIQUE_CONSTRAINTS,
     "A foreign key": Capability.DECLARED_SCHEMAS,
     "Renaming a type": Capability.DECLARED_SCHEMAS,
+    "A shape with heights": Capability.SHAPE_HEIGHTS,
     "The similarity {}": Capability.VECTOR_MEASURES,
     "A vector of {} dimensions": Capability.VECTOR_MEASURES,
     "pgvector's spelling of a vector": Capability.VECTOR_MEASURES,

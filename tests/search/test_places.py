@@ -288,6 +288,28 @@ def test_heights_wait_for_older_nodes(tmp_path: Path) -> None:
                     with pytest.raises(CrateError, match="A shape with heights"):
                         await node.sql(statement)
             assert [await node.sql(statement) for statement in statements] == [1, 1]
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(node.statements.for_sessions.compiler, "protocol_level", lambda: 21)
+            for definition in (
+                f"ALTER TABLE t ADD COLUMN h geo_shape DEFAULT '{high}'",
+                f"CREATE VIEW v AS SELECT '{high}'::geo_shape AS g",
+            ):
+                with pytest.raises(CrateError, match="A shape with heights"):
+                    await node.sql(definition)
+
+    run_local_script(script, tmp_path)
+
+
+def test_an_earlier_view_finds_a_wide_polygon_that_was_stored_without_an_orientation(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        box = shapely.box(-170, -80, 170, 80)
+        await node.sql("CREATE TABLE t (g geo_shape)")
+        await node.sql(f"INSERT INTO t VALUES ('{shapely.to_geojson(box)}'), ('{box.wkt}')")
+        await node.sql("REFRESH TABLE t")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(node.statements.for_sessions.compiler, "protocol_level", lambda: 21)
+            await node.sql(f"CREATE VIEW v AS SELECT g FROM t WHERE g IN ('{box.wkt}', 'POINT (0 0)')")
+        assert len(await node.sql("SELECT * FROM v")) == 2
 
     run_local_script(script, tmp_path)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pyarrow as pa
 
 from cratepy.errors import upgrade_needed
@@ -19,8 +20,8 @@ from cratepy.types.shapes import has_heights, validate_shape
 def check_shapes(block: RowBlock, array: pa.Array, data_type: DataType) -> None:
     """Record the warnings and errors for a column of any type in the block."""
     if data_type == GEO_SHAPE:
-        for shape in filter(None, from_arrow(array, data_type)):
-            block.warnings.update(dict.fromkeys(list_shape_warnings(shape)))
+        for text in filter(None, array.to_pylist()):  # Decoding all at once would keep the garbage collector busy.
+            block.warnings.update(dict.fromkeys(list_shape_warnings(msgspec.json.decode(text))))
     if block.protocol_level < Capability.SHAPE_HEIGHTS and _holds_shapes(data_type):
         for row, value in enumerate(from_arrow(array, data_type)):
             if _holds_heights(value, data_type):

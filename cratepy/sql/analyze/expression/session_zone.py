@@ -39,6 +39,7 @@ from cratepy.types.data_types import (
     innermost,
     with_element,
 )
+from cratepy.types.shapes import has_heights
 from cratepy.types.temporal import MILLIS, RELATIVE_TIMES
 from cratepy.types.time_zones import UTC, TimeZone, unambiguous_name
 from cratepy.types.written_times import split_written_time
@@ -75,6 +76,9 @@ def prepare_cast_operand(context: Context, operand: Expression, target: DataType
         warn_of_texts(context, [operand.value], target)
         if (relative := _read_relative_time(context, operand.value, target)) is not None:
             return relative
+    if context.is_definition and isinstance(operand, Literal) and target.kind == TypeKind.GEO_SHAPE:
+        if (shape := try_convert(operand.value, operand.type, target)) and has_heights(shape):
+            context.require("A shape with heights")
     if isinstance(operand, Parameter) and target.element is not None:
         context.lossy_parameters.setdefault(operand.index, target)
     if innermost(target).kind in CHARACTER_KINDS or innermost(target).kind in JSON_TEXT_KINDS:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
+
+from msgspec.structs import replace
 
 from cratepy.functions.scalar.geo.date_line import SPLIT_AT_DATE_LINE, split_at_date_line
 from cratepy.functions.scalar.geo.shape_warnings import list_shape_warnings
@@ -27,8 +29,7 @@ def prepare_shape(context: Context, value: Expression) -> Expression:
     if constant.type == GEO_POINT:
         return value
     if isinstance(constant, Literal):
-        shape = try_convert(constant.value, constant.type, GEO_SHAPE)
-        if shape is None:
+        if (shape := _read_constant(value)) is None:
             return value
         is_split = split_at_date_line(shape) is not shape
         if is_split and not _is_revised(context):
@@ -51,8 +52,13 @@ def build_shape_equality(left: Expression, right: Expression) -> Expression:
 
 def expand_shape_list(context: Context, test: InList) -> Expression:
     """Rewrite IN with a list of shapes to equalities. Return any other list unchanged."""
-    if test.operand.type != GEO_SHAPE or not _is_revised(context):
+    if test.operand.type != GEO_SHAPE:
         return test
+    if not _is_revised(context):
+        # The earlier rule compares documents, and earlier versions stored WKT without an orientation.
+        shapes = [shape for shape in map(_read_constant, test.items) if shape and "orientation" in shape]
+        plain = ({key: part for key, part in shape.items() if key != "orientation"} for shape in shapes)
+        return replace(test, items=(*test.items, *(Literal(shape, GEO_SHAPE) for shape in plain)))
     return build_balanced_tree("op_or", [build_shape_equality(test.operand, item) for item in test.items])
 
 
@@ -61,6 +67,12 @@ def warn_of_shapes(context: Context, operand: Expression, construct: str) -> Non
     if operand.type == GEO_SHAPE:
         warning = f"{construct} compares shapes by their coordinates. Use = to test whether they cover the same points"
         context.notices.append(WarningText(warning))
+
+
+def _read_constant(value: Expression) -> Any:
+    """Return the shape of a literal or of its cast, or None if there is none."""
+    constant = value.argument if isinstance(value, Cast) else value
+    return try_convert(constant.value, constant.type, GEO_SHAPE) if isinstance(constant, Literal) else None
 
 
 def _is_revised(context: Context) -> bool:
