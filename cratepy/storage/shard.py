@@ -1122,6 +1122,14 @@ class Shard:
         except SegmentDamaged as error:
             raise self._core.health.fail_with(error) from error
 
+    @property
+    def has_outdated_texts(self) -> bool:
+        """Return True if a full-text index awaits its rebuild. A cold copy knows that only once it was searched."""
+        core = self._core
+        if core.cold is not None:
+            return core.text.was_search_outdated(core.layout)
+        return core.text.is_known_outdated(core.open_segments, core.layout)
+
     def update_indexes(self) -> None:
         """Build the indexes that segments lack or have in another version, remove dropped ones, and flush.
 

@@ -5,16 +5,21 @@ from __future__ import annotations
 from pathlib import Path
 from unittest import mock
 
+import pytest
 import trio
 from msgspec.structs import replace
 
 from cratepy.cluster.metadata import analyzer_versions
 from cratepy.cluster.state.features import find_unknown_feature
+from cratepy.errors import UnsupportedFeature
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.writes.write_service import WriteService
+from cratepy.functions.analysis.analyzers import extend_builtin
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.mirroring.subscriber import Subscriber
+from cratepy.sql.analyze.ddl import text_analyzers
 from cratepy.statements.session.session import Session
+from cratepy.storage.maintenance.merger import ShardMerger
 from cratepy.storage.text.formats import META, decode_meta
 from tests.simulation.cold.archive import CREATE_REPOSITORY, WAIT, Archive
 from tests.simulation.nodes.node import Process
@@ -34,7 +39,14 @@ ENGLISH = "INDEX USING FULLTEXT WITH (analyzer = 'english')"
 TABLE = f"CREATE TABLE t (day INT, body TEXT {ENGLISH}) CLUSTERED INTO 1 SHARDS"
 FILL = "INSERT INTO t (day, body) VALUES ({}, 'Women\u2019s shoes')"
 CHECK = "SELECT passed, description FROM sys.checks WHERE id = 128"
+NODE_CHECK = "SELECT description FROM sys.node_checks WHERE id = 230 AND NOT passed"
 OLDER = Capability.ANALYZER_VERSION_2 - 1
+
+
+@pytest.fixture(autouse=True)
+def _empty_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the node checks measure the simulated disk, whose path does not exist."""
+    monkeypatch.setattr("psutil.disk_usage", lambda _path: mock.Mock(used=0, free=2**40, total=2**40))
 
 
 async def create_old(node: Process | LocalNode, statement: str) -> None:
@@ -114,12 +126,66 @@ def test_idle_cold_and_restored_partitions_follow_their_table_without_the_statem
             assert "Cold partitions keep" in await read_notices(node, "REINDEX TABLE t")
         await wait_until(lambda: list_stored(node) == {2})
         assert await count_hits(node) == [2, 1]
+        await trio.sleep(900)
+        assert "Affected: doc.t (cold partition 1)." in str(await fetch(node, NODE_CHECK))
         await cluster.move(1, "LOCAL")
         await wait_until(lambda: list_stored(node) == {2})
-        assert await count_hits(node) == [2, 2]
+        await cluster.move(1)
+        assert (await fetch(node, NODE_CHECK), await count_hits(node)) == ([], [2, 2])
         ((shown,),) = await fetch(node, "SHOW CREATE TABLE t")
         await cluster.sql("DROP TABLE t", shown, f"RESTORE SNAPSHOT r.s TABLE t PARTITION (day = 2) {WAIT}")
         await wait_until(lambda: list_stored(node) == {2})
+
+    run_scenario(script, nodes=1)
+
+
+def test_a_node_reports_a_rebuild_until_it_is_done() -> None:
+    async def script(world: World) -> None:
+        cluster = Archive(world)
+        node = cluster.node
+        await create_old(node, TABLE)
+        await cluster.sql(FILL.format(1), "OPTIMIZE TABLE t", "CREATE USER u", "GRANT DQL ON SCHEMA sys TO u")
+        assert not await fetch(node, NODE_CHECK)
+        with mock.patch.object(ShardMerger, "_missing_bytes", return_value=1):
+            await node.sql("REINDEX TABLE t")
+            await trio.sleep(900)
+            assert "Affected: doc.t." in str(await fetch(node, NODE_CHECK))
+            session = Session(node.statements.for_sessions, user="u", aborts_transactions=False)
+            assert not await collect_rows(await session.execute(await session.compile(NODE_CHECK)))
+        await wait_until(lambda: list_stored(node) == {2})
+        assert not await fetch(node, NODE_CHECK)
+
+    run_scenario(script, nodes=1)
+
+
+def test_analyzers_that_older_nodes_lack_are_refused_even_if_the_master_would_not() -> None:
+    async def script(world: World) -> None:
+        (node,) = world.living
+        await create_old(node, TABLE)
+        irish = ENGLISH.replace("english", "irish")
+        with mock.patch.object(node.statements.for_sessions.compiler, "protocol_level", return_value=OLDER):
+            for statement in (
+                f"CREATE TABLE u (body TEXT {irish})",
+                "CREATE TABLE u (a TEXT, INDEX i USING FULLTEXT (a) WITH (analyzer = 'standard_html_strip'))",
+                f"ALTER TABLE t ADD COLUMN a TEXT {irish}",
+                f"ALTER TABLE t ALTER COLUMN body SET {irish}",
+                "SELECT day FROM t WHERE MATCH (body, 'a') USING phrase WITH (analyzer = 'irish')",
+            ):
+                with pytest.raises(UnsupportedFeature, match="upgraded"):
+                    await node.sql(statement)
+
+    run_scenario(script, nodes=1)
+
+
+def test_a_rebuild_warns_of_an_analyzer_whose_language_was_not_recorded() -> None:
+    async def script(world: World) -> None:
+        (node,) = world.living
+        for base, is_unknown in (("thai", True), ("french", False)):
+            stored = replace(extend_builtin("mine", base, {"stopwords": '["x"]'}), base=None)
+            with mock.patch.object(text_analyzers, "extend_builtin", return_value=stored):
+                await node.sql(f"CREATE ANALYZER mine EXTENDS {base} WITH (stopwords = ['x'])")
+            await create_old(node, f"CREATE TABLE {base} (body TEXT {ENGLISH.replace('english', 'mine')})")
+            assert ("mine counts as" in await read_notices(node, f"REINDEX TABLE {base}")) == is_unknown
 
     run_scenario(script, nodes=1)
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from cratepy.cluster.metadata.segment_formats import has_all_members
-from cratepy.errors import CrateError, upgrade_needed
-from cratepy.functions.analysis.analyzers import check_analyzer, find_analyzer
+from cratepy.errors import upgrade_needed
+from cratepy.functions.analysis.versions import has_first_version
 from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, NEWEST_ANALYZER_VERSION
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState
@@ -37,7 +37,7 @@ def _choose_version(state: ClusterState, table: TableDefinition, oids: Collectio
     is_upgraded = state.all_nodes_have(Capability.ANALYZER_VERSION_2)
     if not is_upgraded or _may_await_older_node(state):
         names = (index.analyzer for index in table.text_indexes if index.oid in oids)
-        if (lacking := next((name for name in names if not _has_first_version(table, name)), None)) is None:
+        if (lacking := next((name for name in names if not has_first_version(name, table.analyzers)), None)) is None:
             return table.with_analyzer_version(oids, FIRST_ANALYZER_VERSION)
         if not is_upgraded:
             raise upgrade_needed(f"The analyzer {lacking}")
@@ -49,18 +49,6 @@ def _may_await_older_node(state: ClusterState) -> bool:
     tables = (table.definition for table in state.tables.values() if table.definition.is_relation)
     has_older_table = any(table.has_named_shards is None for table in tables)  # Earlier releases leave it unset.
     return has_older_table and not has_all_members(state) and not has_newest_analyzers(state)
-
-
-def _has_first_version(table: TableDefinition, name: str | None) -> bool:
-    """Return False for an analyzer that the first version refuses, such as one with synonyms of several words."""
-    analyzer = find_analyzer(name, table.analyzers, FIRST_ANALYZER_VERSION)
-    if analyzer is None or analyzer.version != FIRST_ANALYZER_VERSION:
-        return False
-    try:
-        check_analyzer(analyzer)
-    except CrateError:
-        return False
-    return True
 
 
 def has_newest_analyzers(state: ClusterState) -> bool:

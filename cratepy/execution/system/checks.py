@@ -25,7 +25,7 @@ from cratepy.execution.system.cold_checks import list_damaged_tables, list_waiti
 from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.invalid_settings import find_invalid_settings
 from cratepy.execution.system.large_targets import list_large_targets
-from cratepy.execution.system.old_text_indexes import list_reindex_statements
+from cratepy.execution.system.old_text_indexes import list_reindex_statements, list_unfinished_rebuilds
 from cratepy.execution.system.placement_checks import list_blocked_shards
 from cratepy.execution.system.rules import list_failing_receivers, list_failing_rules
 from cratepy.execution.system.shown_names import ShownNames
@@ -660,6 +660,16 @@ def _check_cancelled_work(view: SystemView) -> Iterator[Check]:
         yield _report(220, HIGH, rule, job_ids)
 
 
+def _check_rebuilds(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if a REINDEX has not reached all segments of this node."""
+    if names := list_unfinished_rebuilds(view):
+        rule = (
+            "The rebuild of full-text indexes should be complete, because searches miss some words until then. It goes "
+            "on by itself if the disk has space, but a cold partition needs MOVE TO LOCAL."
+        )
+        yield _report(230, LOW, rule, names)
+
+
 def _node_check_rows(view: SystemView) -> Iterable[Row]:
     """Return this node's rows of ``sys.node_checks``."""
     local = view.local
@@ -679,6 +689,7 @@ def _node_check_rows(view: SystemView) -> Iterable[Row]:
         *_check_kept_files(view),
         *_check_health(view),
         *_check_cancelled_work(view),
+        *_check_rebuilds(view),
     )
     return [
         {

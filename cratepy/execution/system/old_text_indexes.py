@@ -1,7 +1,8 @@
-"""Finds the tables whose full-text indexes an operator should rebuild, for sys.checks."""
+"""Finds the tables whose full-text indexes an operator should rebuild, and those whose rebuild is not done."""
 
 from __future__ import annotations
 
+from cratepy.execution.system.view import SystemView
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, LOGS_ANALYZER
 from cratepy.functions.analysis.versions import list_outdated_indexes
 from cratepy.model.catalog.names import quoted_name
@@ -24,3 +25,14 @@ def list_reindex_statements(state: ClusterState) -> tuple[list[str], list[str]]:
                 statements = optional if is_plain and holds_logs(table) else needed
                 statements.append(f"REINDEX TABLE {quoted_name(table.name.schema, table.name.name)}")
     return sorted(needed), sorted(optional)
+
+
+def list_unfinished_rebuilds(view: SystemView) -> list[str]:
+    """Name the visible tables and cold partitions whose copies on this node lack the analyzers of their definition."""
+    names = set()
+    for shard in view.local.shards():
+        table = shard.definition
+        if table.uuid in view.state.tables and table.text_indexes and shard.has_outdated_texts:
+            values = ", ".join(map(str, table.partition.values)) if table.partition else ""
+            names.add(f"{table.name} (cold partition {values})" if table.cold else str(table.name))
+    return sorted(names)

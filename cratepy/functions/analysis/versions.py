@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
-from cratepy.functions.analysis.analyzers import find_analyzer
+from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, find_analyzer
+from cratepy.functions.analysis.query_analyzers import is_valid
 from cratepy.functions.analysis.splitting import tokenizer_kind
-from cratepy.model.catalog.full_text import NEWEST_ANALYZER_VERSION, AnalyzerDefinition, IndexDefinition
+from cratepy.model.catalog.full_text import (
+    FIRST_ANALYZER_VERSION,
+    NEWEST_ANALYZER_VERSION,
+    AnalyzerDefinition,
+    IndexDefinition,
+)
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 
 #: The components that do the same in all versions, whatever their settings. Any other one is assumed to differ.
@@ -33,3 +40,17 @@ def depends_on_version(analyzer: AnalyzerDefinition) -> bool:
     """Return False if every text gets the same tokens from all versions of the analyzer, as from ``keyword``."""
     filters = {name for name, _ in (*analyzer.token_filters, *analyzer.char_filters)}
     return tokenizer_kind(analyzer) not in _UNCHANGED_TOKENIZERS or not filters <= _UNCHANGED_FILTERS
+
+
+def has_first_version(name: str | None, custom: Iterable[AnalyzerDefinition]) -> bool:
+    """Return False for an analyzer that the first version lacks or refuses, such as ``irish``."""
+    analyzer = find_analyzer(name, custom, FIRST_ANALYZER_VERSION)
+    return analyzer is not None and analyzer.version == FIRST_ANALYZER_VERSION and is_valid(analyzer)
+
+
+def may_have_lost_language(custom: AnalyzerDefinition) -> bool:
+    """Return True if an earlier release has stored the analyzer as it would for ``standard`` and for ``thai`` alike."""
+    if custom.base is not None or dict(custom.settings).keys() != {"stopwords"}:
+        return False
+    newest = find_analyzer(custom.name, [custom])
+    return newest is not None and newest.base == DEFAULT_ANALYZER

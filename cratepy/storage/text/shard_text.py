@@ -68,6 +68,11 @@ def _register_view(newcomer: ShardText) -> None:
         text.close()
 
 
+def _is_outdated(fields: Sequence[FieldMeta], layout: Layout) -> bool:
+    wanted = {f"c{index.oid}": index.analyzer_version for index in layout.definition.text_indexes}
+    return any(field.source in wanted and field.analyzer.version != wanted[field.source] for field in fields)
+
+
 class ShardText:
     """The full-text indexes of one shard copy."""
 
@@ -78,6 +83,8 @@ class ShardText:
         self._maker = ViewMaker(files, directory, on_evicted=self._on_evicted)
         #: The cached fields of each segment, by segment number.
         self._fields: dict[int, tuple[FieldMeta, ...]] = {}
+        #: The fields of the last view. They outlast it, because a cold copy would have to fetch them again.
+        self._searched_fields: tuple[FieldMeta, ...] = ()
         #: The value of a process-wide search counter at this shard's last search.
         self.searched = 0
         self._view: TextView | None = None
@@ -169,13 +176,16 @@ class ShardText:
 
     def list_outdated(self, segments: Sequence[LiveSegment], layout: Layout) -> set[int]:
         """Return the numbers of the segments that were indexed by another version of an analyzer than the table's."""
-        wanted = {f"c{index.oid}": index.analyzer_version for index in layout.definition.text_indexes}
-        return {
-            live.segment.number
-            for live in (segments if wanted else ())
-            for field in self._fields_of(live)
-            if field.source in wanted and field.analyzer.version != wanted[field.source]
-        }
+        indexed = segments if layout.definition.text_indexes else ()
+        return {live.segment.number for live in indexed if _is_outdated(self._fields_of(live), layout)}
+
+    def is_known_outdated(self, segments: Sequence[LiveSegment], layout: Layout) -> bool:
+        """Return True if :meth:`list_outdated` would find a segment, as far as that is known without reading a file."""
+        return any(_is_outdated(self._fields.get(live.segment.number, ()), layout) for live in segments)
+
+    def was_search_outdated(self, layout: Layout) -> bool:
+        """Return True if the last search has used another version of an analyzer than the table now has."""
+        return _is_outdated(self._searched_fields, layout)
 
     def _fields_of(self, live: LiveSegment) -> tuple[FieldMeta, ...]:
         """Return a segment's index fields. Their checksum is verified, because the next segment gets a copy of them."""
@@ -288,6 +298,7 @@ class ShardText:
                     raise
                 except OSError as error:
                     raise TextIndexFailed(f"the view of {self._directory} cannot be made: {error}") from error
+                self._searched_fields = tuple(field for group in view.groups for field in group.fields.values())
         if self._has_evicted_files:
             self._on_evicted()  # This search keeps its searcher.
         return view

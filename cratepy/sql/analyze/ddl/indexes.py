@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, has_log_words
 from cratepy.functions.analysis.query_analyzers import describe_missing_search_analyzer
+from cratepy.functions.analysis.versions import has_first_version
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.sql.analyze.context import Context
@@ -65,6 +66,8 @@ def _resolve_analyzers(context: Context, name: str, options: Iterable[tuple[str,
         raise SQLParseError(f'Analyzer "{analyzer}" not found for column "{name}"')
     if has_log_words([analyzer], context.catalog.state.analyzers.values()):
         context.require("The analyzer {}", analyzer)
+    if not has_first_version(analyzer, context.catalog.state.analyzers.values()):
+        context.require("This use of the analyzer {}", analyzer)  # An older master would accept it.
     return analyzer, searching
 
 

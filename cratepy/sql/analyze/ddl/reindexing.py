@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.analyzers import check_analyzer, find_analyzer
-from cratepy.functions.analysis.versions import list_outdated_indexes
+from cratepy.functions.analysis.versions import list_outdated_indexes, may_have_lost_language
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.full_text import NEWEST_ANALYZER_VERSION
 from cratepy.model.catalog.schema import TableDefinition
@@ -61,6 +61,14 @@ def _raise_versions(context: Context, table: TableDefinition, oids: Collection[i
     outdated = [index for index in list_outdated_indexes(table) if index.oid in oids]
     for analyzer in filter(None, (find_analyzer(index.analyzer, table.analyzers) for index in outdated)):
         check_analyzer(analyzer)  # Otherwise no segment could be written any more.
+    context.notices += [
+        WarningText(
+            f"The analyzer {custom.name} counts as extending standard, because an earlier release did not record what "
+            "it extends. If that was a language, create it under a new name, and use ALTER COLUMN ... SET INDEX"
+        )
+        for custom in table.analyzers
+        if any(index.analyzer == custom.name for index in outdated) and may_have_lost_language(custom)
+    ]
     state = context.catalog.state
     if outdated and any(state.tables[uuid].definition.cold for uuid in tables_with_shards(state, table.uuid)):
         context.notices.append(WarningText("Cold partitions keep their full-text indexes until they are local again"))

@@ -36,6 +36,7 @@ from cratepy.functions.analysis.query_analyzers import SentAnalyzers, describe_m
 from cratepy.functions.analysis.search_terms import analyze_term
 from cratepy.functions.analysis.similar_values import IS_SIMILAR
 from cratepy.functions.analysis.snippets import DEFAULT_LENGTH, HIGHLIGHT, Search, Searches
+from cratepy.functions.analysis.versions import has_first_version
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexedSource, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn, subcolumns_of
@@ -634,6 +635,8 @@ def _analyze_options(
         raise SQLParseError(f"[match] analyzer [{checked.analyzer}] not found")
     if has_log_words([checked.analyzer], definition.analyzers):
         a.context.require("The analyzer {}", str(checked.analyzer))
+    if not a.context.target.has_analyzer_versions and not has_first_version(checked.analyzer, definition.analyzers):
+        a.context.require("This use of the analyzer {}", str(checked.analyzer))
     a.context.notices += describe_ignored_options(checked.kind, [name.lower() for name, _ in node.options])
     return checked.kind, tuple(found.items()), late
 

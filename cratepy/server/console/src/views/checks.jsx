@@ -55,6 +55,7 @@ const ADVICE = {
     201: "Repair the node's disk or its network. It then returns by itself.",
     210: "Get the rows with cratepy node export-kept, and then delete the kept files.",
     220: "Find the statement in sys.jobs. If it does not end, restart the node.",
+    230: "Wait, or free disk space. Bring a cold partition back with MOVE TO LOCAL.",
   },
 };
 
