@@ -14,7 +14,8 @@ from cratepy.cluster.state.features import find_unknown_feature
 from cratepy.errors import UnsupportedFeature
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.writes.write_service import WriteService
-from cratepy.functions.analysis.analyzers import extend_builtin
+from cratepy.functions.analysis.analyzers import extend_builtin, find_analyzer
+from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.mirroring.subscriber import Subscriber
 from cratepy.sql.analyze.ddl import text_analyzers
@@ -188,6 +189,12 @@ def test_a_rebuild_warns_of_an_analyzer_whose_language_was_not_recorded() -> Non
             assert ("mine counts as" in await read_notices(node, f"REINDEX TABLE {base}")) == is_unknown
 
     run_scenario(script, nodes=1)
+
+
+def test_an_earlier_analyzer_that_lists_the_filters_of_a_language_keeps_its_stemmer() -> None:
+    filters = (("lowercase", ()), ("stop", (("stopwords", "_german_"),)), ("stemmer", (("language", "german"),)))
+    stored = AnalyzerDefinition(name="mine", token_filters=filters)
+    assert find_analyzer("mine", [stored], 2) == replace(stored, version=2)
 
 
 def test_logs_are_found_in_cold_segments_and_in_the_buffer_after_a_rebuild() -> None:

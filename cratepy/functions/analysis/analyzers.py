@@ -104,6 +104,8 @@ def _find_base(custom: AnalyzerDefinition) -> str:
     """Return the built-in analyzer that a custom one extends, or "". Earlier releases kept only its components."""
     if custom.base is not None:
         return custom.base
+    if not custom.settings:
+        return ""  # EXTENDS needs a setting, so its author has listed these components.
     for base in sorted(_FIRST_ANALYZERS, key=lambda name: name in ("snowball", "brazilian")):  # These have twins.
         with contextlib.suppress(BadRequest):
             if extend_builtin(custom.name, base, dict(custom.settings)) == msgspec.structs.replace(custom, base=base):
