@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import threading
 from pathlib import Path
 from typing import Any
 
 import msgspec
+import pytest
 
 from cratepy.execution.multi_step import collect_rows
 from cratepy.functions.analysis.analyzers import find_analyzer
-from cratepy.functions.analysis.index_analyzers import get_analyzer
+from cratepy.functions.analysis.index_analyzers import Analyzer, get_analyzer
 from cratepy.functions.analysis.match_options import MatchOptions
 from cratepy.functions.analysis.query_analyzers import SentAnalyzers, find_query_analyzer
 from cratepy.model.catalog.full_text import AnalyzerDefinition
@@ -139,4 +141,21 @@ def test_a_name_that_earlier_releases_left_to_users_stays_free(tmp_path: Path) -
             await node.sql(f"CREATE ANALYZER {name} (TOKENIZER keyword)")
             assert await node.sql(f"SELECT token FROM text_tokens('A b', '{name}')") == [("A b",)]
 
+    run_local_script(script, tmp_path)
+
+
+def test_no_write_analyzes_a_text_on_the_event_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    threads, check = list[int](), Analyzer.check
+
+    def watch(analyzer: Analyzer, rows: Any) -> Any:
+        threads.append(threading.get_ident())
+        return check(analyzer, rows)
+
+    async def script(node: LocalNode) -> None:
+        await load(node, a="analyzer = 'alike'")
+        await node.sql("UPDATE t SET a = 'ny' WHERE id = 1")
+        assert len(threads) >= 2
+        assert threading.get_ident() not in threads
+
+    monkeypatch.setattr(Analyzer, "check", watch)
     run_local_script(script, tmp_path)

@@ -201,7 +201,7 @@ class BlockWriter:
             block.warnings = context.warnings
             started: StartedWrite | None = None
             try:
-                if is_small and may_inline and not context.calls_user_functions:
+                if is_small and may_inline and not context.calls_user_functions and not layout.has_costly_analyzers:
                     grown = fill()
                 elif starts_write:
                     work = partial(self._fill_and_start_write, fill, program, block, only_if_new=only_if_new)

@@ -46,6 +46,7 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.plan_analysis.generated_partitions import GeneratedPartition, describe_expression
+from cratepy.resources.work_budget import leave_event_loop
 from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.text.fields import refused_rows
@@ -371,6 +372,7 @@ def check_columns(block: RowBlock) -> None:
         if oid in block.columns:
             check_key_bytes(block.columns[oid], block.layout.by_oid[oid], block.errors)
     if block.layout.has_costly_analyzers:
+        leave_event_loop()
         for row, error in refused_rows(block.layout.definition, block.columns, block.count):
             block.errors.setdefault(row, error)
 
