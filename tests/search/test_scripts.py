@@ -104,6 +104,7 @@ _SEARCHES = (
     ("ร้านนี้wifi", "wifi", "wifi", "wif"),
     ("ＷＩＤＥ", "ｗｉｄｅ", "ＷＩＤＥ", "ｗｉｄ"),
     ("add ½ cup", "½", "½", '"add cup"'),
+    ("build ✓ done", "✓", "✓", '"build done"'),
     ("20 m² frei", "m²", "m²", "m³"),
     ("ℹ\ufe0f info", "info", "info", "\u200e"),
 )

@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import re
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from typing import Final, TypeVar
@@ -24,6 +25,7 @@ from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.regex_timeout import match_within
+from cratepy.resources.machine import processor_seconds
 from cratepy.runtime.clock import SystemClock
 from cratepy.types.memory_checks import reserve
 
@@ -79,6 +81,16 @@ def bounded_analysis(*, patience: float = 1.0, reserves_for: str | None = None) 
         yield
     finally:
         _current_budget.reset(token)
+
+
+@contextlib.contextmanager
+def without_charges() -> Iterator[None]:
+    """Do not count the tokens inside this context, because they mirror some that have been counted."""
+    with bounded_analysis():
+        budget = _current_budget.get()
+        assert budget is not None
+        budget.tokens = sys.maxsize
+        yield
 
 
 def collect_within_budget(made: Iterable[_T], length: Callable[[_T], int]) -> list[_T]:
@@ -215,13 +227,13 @@ class BoundedRegex:
     def _match_within_budget(self, match: Callable[[float, bool], _T], text: str) -> _T:
         """Return the result of ``match``, run with the remaining time of the analysis budget as its timeout.
 
-        Only the time beyond a free allowance, which grows with the length of ``text``, is charged. Raise
+        Only processor time beyond a free allowance, which grows with the length of ``text``, is charged. Raise
         AnalysisTooCostly on a timeout.
         """
         budget = _current_budget.get() or _Budget(1.0)
         free = _CALL_S + limits.REGEX_CHARACTER_S * len(text)
         left = budget.seconds + free
-        started = _clock.monotonic()
+        (used, _), started = processor_seconds(), _clock.monotonic()
         try:
             if left <= _CALL_S:
                 raise TimeoutError
@@ -233,4 +245,5 @@ class BoundedRegex:
                 f"{len(text)} characters"
             ) from None
         finally:
-            budget.seconds = min(budget.seconds, budget.seconds - (_clock.monotonic() - started - free))
+            if (elapsed := _clock.monotonic() - started) > free:  # On a busy machine, most of it may be waiting.
+                budget.seconds -= max(0.0, min(elapsed, processor_seconds()[0] - used) - free)

@@ -13,7 +13,7 @@ from typing import Final, cast
 
 import tantivy
 
-from cratepy.functions.analysis.budget import collect_cached_terms, collect_within_budget
+from cratepy.functions.analysis.budget import collect_cached_terms, collect_within_budget, without_charges
 from cratepy.functions.analysis.filter_kinds import (
     NativeFilter,
     PerTokenFilter,
@@ -103,7 +103,8 @@ class FilterChain:
                 if isinstance(step, RewritingFilter):
                     rewrites = step.find(passage)
                     passages += list_passages(passage, rewrites)
-                    origins += list_passages(sources, [_trace_rewrite(rewrite, sources) for rewrite in rewrites])
+                    with without_charges():
+                        origins += list_passages(sources, [_trace_rewrite(rewrite, sources) for rewrite in rewrites])
                 else:
                     passages.append(step(passage))
                     origins.append(sources)

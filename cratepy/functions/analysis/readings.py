@@ -26,6 +26,8 @@ INDEXED_COMBINATIONS_MAX: Final = 9
 QUERY_COMBINATIONS_MAX: Final = 256
 #: Beyond those, the most combinations that are made so that any two neighbours occur in all of theirs.
 PAIR_COMBINATIONS_MAX: Final = 25
+#: The most rewrites in a row for which that is done, since each combination repeats all of them.
+PAIRED_REWRITES_MAX: Final = 32
 
 #: The terms at one position. A removed stop word leaves none.
 Terms = tuple[str, ...]
@@ -137,7 +139,8 @@ def _combine(rewrites: Sequence[Rewrite], count_max: int) -> Iterable[Sequence[S
     if math.prod(float(len(readings)) for readings in choices) <= max(count_max, 1):
         return itertools.product(*choices)
     counts = [max(map(len, choices[parity::2]), default=1) for parity in (0, 1)]
-    if count_max >= INDEXED_COMBINATIONS_MAX and math.prod(counts) <= PAIR_COMBINATIONS_MAX:
+    has_room = count_max >= INDEXED_COMBINATIONS_MAX and len(choices) <= PAIRED_REWRITES_MAX
+    if has_room and math.prod(counts) <= PAIR_COMBINATIONS_MAX:
         picks = list(itertools.product(*map(range, counts)))
     else:
         picks = [(pick, pick) for pick in range(max(counts))]

@@ -28,6 +28,7 @@ from cratepy.functions.analysis.words.boundaries import (
     KATAKANA,
     LETTERS,
     PICTURES,
+    SIGNS,
     SOUTH_EAST,
     starts_with,
 )
@@ -56,7 +57,7 @@ _UNSPACED: Final = KATAKANA + SOUTH_EAST + PICTURES
 _MARK: Final = f"[{EXTENDERS}]"
 _NO_WORD: Final = f"[^{LETTERS}{DIGITS}{EXTENDERS}]"
 #: What stands between the words of a phrase. An emoji is a word.
-_GAP: Final = r"[^\p{Alpha}\pM\d\p{No}\p{ExtPict}\p{RI}]"
+_GAP: Final = r"[^\p{Alpha}\pM\d\p{No}\p{ExtPict}\p{RI}" + SIGNS + "]"
 #: The classes of characters in a term's expression.
 CHARACTER_CLASSES: Final = (_MARK, _NO_WORD, _GAP, r"\S")
 _GAPS: Final = re.compile(r"(\s+)")

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
+from types import SimpleNamespace
+
 import pytest
 
 from cratepy.errors import BadRequest
+from cratepy.functions.analysis import budget
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS, check_analyzer, may_be_costly
 from cratepy.functions.analysis.budget import AnalysisTooCostly, BoundedRegex, bounded_analysis
 from cratepy.functions.analysis.char_filters import build_char_filter
@@ -122,3 +126,9 @@ def test_an_analyzer_has_a_bounded_number_of_filters() -> None:
     many = (("lowercase", ()),) * (limits.ANALYZER_FILTERS_MAX + 1)
     with pytest.raises(BadRequest, match="an analyzer may have 64 filters of a kind, not 65"):
         check_analyzer(AnalyzerDefinition(name="x", token_filters=many))
+
+
+def test_waiting_for_a_processor_is_not_charged(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(budget, "_clock", SimpleNamespace(monotonic=itertools.count(step=60).__next__))
+    with bounded_analysis():
+        assert [BoundedRegex(",").split("a,b") for _ in range(2)] == [["a", "b"]] * 2

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from cratepy.functions.analysis import splitting
+from cratepy.functions.analysis.budget import bounded_analysis
 from cratepy.functions.analysis.char_filters import CHAR_FILTERS, build_char_filter
 from cratepy.functions.analysis.declared_settings import DECLARED_SETTINGS
 from cratepy.functions.analysis.filters import TOKEN_FILTERS
@@ -106,8 +107,8 @@ def test_a_synonym_may_span_words_that_already_have_several_readings() -> None:
 def test_many_synonyms_in_one_text_do_not_multiply_without_bound() -> None:
     analyzer = build(synonyms("ny, new york"))
     assert len(analyzer.query_phrases("ny " * 8)) == limits.QUERY_COMBINATIONS_MAX
-    assert len(analyzer.query_phrases("ny " * 2000)) == 4
-    assert len(analyzer.tokens("ny " * 2000)) == 12_000
+    assert len(analyzer.query_phrases("ny " * 2000)) == 2
+    assert len(analyzer.tokens("ny " * 2000)) == 6000
 
 
 def test_an_index_has_two_neighbours_in_every_combination() -> None:
@@ -206,3 +207,11 @@ def test_a_long_text_is_refused_whatever_is_cached(multiplying: Component, monke
     monkeypatch.setattr(limits, "ANALYSIS_TOKENS_MAX", 3000)
     rows = [["abcd"], ["abcd " * 1001], ["abcd " * 400], ["abcd " * 1001]]
     assert [row for row, _ in build(multiplying).check(rows)] == [1, 3]
+
+
+def test_a_text_that_a_write_accepts_can_be_highlighted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "ANALYSIS_TOKENS_MAX", 800)
+    analyzer = build(synonyms("ny, new york"))
+    assert not list(analyzer.check([["ny " * 100]]))
+    with bounded_analysis():
+        assert analyzer.chain.trace_words(["ny"] * 100)[0] == analyzer.tokens("ny " * 100)

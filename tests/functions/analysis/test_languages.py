@@ -94,7 +94,7 @@ def test_the_forms_of_a_word_get_the_same_tokens(name: str, forms: str) -> None:
     [
         ("standard", 'צה"ל "שלום" 👩\u200d💻🇩🇪🇫🇷', 'צה"ל שלום 👩\u200d💻 🇩🇪 🇫🇷'),
         ("standard", "(cafe\u0301),ｶﾞｲﾄﾞ本", "cafe\u0301 ｶﾞｲﾄﾞ 本"),
-        ("standard", "½ l CO₂ ①", "½ l CO ₂ ①"),
+        ("standard", "½ l CO₂ ① ✓★", "½ l CO ₂ ① ✓ ★"),
         ("cjk", "Tシャツ S", "T シャ ャツ S"),
         ("simple", "புதிய,किताबें", "புதிய किताबें"),
         ("cjk", "東京都、京 PC에서 ｶﾞｲﾄﾞ", "東京 京都 京 PC 에서 ｶﾞｲ ｲﾄﾞ"),

@@ -24,8 +24,10 @@ KATAKANA: Final = r"\p{WB=KA}"
 SOUTH_EAST: Final = r"\p{LB=SA}"
 #: Each of these is a word. They include the signs for numbers, such as ``½`` and ``²``, which Lucene drops.
 IDEOGRAPHS: Final = r"\p{Han}\p{Hiragana}\p{Ideographic}\p{No}"
+#: Signs such as ``✓`` and ``★``, which people use like emoji although Unicode does not list them as such.
+SIGNS: Final = "\u2194-\u21aa\u232b-\u23ff\u25aa-\u25fe\u2600-\u2767\u2794-\u27bf\u2b05-\u2b55"
 #: The characters with which an emoji begins.
-PICTURES: Final = r"\p{ExtPict}\p{WB=RI}"
+PICTURES: Final = r"\p{ExtPict}\p{WB=RI}" + SIGNS
 #: The underscore and its relatives.
 CONNECTORS: Final = r"\p{Pc}"
 #: The punctuation that stays in a word between two letters, between two digits, or in both places.
@@ -43,7 +45,7 @@ _UNSPACED_WORD: Final = (
     f"(?![{EXTENDERS}])(?>[{SOUTH_EAST}][{SOUTH_EAST}{EXTENDERS}]*+|[{IDEOGRAPHS}])"
     f"|[{KATAKANA}][{KATAKANA}{EXTENDERS}]*+"
     r"|\p{WB=RI}{1,2}"
-    rf"|\p{{ExtPict}}{_MARKS}(?>(?<=\u200d)\p{{ExtPict}}{_MARKS})*+"
+    rf"|[\p{{ExtPict}}{SIGNS}]{_MARKS}(?>(?<=\u200d)\p{{ExtPict}}{_MARKS})*+"
 )
 #: A word of ``standard``. Connectors without a word are skipped at once, since trying each would take quadratic time.
 STANDARD_WORD: Final = (
