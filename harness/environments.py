@@ -19,7 +19,7 @@ from typing import Final
 ROOT: Final = Path(__file__).parents[1]
 INSTALLS: Final = ROOT / "build" / "installs"
 #: What a wheel is built from.
-_SOURCES: Final = ("pyproject.toml", "README.md", "LICENSE", "cratepy")
+_SOURCES: Final = ("pyproject.toml", "README.md", "LICENSE", "NOTICE", "cratepy")
 _NOT_SOURCES: Final = shutil.ignore_patterns("__pycache__", "node_modules")
 
 
