@@ -62,7 +62,8 @@ def find_phrase(positions: Mapping[PhraseWord, np.ndarray], slop: int) -> tuple[
         lists = list({(word.terms, word.is_prefix): positions[word] for word in group}.values())
         starts, ends = _place_in_order(group, merge_positions(lists) if lists[1:] else lists[0], starts, ends, slop)
         if any(not np.array_equal(found, lists[0]) for found in lists[1:]):
-            starts, ends = _place_rivals({word: positions[word] for word in group}, starts, ends, slop)
+            place = _place_prefix if _ends_with_common_prefix(group) else _place_rivals
+            starts, ends = place({word: positions[word] for word in group}, starts, ends, slop)
     is_tight = ends != np.append(ends[1:], _FAR)
     return starts[is_tight], (ends - starts)[is_tight]
 
@@ -81,10 +82,34 @@ def _place_in_order(
     return starts, ends
 
 
+def _ends_with_common_prefix(words: Sequence[PhraseWord]) -> bool:
+    """Return True if the last word is a prefix of all others, of which any two share all their terms or none."""
+    terms = [term for alternatives in {word.terms for word in words[:-1]} for term in alternatives]
+    is_common = words[-1].is_prefix and all(term.startswith(words[-1].terms) for term in terms)
+    return is_common and len(set(terms)) == len(terms)
+
+
+def _place_prefix(
+    positions: Mapping[PhraseWord, np.ndarray], starts: np.ndarray, ends: np.ndarray, slop: int
+) -> tuple[np.ndarray, np.ndarray]:
+    """Place such words. In ``to the t``, the prefix is a second ``to``, a second ``the``, or another word."""
+    *words, prefix = positions
+    choices = [(group, positions[group[0]]) for group in group_repeats(words)]
+    others = positions[prefix]
+    for group, found in choices:
+        starts, ends = _place_in_order(group, found, starts, ends, slop)
+        others = np.setdiff1d(others, found, assume_unique=True)
+    nearest: np.ndarray = np.full(len(starts), _FAR)
+    for group, found in (*choices, ([], others)):
+        kept, reached = _place_in_order([*group, prefix], found, starts, ends, slop)
+        np.minimum.at(nearest, starts.searchsorted(kept), reached)
+    return starts[nearest < _FAR], nearest[nearest < _FAR]
+
+
 def _place_rivals(
     positions: Mapping[PhraseWord, np.ndarray], starts: np.ndarray, ends: np.ndarray, slop: int
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Do the same for words that share only some positions, as ``to`` and the prefix ``t`` do."""
+    """Place words that share only some positions, as overlapping sets of synonyms do."""
     for word, found in positions.items():
         starts, ends = _place_in_order([word], found, starts, ends, slop)
     firsts = np.array([found.searchsorted(starts + word.offset) for word, found in positions.items()])

@@ -7,10 +7,10 @@ positions we read and check ourselves.
 
 from __future__ import annotations
 
-import functools
 import itertools
 import math
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
@@ -32,6 +32,8 @@ _COMPLETIONS_MAX: Final = 12_000
 _PATTERN_BYTES_MAX: Final = 700
 #: The candidates are checked in batches of about this many tokens, which bounds the memory.
 _BATCH_TOKENS: Final = 1_000_000
+#: So many pairs of neighbouring words select the candidates. Each costs a pass over their positions.
+_SELECTING_PAIRS_MAX: Final = 6
 #: A pair of words is ranked by this many of the smallest distances. Each costs a pass over their positions.
 _RANKED_DISTANCES: Final = 3
 #: The parameters of BM25 in Lucene and tantivy.
@@ -155,9 +157,10 @@ def _check_positions(field: SearchedField, words: Sequence[PhraseWord], slop: in
 
 
 def _select_candidates(field: SearchedField, words: Sequence[PhraseWord], slop: int) -> Any:
-    """Return a query for the rows in which each word is near the next one, as it is in any match."""
-    required = []
-    for pair in itertools.pairwise(words):
+    """Return a query for the rows that have all words, with each of the first ones near the next."""
+    later = {word.terms for word in words[_SELECTING_PAIRS_MAX + 1 :] if not word.is_prefix}
+    required = list(map(field.find_any_term, sorted(later)))
+    for pair in itertools.pairwise(words[: _SELECTING_PAIRS_MAX + 1]):
         near = _ask_tantivy(field, pair, slop)
         required += [field.find_any_term(word.terms) for word in pair if not word.is_prefix] if near is None else [near]
     return tantivy.Query.boolean_query([(tantivy.Occur.Must, query) for query in required])
@@ -167,13 +170,18 @@ def _count_matches(
     index: FieldIndex, rows: np.ndarray, terms: dict[PhraseWord, tuple[str, ...]], slop: int
 ) -> np.ndarray:
     """Return the weighted number of matches in each of some ascending rows."""
-
-    @functools.cache
-    def read(alternatives: tuple[str, ...]) -> np.ndarray:
-        lists = [index.read_occurrences(entry, rows) for entry in map(index.dictionary.find, alternatives) if entry]
-        return lists[0] if len(lists) == 1 else merge_positions([np.empty(0, np.int64), *lists])
-
-    starts, distances = find_phrase({word: read(alternatives) for word, alternatives in terms.items()}, slop)
+    read, possible = {}, rows
+    for alternatives, repeats in Counter(terms.values()).most_common():
+        lists = [index.read_occurrences(entry, possible) for entry in map(index.dictionary.find, alternatives) if entry]
+        found = lists[0] if len(lists) == 1 else merge_positions([np.empty(0, np.int64), *lists])
+        if repeats > 1:
+            # The work grows with the repeats, so the rows that have the word too rarely are dropped first.
+            possible, counts = np.unique(found >> ROW_SHIFT, return_counts=True)
+            possible, found = possible[counts >= repeats], found[(counts >= repeats).repeat(counts)]
+        if not len(found):
+            return np.zeros(len(rows))
+        read[alternatives] = found
+    starts, distances = find_phrase({word: read[alternatives] for word, alternatives in terms.items()}, slop)
     # A shift can be negative, so it is rounded to the nearest row.
     matched = starts + (1 << ROW_SHIFT - 1) >> ROW_SHIFT
     return np.bincount(rows.searchsorted(matched), 1 / (1 + distances), len(rows))

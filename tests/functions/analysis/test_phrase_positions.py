@@ -6,6 +6,7 @@ import itertools
 import random
 
 import numpy as np
+import pytest
 
 from cratepy.functions.analysis.phrase_positions import PhraseWord, find_phrase
 
@@ -21,3 +22,17 @@ def test_words_that_share_some_terms_get_different_positions() -> None:
         expected = any(np.ptp(np.subtract(way, offsets)) <= slop for way in ways)
         starts, _ = find_phrase({word: np.array(at, int) for word, at in zip(words, places, strict=True)}, slop)
         assert bool(len(starts)) == expected, (text, words, slop)
+
+
+def test_a_prefix_of_earlier_words_needs_no_step_for_each_match(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("cratepy.functions.analysis.phrase_positions._assign_positions")
+    chance, terms = random.Random(1), ["to", "the", "tea", "be"]
+    for _ in range(600):
+        text, slop = chance.choices(terms, k=chance.randint(2, 8)), chance.randint(0, 4)
+        offsets = sorted(chance.sample(range(5), chance.randint(2, 4)))
+        words = [PhraseWord(offset, (chance.choice(terms),)) for offset in offsets[:-1]]
+        words.append(PhraseWord(offsets[-1], ("t",), is_prefix=True))
+        places = [[at for at, term in enumerate(text) if term.startswith(word.terms)] for word in words]
+        spreads = [np.ptp(np.subtract(way, offsets)) for way in itertools.product(*places) if len(set(way)) == len(way)]
+        _, distances = find_phrase({word: np.array(at, int) for word, at in zip(words, places, strict=True)}, slop)
+        assert min([*distances, slop + 1]) == min([*spreads, slop + 1]), (text, words, slop)
