@@ -177,6 +177,8 @@ class ExpressionAnalyzer:
         self.has_window = False
         #: The ids of the syntax nodes that only AND and OR separate from their WHERE or ON. NULL acts as false there.
         self.filter_operands: set[int] = set()
+        #: Those of them that are below an OR, so that a row of the result need not satisfy them.
+        self.filter_alternatives: set[int] = set()
         #: The values of the rows that are being compared, by the id of their syntax node.
         self.analyzed: dict[int, Expression] = {}
         #: The value of each subquery that returns a row, by the id of its syntax node.
@@ -209,7 +211,7 @@ class ExpressionAnalyzer:
     def analyze_condition(self, node: Node) -> Expression:
         """Analyze a WHERE, HAVING or ON condition. Raise SQLParseError unless it is boolean or untyped."""
         if self.clause in ("WHERE", "ON"):
-            self.filter_operands = {id(node)}
+            self.filter_operands, self.filter_alternatives = {id(node)}, set()
         condition = self.analyze(node)
         if condition.type.kind not in (TypeKind.BOOLEAN, TypeKind.UNDEFINED):
             raise SQLParseError(f"Expected query value to be of type `Boolean`, but got: {self.format_node(node)}")
@@ -482,6 +484,8 @@ def _refuse_unordered(a: ExpressionAnalyzer, operator: str, left: Expression, ri
 def _analyze_and_or(a: ExpressionAnalyzer, node: tree.Logic) -> Expression:
     if id(node) in a.filter_operands:
         a.filter_operands.update(map(id, node.operands))
+        if node.operator == "or" or id(node) in a.filter_alternatives:
+            a.filter_alternatives.update(map(id, node.operands))
     return build_balanced_tree(f"op_{node.operator}", [a.analyze_as_boolean(operand) for operand in node.operands])
 
 

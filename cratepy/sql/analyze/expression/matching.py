@@ -138,7 +138,7 @@ def analyze_match(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
         options += _send_analyzers(a, indexed, settings.get("analyzer"))
         scored = targets if a.context.target.has_plain_scores else indexed
         predicates.append(_add_fulltext_match(a, scored, term, kind, options, late))
-    elif a.context.target.has_plain_scores and _has_ranking_boost(a, node) and not has_columns(term):
+    elif a.context.target.has_plain_scores and _can_change_order(a, node) and not has_columns(term):
         _add_fulltext_match(a, targets, a.call("coalesce", [term, Literal("", TEXT)], node), kind, options, late)
     result = predicates[0]
     for predicate in predicates[1:]:
@@ -146,13 +146,15 @@ def analyze_match(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
     return result
 
 
-def _has_ranking_boost(a: ExpressionAnalyzer, node: tree.MatchNode) -> bool:
-    """Return True if a MATCH of plain columns has a boost that can change the order of the rows.
+def _can_change_order(a: ExpressionAnalyzer, node: tree.MatchNode) -> bool:
+    """Return True if the scores of a MATCH of plain columns can change the order of the rows.
 
     Any other is left as a comparison, which a key or an index can answer.
     """
-    is_boosted = any(boost for _, boost in node.columns) or any(name.lower() == "boost" for name, _ in node.options)
-    return is_boosted and (len(node.columns) > 1 or a.filter_operands != {id(node)})
+    options = {name.lower() for name, _ in node.options}
+    if len(node.columns) > 1 or "fuzziness" in options or id(node) in a.filter_alternatives:
+        return True
+    return (node.columns[0][1] is not None or "boost" in options) and a.filter_operands != {id(node)}
 
 
 def _find_plain_source(target: _Target) -> str:
