@@ -7,9 +7,11 @@ import random
 import re
 from pathlib import Path
 from pydoc_data.topics import topics
+from unittest import mock
 
 import pytest
 
+from cratepy.storage.text import phrases
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 from tests.storage.shards import insert, open_shard
 from tests.storage.text.texts import found, fulltext, match
@@ -85,6 +87,55 @@ def test_expanded_words_and_phrases_are_ranked(tmp_path: Path) -> None:
     run_local_script(script, tmp_path)
 
 
+@pytest.mark.parametrize(
+    ("analyzer", "words", "misspelt"),
+    [
+        ("english", ["documentation", "running", "polygons", "batteries"], ["documentaiton", "runnign"]),
+        ("french", ["chevaux", "boulangère"], ["chevuax"]),
+        ("russian", ["программами"], ["программмаи"]),
+    ],
+)
+def test_a_stemmed_word_is_found_while_it_is_typed_and_with_a_slip_in_its_ending(
+    tmp_path: Path, analyzer: str, words: list[str], misspelt: list[str]
+) -> None:
+    async def script(node: LocalNode) -> None:
+        index = f"INDEX USING FULLTEXT WITH (analyzer = '{analyzer}')"
+        await node.sql(f"CREATE TABLE t (id INT, name TEXT {index}) CLUSTERED INTO 1 SHARDS")
+        rows = enumerate(f"oak {word}" for word in (*words, "doc", "pol", "ru"))
+        await node.sql(f"INSERT INTO t VALUES {', '.join(map(str, rows))}")
+        await node.sql("REFRESH TABLE t")
+        cases = [
+            (key, f"MATCH(name, '{'oak ' * (length % 2)}{word[:length]}') USING phrase_prefix")
+            for key, word in enumerate(words)
+            for length in range(4, len(word))
+        ]
+        fuzzy = "MATCH(name, '{}') USING best_fields WITH (fuzziness = 'AUTO')"
+        for key, condition in (*cases, *enumerate(map(fuzzy.format, misspelt))):
+            assert await _rank(node, condition) == [key], condition
+            [(marked,)] = await fetch(node, f"SELECT highlight(name) FROM t WHERE {condition}")
+            assert f"<mark>{words[key]}</mark>" in marked, condition
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_fuzzy_word_finds_an_empty_keyword_with_and_without_scores(tmp_path: Path) -> None:
+    shard = open_shard(tmp_path / "s", definition=fulltext("keyword"))
+    shard.write(insert({"a": (0, "ab"), "b": (0, ""), "c": (0, None)}))
+    shard.refresh()
+    query = match("ab", ("fuzziness", "2"))
+    assert found(shard, query) == found(shard, query, limit=3) == ["a", "b"]
+
+
+def test_a_repetitive_phrase_is_placed_only_in_rows_with_enough_repeats(tmp_path: Path) -> None:
+    shard = open_shard(tmp_path / "s", definition=fulltext())
+    phrase = "oak table " * 50
+    shard.write(insert({str(key): (key, "oak table oak" if key else f"oak big {phrase[4:]}") for key in range(2_000)}))
+    shard.refresh()
+    with mock.patch.object(phrases, "find_phrase", wraps=phrases.find_phrase) as find_phrase:
+        assert found(shard, match(phrase, ("slop", "3"), kind="phrase")) == ["0"]
+    assert set(map(len, find_phrase.call_args.args[0].values())) == {50}
+
+
 def test_a_phrase_finds_more_completions_than_tantivy_takes_at_once(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=fulltext())
     others = " ".join(f"c{number}" for number in range(17_000))
@@ -118,6 +169,9 @@ def test_a_plain_column_scores_its_whole_value(tmp_path: Path, index: str) -> No
             "MATCH((code 9, name), 'k70') USING most_fields WITH (fuzziness = 1)": [2, 3, 1],
             "MATCH(code 2, 'k70') OR MATCH(name, 'k70')": [2, 1],
             "MATCH((code 2, name), 'k70') OR knn_match(v, [1], 1)": [2, 1],
+            "MATCH((code, o['code'], name), 'k70') USING most_fields": [2, 1],
+            "MATCH(code, 'k71') OR id = 1": [3, 1],
+            "MATCH(code, 'k71') USING best_fields WITH (fuzziness = 1)": [3, 2],
             "NOT MATCH((code 2, name), 'k70')": [3],
         }.items():
             assert await _rank(node, condition) == expected, condition

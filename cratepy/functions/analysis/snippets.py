@@ -38,7 +38,6 @@ from cratepy.support.decoders import make_json_decoder
 from cratepy.types.memory_checks import reserve
 
 if TYPE_CHECKING:
-    from cratepy.functions.analysis.index_analyzers import Analyzer
     from cratepy.functions.analysis.word_offsets import LocatedToken
 
 #: The characters of a text that ``highlight`` looks at, and the analyzed queries that it remembers.
@@ -131,8 +130,6 @@ def highlight(text: str, length: int = DEFAULT_LENGTH, searches: str = "{}", *va
 @functools.lru_cache(maxsize=HIGHLIGHT_QUERIES_MAX)
 def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[tuple[_Query, ...], tuple[str, ...]]:
     """Return the analyzed searches of a call, and its terms. Raises BadRequest for an invalid option."""
-    from cratepy.functions.analysis.index_analyzers import get_analyzer
-
     given, remaining, queries = make_json_decoder(Searches).decode(encoded), iter(values), []
     for search in given.searches:
         text = next(remaining)
@@ -140,7 +137,7 @@ def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[tuple[_Quer
         indexing = find_analyzer(search.analyzer, given.analyzers, search.version)
         if indexing is None:
             raise BadRequest(f"No analyzer found for [{search.analyzer}]")
-        analyzer = get_analyzer(find_query_analyzer(options, search.source, indexing, given.analyzers))
+        analyzer = find_query_analyzer(options, search.source, indexing, given.analyzers)
         for part_options, part in _list_query_parts(analyzer, text, options):
             groups = itertools.groupby(part, key=lambda token: token.position)
             queries.append(
@@ -149,16 +146,28 @@ def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[tuple[_Quer
     return tuple(queries), given.terms
 
 
-def _list_query_parts(analyzer: Analyzer, text: str, options: MatchOptions) -> list[tuple[MatchOptions, list[Token]]]:
+def _list_query_parts(
+    definition: AnalyzerDefinition, text: str, options: MatchOptions
+) -> list[tuple[MatchOptions, list[Token]]]:
     """Return the phrases or lists of words that a search looks for, each with the options to find it."""
+    from cratepy.functions.analysis.index_analyzers import get_analyzer
+    from cratepy.functions.analysis.word_forms import complete_phrase, correct_words
+
+    analyzer, exact = get_analyzer(definition), dataclasses.replace(options, kind="phrase", fuzziness=None)
     has_inner_phrases = analyzer.splits_words or analyzer.chain.has_rewrites
     if options.kind in ("phrase", "phrase_prefix") or not has_inner_phrases:
         parts = analyzer.query_phrases(text)
     else:
         parts = [reading for word in analyzer.query_words(text) for reading in word][: limits.MATCH_TOKENS_MAX]
-        options = dataclasses.replace(options, kind="phrase") if options.fuzziness is None else options
+        options = exact if options.fuzziness is None else options
+    parts, others = [tokens[: limits.MATCH_TOKENS_MAX] for tokens in parts], []
+    if options.kind == "phrase_prefix":
+        completed = [complete_phrase(definition, text, tokens) for tokens in parts]
+        parts, others = [unfinished for unfinished, _ in completed], [finished for _, finished in completed]
+    elif options.kind != "phrase" or all(tokens[0].position == tokens[-1].position for tokens in parts):
+        others = [[Token(stem, 0) for stem in stems] for stems in correct_words(definition, text, options).values()]
     # A search without tokens still tells which analyzer strips the markup of the text.
-    return [(options, tokens[: limits.MATCH_TOKENS_MAX]) for tokens in parts or [[]]]
+    return [(options, tokens) for tokens in parts or [[]]] + [(exact, tokens) for tokens in others if tokens]
 
 
 # --- matching, as ``storage.text.queries`` asks the index ------------------------------------------------------------

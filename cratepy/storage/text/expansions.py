@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import heapq
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 import tantivy
@@ -27,13 +27,17 @@ _UNRANKED_SCORE: Final = 1e-6
 _PATTERN: Final = re.compile(r"(?:(?P<before>\.\*)|\(.*?\)\?)?(?P<word>[^.(\[\\]+)(?:(?P<after>\.\*)|\(.*\)\?)?")
 
 
-def expand_fuzzy_word(field: SearchedField, word: str, options: MatchOptions) -> Any:
-    """Return the query for a word with the edits that the options allow."""
-    if not (edits := options.edits(word)):
+def expand_fuzzy_word(field: SearchedField, word: str, options: MatchOptions, stems: Collection[str] = ()) -> Any:
+    """Return the query for a word with the edits that the options allow. ``stems`` count as one edit away."""
+    corrected = dict.fromkeys(filter(field.count_rows, stems), 1)
+    if not (edits := options.edits(word)) and not corrected:
         return field.find_term(word)
     if not field.is_scored and not options.prefix_length:
-        return tantivy.Query.fuzzy_term_query(field.group.schema, field.source, word, edits, options.has_transpositions)
-    terms = {word}
+        rows = tantivy.Query.fuzzy_term_query(field.group.schema, field.source, word, edits, options.has_transpositions)
+        return tantivy.Query.disjunction_max_query([rows, field.find_any_term(list(corrected))]) if corrected else rows
+    terms = {word, *corrected}
+    if len(word) <= edits and not options.prefix_length:
+        terms.add("")  # A keyword can be empty, and no list of terms has that one.
     for ordinal, index in field.open_indexes().items():
         segment = field.segments[ordinal].segment
         for near in list_near_terms(
@@ -42,17 +46,20 @@ def expand_fuzzy_word(field: SearchedField, word: str, options: MatchOptions) ->
             terms.update(options.select_similar(word, near))
     if not field.is_scored:
         return field.find_any_term(sorted(terms))
-    rows = field.find_any_term(sorted(terms)) if len(terms) > options.max_expansions else None
-    return _rank(field, {term: count_slips(word, term) for term in terms}, options.max_expansions, rows)
+    distances = {term: count_slips(word, term) for term in terms} | corrected | {word: 0}
+    ranked_max = options.max_expansions
+    return _rank(field, distances, ranked_max, field.find_any_term(sorted(terms)) if len(terms) > ranked_max else None)
 
 
-def expand_prefix(field: SearchedField, prefix: str, ranked_max: int) -> Any:
-    """Return the query for the terms that start with a prefix."""
+def expand_prefix(field: SearchedField, prefix: str, ranked_max: int, stems: Sequence[str]) -> Any:
+    """Return the query for the terms that start with a prefix, and for some shorter stems, which rank lower."""
     terms = field.list_completions(prefix, limit=ranked_max + 1)
-    rows = field.find_prefix(prefix) if len(terms) > ranked_max else None
-    if rows is not None and not field.is_scored:
-        return rows
-    return _rank(field, dict.fromkeys(terms, 1) | {prefix: 0}, ranked_max, rows)
+    rows = None
+    if len(terms) + len(stems) > ranked_max:
+        rows = tantivy.Query.disjunction_max_query([field.find_prefix(prefix), *map(field.find_term, stems)])
+        if not field.is_scored:
+            return rows
+    return _rank(field, dict.fromkeys(stems, 2) | dict.fromkeys(terms, 1) | {prefix: 0}, ranked_max, rows)
 
 
 def expand_pattern(field: SearchedField, pattern: str) -> Any:

@@ -32,6 +32,7 @@ from cratepy.functions.analysis.match_options import (
 from cratepy.functions.analysis.phrase_positions import PhraseWord
 from cratepy.functions.analysis.query_analyzers import find_query_analyzer
 from cratepy.functions.analysis.tokenizers import Token
+from cratepy.functions.analysis.word_forms import complete_phrase, correct_words
 from cratepy.model.catalog.full_text import (
     AnalyzerDefinition,
     Formula,
@@ -202,9 +203,12 @@ class QueryBuilder:
         return SearchedField(self.group, self.view.segments, source, is_scored)
 
     def find_analyzer(self, source: str, options: MatchOptions) -> Analyzer:
+        return get_analyzer(self.find_definition(source, options))
+
+    def find_definition(self, source: str, options: MatchOptions) -> AnalyzerDefinition:
         """Return the analyzer for the query text: the one named in the options, or else the field's own."""
         definition = self.indexed[source] if self._is_indexed(source) else self.known[source]
-        return get_analyzer(find_query_analyzer(options, source, definition, self.layout.definition.analyzers))
+        return find_query_analyzer(options, source, definition, self.layout.definition.analyzers)
 
     def read_words(self, source: str, text: str, options: MatchOptions) -> list[list[list[Token]]]:
         """Return the readings of each word of the query text. Raises BadRequest if it has too many tokens."""
@@ -228,6 +232,8 @@ class _MatchBuilder:
         self._is_scored = is_scored
         self._options = match_options(query.kind, query.options)
         self._combiner = Combiner(builder.group, builder.view.segments)
+        #: The other stems that each fuzzy term may stand for, by source.
+        self._corrections: dict[str, Mapping[str, set[str]]] = {}
 
     def build(self) -> BuiltQuery:
         """Return the query over all columns, with their boosts."""
@@ -323,12 +329,23 @@ class _MatchBuilder:
 
     def _phrase(self, searched: SearchedField, tokens: _Reading) -> BuiltQuery:
         options = self._options
-        *before, last = words = _list_phrase_words(tokens)
-        if options.kind != "phrase_prefix":
-            return build_phrase(searched, words, options.slop) if before else self._reading(searched, tokens)
+        if options.kind == "phrase_prefix":
+            return self._unfinished_phrase(searched, tokens)
+        words = _list_phrase_words(tokens)
+        return build_phrase(searched, words, options.slop) if words[1:] else self._reading(searched, tokens)
+
+    def _unfinished_phrase(self, searched: SearchedField, tokens: _Reading) -> BuiltQuery:
+        options = self._options
+        definition = self._builder.find_definition(searched.source, options)
+        unfinished, finished = map(_list_phrase_words, complete_phrase(definition, self._query.text, tokens))
+        *before, last = unfinished
+        stems = tuple(filter(searched.count_rows, finished[-1].terms)) if finished else ()
         if before:
-            return build_phrase(searched, [*before, last._replace(is_prefix=True)], options.slop)
-        return self._combiner.take_best([expand_prefix(searched, term, options.max_expansions) for term in last.terms])
+            ends = [last._replace(is_prefix=True), last._replace(terms=stems)]
+            parts = [build_phrase(searched, [*before, end], options.slop) for end in ends if end.terms]
+        else:
+            parts = [expand_prefix(searched, term, options.max_expansions, stems) for term in last.terms]
+        return self._combiner.take_best(parts)
 
     def _word(self, searched: SearchedField, readings: Sequence[_Reading]) -> BuiltQuery:
         if len(readings) == 1 and len(readings[0]) == 1 and self._options.fuzziness is None:
@@ -344,7 +361,11 @@ class _MatchBuilder:
         return self._combiner.take_best([found, *self._list_misspelt_parts(searched, parts)])
 
     def _alternatives(self, searched: SearchedField, word: PhraseWord, options: MatchOptions) -> BuiltQuery:
-        return self._combiner.require_some([expand_fuzzy_word(searched, term, options) for term in word.terms])
+        if (stems := self._corrections.get(searched.source)) is None:
+            definition = self._builder.find_definition(searched.source, options)
+            stems = self._corrections[searched.source] = correct_words(definition, self._query.text, self._options)
+        parts = [expand_fuzzy_word(searched, term, options, stems.get(term, ())) for term in word.terms]
+        return self._combiner.require_some(parts)
 
     def _list_misspelt_parts(self, searched: SearchedField, parts: Sequence[PhraseWord]) -> Iterator[BuiltQuery]:
         """Yield queries for the typing errors in a word such as ``user_id``, which the index has in parts."""

@@ -1,0 +1,114 @@
+"""Finds the stems that a misspelt or unfinished word may stand for.
+
+An index with a stemmer holds only stems, and a stemmer does not recognize a damaged ending. ``documentaiton`` is then
+far from ``document``, and ``runni`` is no prefix of ``run``. So we correct or continue the word as it was typed, and
+ask the stemmer about each result. The stems depend only on the query, and not on what a shard holds.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.functions.analysis.filters import filter_kind
+from cratepy.functions.analysis.index_analyzers import ANALYZERS_CACHED_MAX, Analyzer, get_analyzer
+from cratepy.functions.analysis.language_filters import LANGUAGE_FILTERS
+from cratepy.functions.analysis.match_options import MatchOptions
+from cratepy.functions.analysis.tokenizers import Token
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+
+#: The letters of which most endings consist, in the Latin and in the Cyrillic script.
+_ENDING_LETTERS: Final = ("adegilmnorstuxy", "авгеийлмостухыьюя")
+#: A letter is added or replaced only this near to the end. An earlier error rarely hides the ending.
+_ENDING_CHARS: Final = 4
+#: Words of other lengths are taken as they are.
+_WORD_LENGTHS: Final = range(4, 40)
+#: The words whose stems are remembered, because each shard of a search asks for them.
+_WORDS_CACHED_MAX: Final = 256
+
+
+class _Stemming(NamedTuple):
+    """The filters of an analyzer that change single words: those before its stemmer, and the others."""
+
+    spelling: Analyzer
+    stemming: Analyzer
+
+    def find_stems(self, words: list[str]) -> set[str]:
+        if self.stemming.native_filters is None:
+            return {token.text for token in self.stemming.filter_words(words)}
+        return set(self.stemming.native.analyze(" ".join(words)))
+
+
+def correct_words(definition: AnalyzerDefinition, text: str, options: MatchOptions) -> Mapping[str, set[str]]:
+    """Return, by the stem of each fuzzy word, the further stems that it has after one slip has been corrected."""
+    found: dict[str, set[str]] = {}
+    if options.fuzziness and (steps := _split_at_stemmer(definition)) is not None:
+        for word in {token.text for token in steps.spelling.tokens(text)[: limits.MATCH_TOKENS_MAX]}:
+            if len(word) in _WORD_LENGTHS and options.edits(word):
+                for stem in steps.find_stems([word]):
+                    found.setdefault(stem, set()).update(_correct(steps, word, stem, options))
+    return found
+
+
+def complete_phrase(
+    definition: AnalyzerDefinition, text: str, tokens: Sequence[Token]
+) -> tuple[list[Token], list[Token]]:
+    """Return a reading of a phrase with all prefixes that can end it, and one with the whole stems that can, or [].
+
+    The stem of ``poly`` is ``poli``, so the word as it was typed is another prefix.
+    """
+    if not tokens or (steps := _split_at_stemmer(definition)) is None or not (typed := steps.spelling.tokens(text)):
+        return list(tokens), []
+    word, position = typed[-1].text, tokens[-1].position
+    before = [token for token in tokens if token.position != position]
+    prefixes = tuple(token.text for token in tokens if token.position == position)
+    if steps.find_stems([word]).isdisjoint(prefixes):
+        return list(tokens), []  # This reading ends with a synonym.
+    prefixes += () if word.startswith(prefixes) else (word,)
+    stems = [Token(stem, position) for stem in _continue(steps, word) if not stem.startswith(prefixes)]
+    return before + [Token(prefix, position) for prefix in prefixes], before + stems if stems else []
+
+
+@functools.lru_cache(ANALYZERS_CACHED_MAX)
+def _split_at_stemmer(definition: AnalyzerDefinition) -> _Stemming | None:
+    """Return the two halves of an analyzer, or None if it has no stemmer."""
+    kinds = {step: filter_kind(step[0], dict(step[1])) for step in definition.token_filters}
+    filters = tuple(step for step in definition.token_filters if kinds[step] in (*LANGUAGE_FILTERS, "asciifolding"))
+    for at, step in enumerate(filters):
+        if kinds[step].endswith(("stem", "stemmer", "snowball")):
+            halves = (replace(definition, token_filters=half) for half in (filters[:at], filters[at:]))
+            steps = _Stemming(*map(get_analyzer, halves))
+            return None if steps.stemming.is_whole else steps
+    return None
+
+
+@functools.lru_cache(_WORDS_CACHED_MAX)
+def _correct(steps: _Stemming, word: str, stem: str, options: MatchOptions) -> set[str]:
+    """Return the stems of the word's corrections, except those that edits of its own stem find anyway."""
+    stems = steps.find_stems(_list_corrections(word, options))
+    return stems.difference(options.select_similar(stem, list(stems)))
+
+
+def _list_corrections(word: str, options: MatchOptions) -> list[str]:
+    cuts = [(word[:at], word[at:]) for at in range(options.prefix_length, len(word) + 1)]
+    words = [start + rest[1:] for start, rest in cuts]
+    if options.has_transpositions or options.edits(word) > 1:
+        words += [start + rest[:2][::-1] + rest[2:] for start, rest in cuts]
+    gaps = [(start, end) for start, rest in cuts[-_ENDING_CHARS - 1 :] for end in {rest, rest[1:]}]
+    return words + [start + letter + end for letter in _choose_letters(word) for start, end in gaps]
+
+
+@functools.lru_cache(_WORDS_CACHED_MAX)
+def _continue(steps: _Stemming, word: str) -> list[str]:
+    """Return the stems of the word with one or two more letters, unless they start with it."""
+    letters = _choose_letters(word) if len(word) in _WORD_LENGTHS else ""
+    stems = steps.find_stems([word + first + second for first in letters for second in ("", *letters)])
+    return sorted(stem for stem in stems if not stem.startswith(word))
+
+
+def _choose_letters(word: str) -> str:
+    return next((letters for letters in _ENDING_LETTERS if not set(letters).isdisjoint(word)), "")
