@@ -14,7 +14,9 @@ from cratepy.cluster.state.features import find_unknown_feature
 from cratepy.errors import UnsupportedFeature
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.writes.write_service import WriteService
+from cratepy.functions.analysis import word_offsets
 from cratepy.functions.analysis.analyzers import extend_builtin, find_analyzer
+from cratepy.functions.analysis.snippets import highlight
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.mirroring.subscriber import Subscriber
@@ -195,6 +197,24 @@ def test_an_earlier_analyzer_that_lists_the_filters_of_a_language_keeps_its_stem
     filters = (("lowercase", ()), ("stop", (("stopwords", "_german_"),)), ("stemmer", (("language", "german"),)))
     stored = AnalyzerDefinition(name="mine", token_filters=filters)
     assert find_analyzer("mine", [stored], 2) == replace(stored, version=2)
+
+
+def test_the_terms_of_highlight_are_not_respelled_while_older_nodes_make_or_read_them() -> None:
+    word = "Women\u2019s"
+    assert highlight(word, 200, f'{{"terms": ["({word})"]}}') == f"<mark>{word}</mark>"
+
+    async def script(world: World) -> None:
+        (node,) = world.living
+        await Archive(world).sql("CREATE TABLE t (day INT, body TEXT)", FILL.format(1), "REFRESH TABLE t")
+        query = f"SELECT highlight(body) FROM t WHERE search(body, '{word}')"
+        assert f"<mark>{word}</mark>" in str(await fetch(node, query))
+        with (
+            mock.patch.object(node.statements.for_sessions.compiler, "protocol_level", return_value=OLDER),
+            mock.patch.object(word_offsets, "respell_traceably", side_effect=AssertionError),
+        ):
+            assert f"<mark>{word}</mark>" in str(await fetch(node, f"{query} AND day > 0"))
+
+    run_scenario(script, nodes=1)
 
 
 def test_logs_are_found_in_cold_segments_and_in_the_buffer_after_a_rebuild() -> None:

@@ -83,6 +83,8 @@ class Searches(msgspec.Struct, frozen=True, omit_defaults=True):
     analyzers: tuple[AnalyzerDefinition, ...] = ()
     #: The regular expressions of the terms of ``search``. The first group of each is marked.
     terms: tuple[str, ...] = ()
+    #: True if they expect a respelled text. Nodes of release 0.5.0 neither make nor understand such terms.
+    are_respelled: bool = False
 
 
 class _Query(NamedTuple):
@@ -116,20 +118,20 @@ def highlight(text: str, length: int = DEFAULT_LENGTH, searches: str = "{}", *va
     if not 0 < length <= HIGHLIGHT_CHARS_MAX:
         raise BadRequest(f"The length of highlight must be from 1 to {HIGHLIGHT_CHARS_MAX}, not {length}")
     leave_event_loop()
-    queries, terms = _analyze_queries(searches, values)
+    queries, given = _analyze_queries(searches, values)
     analyzers = dict.fromkeys(query.analyzer for query in queries)
     is_cut, text = len(text) > HIGHLIGHT_CHARS_MAX, text[:HIGHLIGHT_CHARS_MAX]
     text = min((strip_markup(text, analyzer) for analyzer in analyzers), key=len, default=text)
     tokens_max = len(text) * (_COSTLY_TOKENS if any(map(may_be_costly, analyzers)) else 1)
     with _LONG_TEXT_LOCK if tokens_max >= limits.LARGE_VALUE_BYTES else contextlib.nullcontext():
-        hits = _find_hits(text, queries, terms)
+        hits = _find_hits(text, queries, given)
         start, end = _choose_passage(text, hits, length)
         return "…" * (start > 0) + _mark_hits(text, hits, start, end) + "…" * (is_cut or end < len(text))
 
 
 @functools.lru_cache(maxsize=HIGHLIGHT_QUERIES_MAX)
-def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[tuple[_Query, ...], tuple[str, ...]]:
-    """Return the analyzed searches of a call, and its terms. Raises BadRequest for an invalid option."""
+def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[tuple[_Query, ...], Searches]:
+    """Return the analyzed searches of a call, and the decoded ones. Raises BadRequest for an invalid option."""
     given, remaining, queries = make_json_decoder(Searches).decode(encoded), iter(values), []
     for search in given.searches:
         text = next(remaining)
@@ -143,7 +145,7 @@ def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[tuple[_Quer
             queries.append(
                 _Query(indexing, part_options, {at: frozenset(token.text for token in same) for at, same in groups})
             )
-    return tuple(queries), given.terms
+    return tuple(queries), given
 
 
 def _list_query_parts(
@@ -173,7 +175,7 @@ def _list_query_parts(
 # --- matching, as ``storage.text.queries`` asks the index ------------------------------------------------------------
 
 
-def _find_hits(text: str, queries: Sequence[_Query], terms: Sequence[str]) -> list[_Hit]:
+def _find_hits(text: str, queries: Sequence[_Query], searches: Searches) -> list[_Hit]:
     """Return the ranges that the queries find, in order. A range is listed once, however many query words find it."""
     found: dict[tuple[int, int], int] = {}
     first_bit = 0
@@ -188,23 +190,25 @@ def _find_hits(text: str, queries: Sequence[_Query], terms: Sequence[str]) -> li
                 span = token.start, token.end
                 found[span] = found.get(span, 0) | origins
         del by_term
-    for span, bit in _find_terms(text, terms, first_bit) if terms else ():
+    for span, bit in _find_terms(text, searches, first_bit) if searches.terms else ():
         found[span] = found.get(span, 0) | 1 << bit
     hits = [_Hit(*span, origins) for span, origins in (found.popitem() for _ in range(len(found)))]
     hits.sort()
     return hits
 
 
-def _find_terms(text: str, terms: Sequence[str], first_bit: int) -> Iterator[tuple[tuple[int, int], int]]:
+def _find_terms(text: str, searches: Searches, first_bit: int) -> Iterator[tuple[tuple[int, int], int]]:
     """Return each range that has a term of ``search``, with the number of that term's bit."""
     from cratepy.functions.analysis.word_offsets import respell_traceably
 
-    respelled, restore_spans = respell_traceably(text, LOGS_SPELLING)
+    respelled, restore_spans = respell_traceably(text, LOGS_SPELLING) if searches.are_respelled else (text, None)
     found = [
         (occurrence.span(1), bit)
-        for bit, term in enumerate(terms, first_bit)
+        for bit, term in enumerate(searches.terms, first_bit)
         for occurrence in find_matches(term, "", respelled, count=HIGHLIGHT_OCCURRENCES_MAX)
     ]
+    if restore_spans is None:
+        return iter(found)
     return zip(restore_spans(span for span, _ in found), (bit for _, bit in found), strict=True)
 
 

@@ -377,6 +377,7 @@ def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
             for match, (source, name, version) in found
         ),
         () if definition is None else definition.analyzers,
+        are_respelled=bool(terms) and a.context.target.has_analyzer_versions,
     )
     text, length = (*call.arguments, Literal(DEFAULT_LENGTH, INTEGER))[:2]
     encoded = spell_terms(a, partial(_encode_searches, searches), *(terms or ()))
@@ -385,7 +386,8 @@ def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
 
 def _encode_searches(searches: Searches, *terms: Term) -> str:
     """Return the argument of ``highlight`` that says what to mark, with the terms of ``search`` added."""
-    regexes = tuple(analyze_term(term.value, has_wildcards=term.has_wildcards).repeatable_regex for term in terms)
+    analyze = partial(analyze_term, is_first_version=not searches.are_respelled)
+    regexes = tuple(analyze(term.value, has_wildcards=term.has_wildcards).repeatable_regex for term in terms)
     return msgspec.json.encode(msgspec.structs.replace(searches, terms=regexes)).decode()
 
 
