@@ -22,6 +22,8 @@ _DIGITS_ALIKE: Final = bytes.maketrans(b"123456789.", b"0000000000")
 _LONG_RUN: Final = b"0" * len(_LONGEST)
 #: NumPy is faster from this size on.
 _VECTORIZED_BYTES_MIN: Final = 16_384
+#: It is also faster for a smaller text with so many long numbers, such as an embedding.
+_VECTORIZED_RUNS_MIN: Final = 32
 _LONG_NUMBER: Final = re.compile(rb"[0-9.]{%d,}" % len(_LONGEST))
 
 
@@ -44,7 +46,10 @@ def has_long_numbers(data: bytes) -> bool:
     """Return True if the JSON text may have a number that orjson would round."""
     if len(data) >= _VECTORIZED_BYTES_MIN and not (_has_digit_words(data) and _has_many_digits(data)):
         return False
-    return _LONG_RUN in data.translate(_DIGITS_ALIKE) and any(map(_may_lose_digits, _LONG_NUMBER.findall(data)))
+    runs = data.translate(_DIGITS_ALIKE).count(_LONG_RUN)
+    if len(data) < _VECTORIZED_BYTES_MIN and runs >= _VECTORIZED_RUNS_MIN and not _has_many_digits(data):
+        return False
+    return runs > 0 and any(map(_may_lose_digits, _LONG_NUMBER.findall(data)))
 
 
 def _has_digit_words(data: bytes) -> bool:

@@ -129,9 +129,11 @@ def find_cut_keys(compiled: CompiledStatement, columns: Sequence[ParameterColumn
     return tuple(dict.fromkeys(warnings))
 
 
-def may_lose_input(body: bytes) -> bool:
+def may_lose_input(compiled: CompiledStatement, body: bytes) -> bool:
     """Return True if the beginning of a request seems to have the bounds of an array or a long fraction."""
-    return body.find(b"]={", 0, SEARCHED_BYTES_MAX) >= 0 or may_have_long_fraction(body)
+    # Only objects lose digits. Searching the numbers of an embedding would take as long as finding its neighbours.
+    has_objects = any(innermost(kind).kind == TypeKind.OBJECT for kind in compiled.lossy_parameters.values())
+    return body.find(b"]={", 0, SEARCHED_BYTES_MAX) >= 0 or (has_objects and may_have_long_fraction(body))
 
 
 def find_input_losses(compiled: CompiledStatement, body: bytes) -> tuple[str, ...]:

@@ -130,7 +130,7 @@ class HttpFastPath:
             parameters = bind_arguments(compiled, statement.arguments, types, session.settings)
             reply.columns, self._warnings = compiled.columns, compiled.notices
             self._may_overflow = compiled.may_overflow
-            if compiled.lossy_parameters and may_lose_input(statement.body):
+            if compiled.lossy_parameters and may_lose_input(compiled, statement.body):
                 self._warnings += find_input_losses(compiled, statement.body)
             if compiled.key_parameters:
                 self._warnings += find_cut_keys(compiled, [(value,) for value in statement.arguments])

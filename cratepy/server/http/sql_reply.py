@@ -319,6 +319,6 @@ def _find_line_and_column(text: str, offset: int) -> tuple[int, int]:
 
 async def _find_losses(compiled: CompiledStatement, request: SqlRequest) -> tuple[str, ...]:
     """Return the warnings of :func:`find_input_losses`, which decodes the request again if it looks doubtful."""
-    if not compiled.lossy_parameters or not may_lose_input(request.body):
+    if not compiled.lossy_parameters or not may_lose_input(compiled, request.body):
         return ()
     return await trio.to_thread.run_sync(find_input_losses, compiled, request.body)

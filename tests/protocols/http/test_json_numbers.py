@@ -40,6 +40,7 @@ def test_the_shortest_long_numbers_are_found_at_any_offset_of_a_large_body(paddi
     ):
         for body in (b" " * padding + text, text + b" " * padding, b" " * padding + text + b" " * padding):
             assert repr(loads(body)) == repr(value)
+        assert repr(loads(b"[" + b"0.0012345678901234567," * 100 + text + b"]")[-1]) == repr(value)
 
 
 def test_fractions_inside_objects_stay_doubles() -> None:
