@@ -15,7 +15,7 @@ VECTOR_DIMENSIONS_MAX: Final = 4_096
 EARLIER_DIMENSIONS_MAX: Final = 2_048
 #: The option of a column's index that names its measure.
 SIMILARITY: Final = "similarity"
-#: The methods of pgvector's CREATE INDEX. Both stand for the same index here.
+#: The methods of pgvector's CREATE INDEX.
 VECTOR_INDEX_METHODS: Final = ("hnsw", "ivfflat")
 
 
@@ -57,3 +57,8 @@ def parse_measure(name: str) -> Measure:
 def read_measure(index_options: tuple[tuple[str, str], ...]) -> Measure:
     """Return the measure of a vector column that has these stored options."""
     return Measure(dict(index_options).get(SIMILARITY, Measure.EUCLIDEAN))
+
+
+def format_measure_change(table: str, column: str, similarity: str) -> str:
+    """Return the statement that sets the measure of a column. The names must be quoted already."""
+    return f"ALTER TABLE {table} ALTER COLUMN {column} SET INDEX USING hnsw WITH ({SIMILARITY} = '{similarity}')"

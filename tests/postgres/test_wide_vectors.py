@@ -1,4 +1,4 @@
-"""Sends vectors of 4,096 dimensions through each way into and out of a table."""
+"""Sends vectors of 4,096 dimensions through each way into and out of a table, and tests the notices of measures."""
 
 import numpy as np
 import pytest
@@ -70,3 +70,21 @@ def test_strings_are_vectors_in_bulk_and_in_repeated_statements(cluster, connect
             with pytest.raises(SqlError, match=r"\(400\d+\)"):
                 node.sql(statement, arguments)
     node.sql("DROP TABLE doc.spelled")
+
+
+def test_the_clauses_that_an_earlier_release_ignored_say_what_they_do(cluster):
+    node = cluster.nodes[0]
+    node.sql("CREATE TABLE doc.measured (v float_vector(2)) CLUSTERED INTO 1 SHARDS")
+    for column, similarity, said in (
+        ("a float_vector(2)", "'cosine'", "not by Euclidean distance"),
+        ("b float_vector(2)", "'l1'", "have no effect"),
+        ("c float_vector(2)", "1 / 0", "have no effect"),
+        ("d AS v", "'cosine'", "declared as float_vector"),
+    ):
+        reply = node.sql(f"ALTER TABLE doc.measured ADD {column} INDEX USING hnsw WITH (similarity = {similarity})")
+        assert said in str(reply["warnings"])
+    create = "CREATE INDEX ON doc.measured USING ivfflat (v vector_ip_ops)"
+    (notice,) = node.sql(create)["warnings"]
+    node.sql(notice.partition(", run ")[2])
+    assert "ALTER" not in str(node.sql(create)["warnings"])
+    node.sql("DROP TABLE doc.measured")

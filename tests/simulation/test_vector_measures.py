@@ -45,6 +45,8 @@ def test_a_measure_is_kept_until_it_is_changed():
             with pytest.raises(CrateError, match=said):
                 await node.sql(statement)
         await node.sql("CREATE INDEX ON t USING hnsw (v public.vector_ip_ops) WITH (m = 16)")
+        await check_measure(other, "t", "cosine")
+        await node.sql("ALTER TABLE t ALTER v SET INDEX USING hnsw WITH (similarity = 'dot_product')")
         await check_measure(other, "t", "dot_product")
         await node.sql("ALTER TABLE t ALTER v SET INDEX USING hnsw WITH (similarity = 'l2_norm')")
         await check_measure(other, "t", "euclidean")

@@ -14,6 +14,7 @@ from tests.sql.analyze.helpers import analysis, error_of, with_tables
 
 STATE = with_tables(
     "CREATE TABLE m (k INT, t TIMESTAMPTZ, i INTERVAL, s TEXT)",
+    "CREATE TABLE vectors (v FLOAT_VECTOR(2))",
     "CREATE VIEW w AS SELECT 1 AS a",
     "CREATE TYPE e AS ENUM ('a')",
 )
@@ -37,7 +38,7 @@ STATE = with_tables(
         (15, "SET GLOBAL audit.enabled = true", "The cluster setting audit.enabled"),
         (16, "ALTER REPOSITORY r FORGET DELETIONS", "FORGET DELETIONS"),
         (28, "ALTER TABLE m ADD v FLOAT_VECTOR(2049)", "A vector of 2049 dimensions"),
-        (28, "ALTER TABLE m ADD v FLOAT_VECTOR(2) INDEX USING hnsw WITH (similarity = 'cosine')", "similarity cosine"),
+        (28, "ALTER TABLE vectors ALTER v SET INDEX USING hnsw WITH (similarity = 'cosine')", "similarity cosine"),
         (28, "CREATE VIEW x AS SELECT [k]::vector(1) AS v FROM m", "pgvector's spelling of a vector"),
         (28, "SELECT [k] <=> [1] FROM m", "cosine_distance"),
         (28, "SELECT vector_similarity([k], [1], 'cosine') FROM m", "'cosine')"),

@@ -44,11 +44,11 @@ _Vectors = tuple[np.ndarray, np.ndarray]
 
 
 def indexed_sources(layout: Layout) -> dict[str, Measure]:
-    """Return the measures of the vector columns that are not declared INDEX OFF, by stored name (``c<oid>``)."""
+    """Return the measures of the vector columns that have a length and an index, by stored name (``c<oid>``)."""
     return {
         f"c{column.oid}": read_measure(column.index_options)
         for column in layout.definition.columns
-        if column.type.kind == TypeKind.FLOAT_VECTOR and column.index != "off"
+        if column.type.kind == TypeKind.FLOAT_VECTOR and column.type.length and column.index != "off"
     }
 
 
@@ -165,8 +165,10 @@ def _take_vectors(vectors: Iterator[_Vectors], length: int, count: int) -> _Vect
 
 
 def to_matrix(column: pa.Array, length: int) -> _Vectors:
-    """Return the positions of the non-NULL vectors with finite components, and those vectors as a matrix."""
-    positions = np.flatnonzero(column.is_valid().to_numpy(zero_copy_only=False))
+    """Return the positions of the vectors with ``length`` finite components, and those vectors as a matrix."""
+    positions = np.flatnonzero(np.asarray(column.value_lengths().fill_null(0)) == length)
+    if len(positions) + column.null_count < len(column):  # The column was declared without a length.
+        column = column.take(positions)
     matrix = column.flatten().to_numpy(zero_copy_only=False).reshape(-1, length)
     is_finite = np.isfinite(matrix).all(axis=1)
     return (positions, matrix) if is_finite.all() else (positions[is_finite], matrix[is_finite])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import bisect
 import itertools
+import math
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -39,7 +40,7 @@ class Neighbour(NamedTuple):
 
 class _Query(NamedTuple):
     source: str
-    #: Has length 1 unless the measure is Euclidean.
+    #: Has length 1 for the cosine, and at most 1 for the dot product.
     target: np.ndarray
     wanted: int
     measure: Measure
@@ -86,7 +87,13 @@ def find_nearest(
     ``allowed`` has a row mask for each block, or None to allow all rows. With ``uses_index``, segments that have a
     vector index may be searched with it, so the result is approximate.
     """
-    query = _Query(source, target if measure is Measure.EUCLIDEAN else normalize(target[None])[0], count, measure)
+    exponent = 0
+    if measure is Measure.COSINE:
+        target = normalize(target[None])[0]
+    elif measure is Measure.DOT_PRODUCT:
+        exponent = math.frexp(compute_norms(target[None])[0])[1]  # Scaling by a power of two rounds nothing.
+        target = np.ldexp(target, -exponent)
+    query = _Query(source, target, count, measure)
     with_rows = filter(_Selected.count_rows, map(_Selected, itertools.count(), blocks, allowed))
     found: list[Neighbour] = []
     with np.errstate(all="ignore"):
@@ -96,9 +103,8 @@ def find_nearest(
             near = _search_index(of_segment, query) if has_index else []
             found += near or [neighbour for selected in of_segment for neighbour in _search_exact(selected, query)]
     found = sorted(found)[:count]
-    if measure is Measure.DOT_PRODUCT:
-        norm = float(compute_norms(target[None])[0])
-        return [neighbour._replace(distance=neighbour.distance * norm) for neighbour in found]
+    if exponent:
+        return [neighbour._replace(distance=math.ldexp(neighbour.distance, exponent)) for neighbour in found]
     return found
 
 
@@ -113,7 +119,7 @@ def _search_exact(selected: _Selected, query: _Query) -> list[Neighbour]:
         is_file_view = len(stored) == len(column) and not column.values.buffers()[1].is_mutable
         return (stored, matrix), stored.nbytes + (0 if is_file_view else matrix.nbytes)
 
-    stored, matrix = whole.compute_cached(source, "matrix", make)
+    stored, matrix = whole.compute_cached(source, ("matrix", len(target)), make)
     live = np.arange(selected.block.row_count) if selected.allowed is None else selected.allowed.nonzero()[0]
     kept = selected.block.stored_positions(live)
     if len(stored) < whole.row_count:  # The matrix lacks the rows without a usable vector.
@@ -121,7 +127,7 @@ def _search_exact(selected: _Selected, query: _Query) -> list[Neighbour]:
         mask[kept] = True
         (kept,) = mask[stored].nonzero()
     if measure is Measure.COSINE:
-        norms = whole.compute_cached(source, "norms", lambda: (compute_norms(matrix), stored.nbytes))
+        norms = whole.compute_cached(source, ("norms", len(target)), lambda: (compute_norms(matrix), stored.nbytes))
         kept = kept[norms[kept] > 0]
         distances = 2 + 2 * compute_distances(matrix, kept, target, Measure.DOT_PRODUCT) / norms[kept]
     else:

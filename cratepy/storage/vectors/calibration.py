@@ -37,7 +37,9 @@ def measure_effort(graphs: Sequence[Graph], probes: np.ndarray, matrices: Iterab
             found = [graph.search(probe, _NEIGHBOURS, int(effort * CANDIDATES), _allow_all) for graph in graphs]
             if np.isfinite(limit):
                 missed += max(_NEIGHBOURS - sum(int((near.distances <= limit).sum()) for near in found), 0)
-        if missed <= (1 - recall) * _NEIGHBOURS * len(probes):
+            if missed > (1 - recall) * _NEIGHBOURS * len(probes):
+                break
+        else:
             return effort
     return 0
 

@@ -62,7 +62,7 @@ class Graph(NamedTuple):
         return int(max(CANDIDATES * self.effort, expected * max(self.effort, 1)))
 
     def search(self, target: np.ndarray, count: int, candidates: int, is_allowed: RowTest) -> Found:
-        """Return up to ``count`` allowed rows near ``target``, which has length 1 unless the measure is Euclidean."""
+        """Return up to ``count`` allowed rows near ``target``, whose length may exceed 1 only in a Euclidean search."""
         rows, distances, horizon = self._walk(target, candidates)
         compared = slice(self.groups["start"][0] if len(self.groups) else None)
         rows = np.concatenate([rows, self.rows[compared]])

@@ -18,7 +18,7 @@ from cratepy.model.settings.access_paths import AccessPath, take_path
 from cratepy.storage.read.vector_indexes import list_graphs
 from cratepy.storage.read.vectors import find_nearest
 from cratepy.storage.text.row_search import NO_SCORED_ROWS, ScoredRows, to_bitmap
-from cratepy.types.vector_measures import Measure, read_measure
+from cratepy.types.vector_measures import VECTOR_DIMENSIONS_MAX, Measure, read_measure
 
 
 class NearestSearch:
@@ -37,11 +37,18 @@ class NearestSearch:
         if column is None:
             raise StaleRouting("This node does not know the column of knn_match yet")
         self._target = target = None if vector is None else np.array(vector, np.float32)
-        length = column.type.length or 1
-        if target is not None and (len(target) != length or not np.isfinite(target).all()):
-            raise BadRequest(f"knn_match needs a vector of {length} finite numbers, as its column has")
+        self._length = column.type.length
         self._measure = read_measure(column.index_options)
-        if target is not None and self._measure is Measure.COSINE and not target.any():
+        if target is not None:
+            self._check_target(target)
+
+    def _check_target(self, target: np.ndarray) -> None:
+        is_usable = 0 < len(target) <= VECTOR_DIMENSIONS_MAX and np.isfinite(target).all()
+        if self._length and (len(target) != self._length or not is_usable):
+            raise BadRequest(f"knn_match needs a vector of {self._length} finite numbers, as its column has")
+        if not is_usable:
+            raise BadRequest(f"knn_match needs a vector of 1 to {VECTOR_DIMENSIONS_MAX} finite numbers")
+        if self._measure is Measure.COSINE and not target.any():
             raise BadRequest("knn_match cannot search by the cosine for a vector of zeros, which has no direction")
 
     def find(self, numbering: RowNumbering, allowed: list[BlockRows]) -> ScoredRows:
@@ -51,6 +58,8 @@ class NearestSearch:
         blocks, masks = [rows.block for rows in allowed], list(map(_to_mask, allowed))
         has_index = any(list_graphs(block.live.segment.vector_files, self._source, self._measure) for block in blocks)
         reason = "" if has_index else "no segment is large enough to have an index"
+        if not self._length:  # Release 0.5.0 may have built a graph, as if the vectors had one dimension.
+            reason = "the column has no fixed number of dimensions"
         uses_index = take_path(AccessPath.VECTOR_INDEX, self._context, unless=reason)
         near = find_nearest(
             blocks, masks, self._source, self._target, self._count, measure=self._measure, uses_index=uses_index

@@ -18,7 +18,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.index_definitions import check_index_size, define_index, with_index
 from cratepy.sql.analyze.ddl.reindexing import reindex, reindex_text_index
 from cratepy.sql.analyze.ddl.unique_constraints import create_unique_index
-from cratepy.sql.analyze.ddl.vector_indexes import create_vector_index
+from cratepy.sql.analyze.ddl.vector_indexes import explain_vector_index
 from cratepy.sql.parse.statement_tree import ChangeIndexNode, CreateIndexNode
 from cratepy.types.vector_measures import VECTOR_INDEX_METHODS
 
@@ -50,7 +50,7 @@ def _drops_unique(context: Context, node: ChangeIndexNode) -> bool:
 def _create(context: Context, node: CreateIndexNode) -> Plan:
     table, state = context.catalog.table(node.table, "ALTER"), context.catalog.state
     if node.method in VECTOR_INDEX_METHODS:
-        return CommandPlan(command=create_vector_index(context, node, table))
+        raise UnsupportedFeature(explain_vector_index(node, table))
     context.require("An index")
     if node.name in list_taken_names(state, table.name.schema):
         return _skip_taken_name(node.name)

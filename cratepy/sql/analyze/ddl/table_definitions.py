@@ -179,8 +179,8 @@ def column_definition(context: Context, written: statement_tree.ColumnDef, oid: 
     if kind.kind == TypeKind.GEO_SHAPE and written.index in _SHAPE_TREES:
         index = written.index
         index_options = tuple((name, str(evaluate_constant(context, value))) for name, value in written.index_options)
-    elif kind.kind == TypeKind.FLOAT_VECTOR:
-        index_options = analyze_vector_options(context, written)
+    elif kind.kind == TypeKind.FLOAT_VECTOR or written.index == "hnsw":
+        index_options = analyze_vector_options(context, written, kind)
     default_sql = None
     if written.default is not None:
         default_sql = analyze_default_sql(context, written.name, written.default, kind)

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cratepy.errors import SQLParseError, UnsupportedFeature
-from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.errors import CrateError, SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
@@ -17,49 +18,61 @@ from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.stored_expressions import parse_stored_sql
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.statement_tree import AlterTableNode, ColumnDef, CreateIndexNode
-from cratepy.types.data_types import TypeKind
-from cratepy.types.vector_measures import SIMILARITY, Measure, parse_measure
+from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.vector_measures import SIMILARITY, Measure, format_measure_change, parse_measure, read_measure
 
 
-def analyze_vector_options(context: Context, written: ColumnDef) -> tuple[tuple[str, str], ...]:
-    """Return the stored options for a clause such as ``INDEX USING hnsw WITH (similarity = 'cosine')``."""
-    given, measure = dict(written.index_options), Measure.EUCLIDEAN
-    if SIMILARITY in given:
-        measure = parse_measure(str(evaluate_constant(context, given.pop(SIMILARITY))))
-    context.notices += [f"The option {name} of a vector index has no effect: only {SIMILARITY} has" for name in given]
-    return _store_measure(context, measure)
+def analyze_vector_options(context: Context, written: ColumnDef, kind: DataType) -> tuple[tuple[str, str], ...]:
+    """Return the stored options for a new column's ``INDEX USING hnsw WITH (similarity = 'cosine')``.
+
+    Release 0.5.0 ignored any such clause. So a notice says what it does now, and none is refused.
+    """
+    try:
+        options = _analyze_options(context, written, kind)
+    except CrateError as error:
+        context.notices.append(f'The index options of "{written.name}" have no effect: {error.message}')
+        return ()
+    if options:
+        context.notices.append(
+            f"knn_match ranks \"{written.name}\" by the similarity '{read_measure(options)}', not by Euclidean distance"
+        )
+    return options
 
 
 def change_vector_index(context: Context, node: AlterTableNode, table: TableDefinition) -> ChangeTable:
     """Analyze ALTER COLUMN … SET INDEX USING hnsw."""
     column = column_at(table, node.paths[0][:1])
-    if len(node.paths[0]) > 1 or column.type.kind != TypeKind.FLOAT_VECTOR:
-        raise SQLParseError(f"An hnsw index needs a column of type float_vector, not of '{column.type.name}'")
-    return _set_index(table, column, analyze_vector_options(context, node.columns[0]))
+    if len(node.paths[0]) > 1:
+        raise SQLParseError("An hnsw index needs a column of type float_vector, not a sub-column")
+    options = _analyze_options(context, node.columns[0], column.type)
+    return ChangeTable(definition=with_column(table, replace(column, index="plain", index_options=options)))
 
 
-def create_vector_index(context: Context, node: CreateIndexNode, table: TableDefinition) -> ChangeTable:
-    """Analyze pgvector's ``CREATE INDEX … USING hnsw (embedding vector_cosine_ops)``, which sets the measure."""
-    key, *others = node.keys
-    name = parse_stored_sql(key.text)
+def explain_vector_index(node: CreateIndexNode, table: TableDefinition) -> str:
+    """Return why pgvector's ``CREATE INDEX … USING hnsw (embedding vector_cosine_ops)`` does nothing.
+
+    It must not set the measure, because that would change the answers of the queries that already use ``knn_match``.
+    """
+    name = parse_stored_sql(node.keys[0].text) if len(node.keys) == 1 else None
     column = table.column(name.parts[-1]) if isinstance(name, tree.Name) else None
-    if column is None or column.type.kind != TypeKind.FLOAT_VECTOR or others or node.condition:
-        raise UnsupportedFeature(f'the method "{node.method}" takes one column of type float_vector, and all its rows')
-    measure = parse_measure(key.modifiers.rpartition(".")[2].strip() or Measure.EUCLIDEAN)
-    options = _store_measure(context, measure)
-    context.notices.append(
-        f"knn_match now searches \"{column.name}\" with the similarity '{measure}'. The index is part of the column, "
-        "and has neither a name nor other options"
-    )
-    return _set_index(table, column, options)
+    if column is None or column.type.kind != TypeKind.FLOAT_VECTOR:
+        raise UnsupportedFeature(f'the method "{node.method}" takes one column of type float_vector')
+    measure = parse_measure(node.keys[0].modifiers.rpartition(".")[2].strip() or Measure.EUCLIDEAN)
+    reason = "a vector index is part of its column, and only knn_match uses it"
+    if measure is read_measure(column.index_options) and column.index != "off":
+        return reason
+    change = format_measure_change(quoted_name(table.name.schema, table.name.name), quoted_name(column.name), measure)
+    return f"{reason}. To search by this measure, run {change}"
 
 
-def _store_measure(context: Context, measure: Measure) -> tuple[tuple[str, str], ...]:
+def _analyze_options(context: Context, written: ColumnDef, kind: DataType) -> tuple[tuple[str, str], ...]:
+    if kind.kind != TypeKind.FLOAT_VECTOR:
+        raise SQLParseError("An hnsw index needs a column that is declared as float_vector")
+    given, measure = dict(written.index_options), Measure.EUCLIDEAN
+    if SIMILARITY in given:
+        measure = parse_measure(str(evaluate_constant(context, given.pop(SIMILARITY))))
+    context.notices += [f"The option {name} of a vector index has no effect: only {SIMILARITY} has" for name in given]
     if measure is Measure.EUCLIDEAN:
         return ()
     context.require("The similarity {}", measure.value)
     return ((SIMILARITY, measure.value),)
-
-
-def _set_index(table: TableDefinition, column: ColumnDefinition, options: tuple[tuple[str, str], ...]) -> ChangeTable:
-    return ChangeTable(definition=with_column(table, replace(column, index="plain", index_options=options)))

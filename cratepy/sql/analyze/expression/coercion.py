@@ -83,7 +83,7 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
     name = written.name if not written.is_quoted else f'"{written.name}"'
     known = TYPE_NAMES.get(name) or TYPE_NAMES.get(written.name)
     known = known or context.catalog.user_type((written.schema, written.name) if written.schema else (written.name,))
-    if known is None and written.name == "vector":  # A user's own type of this name comes first.
+    if written.name == "vector" and (known is None or written.arguments):  # A user's own type has no length.
         context.require_in_definition("pgvector's spelling of a vector")
         known = DataType(TypeKind.FLOAT_VECTOR)
     if known is None and written.is_quoted and written.name.lower() in TYPE_NAMES:

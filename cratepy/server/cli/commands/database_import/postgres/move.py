@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
+from typing import Final
 
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
@@ -15,6 +17,10 @@ from cratepy.server.cli.commands.database_import.postgres.rows import TableRows
 from cratepy.server.cli.commands.database_import.postgres.source import Source
 from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
 from cratepy.server.cli.commands.database_import.target import RowsDiffer, Target
+from cratepy.types.vector_measures import format_measure_change
+
+#: Finds the column and the operator class in the definition of one of pgvector's indexes.
+_VECTOR_INDEX: Final = re.compile(r'USING (?:hnsw|ivfflat) \((\w+|(?:"[^"]*")+) (?:\S+\.)?(\w+)\)')
 
 
 class PostgresMove:
@@ -171,6 +177,9 @@ class PostgresMove:
             subject = f"index {schema}.{index.name} on {relation.name}"
             if index.is_unique and not self._has_index(target, index, condition="indisenforced"):
                 self._target.attempt(_format_unique(index, target), Consequence.ANSWERS, f"unique {subject}")
+            if vector := _VECTOR_INDEX.search(index.definition):
+                # If this is refused, the notice of CREATE INDEX gives the reason.
+                self._target.find_refusal(format_measure_change(target, vector[1], vector[2]))
             # If a unique index was refused, an ordinary one serves its lookups. Otherwise this finds the name taken.
             reply = self._client.sql(f"CREATE INDEX {quoted_name(index.name)} ON {target} {index.definition}")
             if self._has_index(target, index):
