@@ -74,3 +74,8 @@ def test_the_analyzer_reports_exactly_the_listed_constructs_and_reads_no_level()
                     if "context.require" in ast.unparse(method):
                         reported.add(ast.literal_eval(construct))
     assert reported == CONSTRUCTS.keys()
+
+
+def test_a_new_column_may_name_a_similarity_beside_nodes_that_ignore_it() -> None:
+    text = "ALTER TABLE m ADD v FLOAT_VECTOR(2) INDEX USING hnsw WITH (similarity = 'cosine')"
+    assert "have no effect" in repr(analysis(text, STATE, session=SessionView(target=make_target(27))))
