@@ -45,7 +45,7 @@ HIGHLIGHT_CHARS_MAX: Final = 1_000_000
 HIGHLIGHT_QUERIES_MAX: Final = 16
 #: The occurrences of each term of ``search`` that ``highlight`` finds in one text.
 HIGHLIGHT_OCCURRENCES_MAX: Final = 1_000
-#: The words that ``highlight`` compares to find one phrase in one text. It does not look for the phrase beyond them.
+#: The words that ``highlight`` compares to find phrases in one text. It does not look for them beyond them.
 HIGHLIGHT_PHRASE_STEPS_MAX: Final = 5_000_000
 
 HIGHLIGHT: Final = "highlight"
@@ -178,12 +178,16 @@ def _list_query_parts(
 def _find_hits(text: str, queries: Sequence[_Query], searches: Searches) -> list[_Hit]:
     """Return the ranges that the queries find, in order. A range is listed once, however many query words find it."""
     found: dict[tuple[int, int], int] = {}
-    first_bit = 0
+    first_bit = steps = 0
     for analyzer in dict.fromkeys(query.analyzer for query in queries):
         by_term = _group_tokens(text, analyzer)
         for query in queries:
             if query.analyzer != analyzer:
                 continue
+            if query.is_phrase:  # Synonyms can make hundreds of phrases of one.
+                if steps >= HIGHLIGHT_PHRASE_STEPS_MAX:
+                    continue
+                steps += sum(len(by_term.get(term, ())) for terms in query.terms.values() for term in terms)
             bits = {position: 1 << bit for bit, position in enumerate(query.terms, first_bit)}
             first_bit += len(bits)
             for token, origins in _find_matches(query, by_term, bits):

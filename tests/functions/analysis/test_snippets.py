@@ -144,3 +144,9 @@ def test_a_text_that_the_node_cannot_analyze_is_refused_within_its_memory(by, wo
 def test_the_search_for_a_phrase_is_bounded(monkeypatch):
     monkeypatch.setattr(limits, "HIGHLIGHT_PHRASE_STEPS_MAX", 4)
     assert mark("a b a b a b", "a b", kind="phrase") == "[a] [b] [a] [b] a b"
+
+
+def test_the_phrases_of_a_call_share_one_bound(monkeypatch):
+    assert mark("a.b a.b c.d", "a.b c.d", by="logs").count("[") > 4
+    monkeypatch.setattr(limits, "HIGHLIGHT_PHRASE_STEPS_MAX", 4)
+    assert mark("a.b a.b c.d", "a.b c.d", by="logs").endswith("] c.d")
