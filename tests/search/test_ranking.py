@@ -101,13 +101,16 @@ def test_a_stemmed_word_is_found_while_it_is_typed_and_with_a_slip_in_its_ending
     async def script(node: LocalNode) -> None:
         index = f"INDEX USING FULLTEXT WITH (analyzer = '{analyzer}')"
         await node.sql(f"CREATE TABLE t (id INT, name TEXT {index}) CLUSTERED INTO 1 SHARDS")
-        rows = enumerate(f"oak {word}" for word in (*words, "doc", "pol", "ru"))
+        rows = enumerate(f"oak {word}" for word in (*words, "doc", "pol", "ru", "car"))
         await node.sql(f"INSERT INTO t VALUES {', '.join(map(str, rows))}")
         await node.sql("REFRESH TABLE t")
+        stems = [await fetch(node, f"SELECT token FROM text_tokens('{word}', '{analyzer}')") for word in words]
+        assert await _rank(node, "MATCH(name, 'carl') USING phrase_prefix") == []
         cases = [
             (key, f"MATCH(name, '{'oak ' * (length % 2)}{word[:length]}') USING phrase_prefix")
             for key, word in enumerate(words)
             for length in range(4, len(word))
+            if any(stem.startswith(word[:length]) for (stem,) in stems[key])
         ]
         fuzzy = "MATCH(name, '{}') USING best_fields WITH (fuzziness = 'AUTO')"
         for key, condition in (*cases, *enumerate(map(fuzzy.format, misspelt))):

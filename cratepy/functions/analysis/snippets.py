@@ -153,7 +153,7 @@ def _list_query_parts(
 ) -> list[tuple[MatchOptions, list[Token]]]:
     """Return the phrases or lists of words that a search looks for, each with the options to find it."""
     from cratepy.functions.analysis.index_analyzers import get_analyzer
-    from cratepy.functions.analysis.word_forms import complete_phrase, correct_words
+    from cratepy.functions.analysis.word_forms import add_typed_prefix, correct_words
 
     analyzer, exact = get_analyzer(definition), dataclasses.replace(options, kind="phrase", fuzziness=None)
     has_inner_phrases = analyzer.splits_words or analyzer.chain.has_rewrites
@@ -164,8 +164,7 @@ def _list_query_parts(
         options = exact if options.fuzziness is None else options
     parts, others = [tokens[: limits.MATCH_TOKENS_MAX] for tokens in parts], []
     if options.kind == "phrase_prefix":
-        completed = [complete_phrase(definition, text, tokens) for tokens in parts]
-        parts, others = [unfinished for unfinished, _ in completed], [finished for _, finished in completed]
+        parts = [add_typed_prefix(definition, text, tokens) for tokens in parts]
     elif options.kind != "phrase" or all(tokens[0].position == tokens[-1].position for tokens in parts):
         others = [[Token(stem, 0) for stem in stems] for stems in correct_words(definition, text, options).values()]
     # A search without tokens still tells which analyzer strips the markup of the text.

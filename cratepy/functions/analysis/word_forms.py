@@ -1,8 +1,8 @@
 """Finds the stems that a misspelt or unfinished word may stand for.
 
 An index with a stemmer holds only stems, and a stemmer does not recognize a damaged ending. ``documentaiton`` is then
-far from ``document``, and ``runni`` is no prefix of ``run``. So we correct or continue the word as it was typed, and
-ask the stemmer about each result. The stems depend only on the query, and not on what a shard holds.
+far from ``document``. So we correct the word as it was typed, and ask the stemmer about each result. The stems depend
+only on the query, and not on what a shard holds.
 """
 
 from __future__ import annotations
@@ -54,23 +54,18 @@ def correct_words(definition: AnalyzerDefinition, text: str, options: MatchOptio
     return found
 
 
-def complete_phrase(
-    definition: AnalyzerDefinition, text: str, tokens: Sequence[Token]
-) -> tuple[list[Token], list[Token]]:
-    """Return a reading of a phrase with all prefixes that can end it, and one with the whole stems that can, or [].
+def add_typed_prefix(definition: AnalyzerDefinition, text: str, tokens: Sequence[Token]) -> list[Token]:
+    """Return a reading of an unfinished phrase, with its last word also as it was typed.
 
-    The stem of ``poly`` is ``poli``, so the word as it was typed is another prefix.
+    The stem of ``poly`` is ``poli``, which is no prefix of ``polygon``. We do not guess how the word goes on, because a
+    stemmer also accepts words that do not exist: by way of ``panely``, ``panel`` would find ``pane``.
     """
     if not tokens or (steps := _split_at_stemmer(definition)) is None or not (typed := steps.spelling.tokens(text)):
-        return list(tokens), []
+        return list(tokens)
     word, position = typed[-1].text, tokens[-1].position
-    before = [token for token in tokens if token.position != position]
     prefixes = tuple(token.text for token in tokens if token.position == position)
-    if steps.find_stems([word]).isdisjoint(prefixes):
-        return list(tokens), []  # This reading ends with a synonym.
-    prefixes += () if word.startswith(prefixes) else (word,)
-    stems = [Token(stem, position) for stem in _continue(steps, word) if not stem.startswith(prefixes)]
-    return before + [Token(prefix, position) for prefix in prefixes], before + stems if stems else []
+    ends_with_synonym = steps.find_stems([word]).isdisjoint(prefixes)
+    return list(tokens) if ends_with_synonym or word.startswith(prefixes) else [*tokens, Token(word, position)]
 
 
 @functools.lru_cache(ANALYZERS_CACHED_MAX)
@@ -100,14 +95,6 @@ def _list_corrections(word: str, options: MatchOptions) -> list[str]:
         words += [start + rest[:2][::-1] + rest[2:] for start, rest in cuts]
     gaps = [(start, end) for start, rest in cuts[-_ENDING_CHARS - 1 :] for end in {rest, rest[1:]}]
     return words + [start + letter + end for letter in _choose_letters(word) for start, end in gaps]
-
-
-@functools.lru_cache(_WORDS_CACHED_MAX)
-def _continue(steps: _Stemming, word: str) -> list[str]:
-    """Return the stems of the word with one or two more letters, unless they start with it."""
-    letters = _choose_letters(word) if len(word) in _WORD_LENGTHS else ""
-    stems = steps.find_stems([word + first + second for first in letters for second in ("", *letters)])
-    return sorted(stem for stem in stems if not stem.startswith(word))
 
 
 def _choose_letters(word: str) -> str:

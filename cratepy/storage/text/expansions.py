@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import heapq
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 import tantivy
@@ -51,15 +51,13 @@ def expand_fuzzy_word(field: SearchedField, word: str, options: MatchOptions, st
     return _rank(field, distances, ranked_max, field.find_any_term(sorted(terms)) if len(terms) > ranked_max else None)
 
 
-def expand_prefix(field: SearchedField, prefix: str, ranked_max: int, stems: Sequence[str]) -> Any:
-    """Return the query for the terms that start with a prefix, and for some shorter stems, which rank lower."""
+def expand_prefix(field: SearchedField, prefix: str, ranked_max: int) -> Any:
+    """Return the query for the terms that start with a prefix."""
     terms = field.list_completions(prefix, limit=ranked_max + 1)
-    rows = None
-    if len(terms) + len(stems) > ranked_max:
-        rows = tantivy.Query.disjunction_max_query([field.find_prefix(prefix), *map(field.find_term, stems)])
-        if not field.is_scored:
-            return rows
-    return _rank(field, dict.fromkeys(stems, 2) | dict.fromkeys(terms, 1) | {prefix: 0}, ranked_max, rows)
+    rows = field.find_prefix(prefix) if len(terms) > ranked_max else None
+    if rows is not None and not field.is_scored:
+        return rows
+    return _rank(field, dict.fromkeys(terms, 1) | {prefix: 0}, ranked_max, rows)
 
 
 def expand_pattern(field: SearchedField, pattern: str) -> Any:

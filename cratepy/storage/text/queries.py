@@ -32,7 +32,7 @@ from cratepy.functions.analysis.match_options import (
 from cratepy.functions.analysis.phrase_positions import PhraseWord
 from cratepy.functions.analysis.query_analyzers import find_query_analyzer
 from cratepy.functions.analysis.tokenizers import Token
-from cratepy.functions.analysis.word_forms import complete_phrase, correct_words
+from cratepy.functions.analysis.word_forms import add_typed_prefix, correct_words
 from cratepy.model.catalog.full_text import (
     AnalyzerDefinition,
     Formula,
@@ -337,15 +337,10 @@ class _MatchBuilder:
     def _unfinished_phrase(self, searched: SearchedField, tokens: _Reading) -> BuiltQuery:
         options = self._options
         definition = self._builder.find_definition(searched.source, options)
-        unfinished, finished = map(_list_phrase_words, complete_phrase(definition, self._query.text, tokens))
-        *before, last = unfinished
-        stems = tuple(filter(searched.count_rows, finished[-1].terms)) if finished else ()
+        *before, last = _list_phrase_words(add_typed_prefix(definition, self._query.text, tokens))
         if before:
-            ends = [last._replace(is_prefix=True), last._replace(terms=stems)]
-            parts = [build_phrase(searched, [*before, end], options.slop) for end in ends if end.terms]
-        else:
-            parts = [expand_prefix(searched, term, options.max_expansions, stems) for term in last.terms]
-        return self._combiner.take_best(parts)
+            return build_phrase(searched, [*before, last._replace(is_prefix=True)], options.slop)
+        return self._combiner.take_best([expand_prefix(searched, term, options.max_expansions) for term in last.terms])
 
     def _word(self, searched: SearchedField, readings: Sequence[_Reading]) -> BuiltQuery:
         if len(readings) == 1 and len(readings[0]) == 1 and self._options.fuzziness is None:
