@@ -60,7 +60,7 @@ class JoinedPlaces(msgspec.Struct, frozen=True):
 def find_joined_places(condition: Expression, left: Set[int]) -> JoinedPlaces | None:
     """Return the condition as a test between the sides of a join. ``left`` has the ids of the left side's columns."""
     test = find_place_test(condition)
-    return test and _assign_sides(test, left)
+    return None if test is None else _assign_sides(test, left)
 
 
 def find_nearest_places(order: Sequence[SortKey], left: Set[int], count: int = 1) -> JoinedPlaces | None:
