@@ -6,7 +6,7 @@ import argparse
 
 from benchmarks.common import print_claims
 from benchmarks.search.options import Options
-from benchmarks.search.report import PARTS, run
+from benchmarks.search.report import PARTS, measure
 
 
 def main() -> None:
@@ -17,7 +17,8 @@ def main() -> None:
     add("--only", default="", help="measure only the queries and analyzers whose title has this text")
     add("--budget", dest="budget_s", type=float, default=Options.budget_s, help="processor seconds for each query")
     add("--no-install", dest="is_installed", action="store_false", help="run both versions in this environment")
-    print_claims(run(Options(**vars(parser.parse_args()))))
+    for claim in measure(Options(**vars(parser.parse_args()))):
+        print_claims([claim])
 
 
 if __name__ == "__main__":

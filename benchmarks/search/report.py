@@ -22,12 +22,14 @@ PARTS: Final[Mapping[str, Callable[[Versions], Iterator[Claim]]]] = {
 }
 
 
-def run(options: Options | None = None) -> list[Claim]:
-    options = options or Options()
-    claims: list[Claim] = []
+def run() -> list[Claim]:
+    return list(measure(Options()))
+
+
+def measure(options: Options) -> Iterator[Claim]:
+    """Yield each claim as soon as it is measured."""
     with start_versions(options) as versions:
         for part in options.parts or PARTS:
             began = time.monotonic()
-            claims += PARTS[part](versions)
+            yield from PARTS[part](versions)
             print(f"  The part {part} took {time.monotonic() - began:.0f} s.", flush=True)
-    return claims

@@ -37,6 +37,11 @@ def run(versions: Versions) -> Iterator[Claim]:
     # Scores count deleted rows until a merge, and the versions merge at different moments.
     queries = [replace(query, check=_have_similar_scores) for query in (plain[0], *filtered[:3])]
     update = partial(_update, count)
+    # What a node does once after a start would otherwise be charged to a few searches.
+    for server in versions.both:
+        for turn in range(TURNS_MAX, TURNS_MAX + 10):
+            update(server, turn)
+    versions.read_idle_clocks()
     yield from versions.ask("texts", queries, update=update)
 
     def update_and_search(server: Server, turn: int) -> Rows:
