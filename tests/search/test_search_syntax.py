@@ -6,6 +6,7 @@ import random
 import re
 
 import pytest
+import regex
 
 from cratepy.errors import InvalidSearch
 from cratepy.functions.analysis.search_terms import analyze_term
@@ -136,5 +137,5 @@ def test_the_expression_of_any_term_finds_what_a_scan_finds() -> None:
                 before, after = ("".join(chance.choices("aB1É连 ._\n", k=chance.randint(0, 2))) for _ in range(2))
                 text = before + term.replace(chance.choice("a* "), chance.choice(["A", "", " - "])) + after
                 expected = has_term(text, term, has_wildcards=has_wildcards)
-                assert bool(re.search(analyzed.regex, text)) == expected, (term, text)
-                assert bool(re.search(analyzed.repeatable_regex, text)) == expected, (term, text)
+                assert bool(regex.search(analyzed.regex, text)) == expected, (term, text)
+                assert bool(regex.search(analyzed.repeatable_regex, text)) == expected, (term, text)
