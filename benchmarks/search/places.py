@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import numpy as np
 
 from benchmarks.common import Claim
-from benchmarks.search.postgis import Postgis, start_postgis
+from benchmarks.search.postgres import start_postgis
 from benchmarks.search.versions import TURNS_MAX, Query, Server, Versions, have_same_rows
 
 POINTS: Final = 100_000
@@ -50,15 +49,8 @@ def run(versions: Versions) -> Iterator[Claim]:
     yield from versions.ask("places", queries if len(shops) <= POINTS else queries[:3])
     with start_postgis(shops=shops, zones=zones) as postgis:
         if postgis is not None:
-            yield from _ask_postgis(versions, postgis, [*searches, *_list_joins()])
+            yield from postgis.ask(versions, "places", [*searches, *_list_joins()])
     yield from versions.ask("places", queries[:3], update=move)
-
-
-def _ask_postgis(versions: Versions, postgis: Postgis, pairs: Sequence[tuple[Query, str]]) -> Iterator[Claim]:
-    for query, sql in pairs:
-        titled = replace(query, title=f"places beside PostGIS: {query.title}")
-        if versions.options.only in titled.title:
-            yield postgis.compare(versions.ours, titled, sql, budget_s=versions.options.budget_s / 2)
 
 
 def _list_searches(point: Callable[[int], str], polygon: Callable[[int], str]) -> list[tuple[Query, str]]:

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from benchmarks.common import Claim
+from benchmarks.search.postgres import start_text_search
 from benchmarks.search.prose import ENGLISH, choose_words, list_words, misspell, write_texts
 from benchmarks.search.versions import TURNS_MAX, UNCHANGED, Query, Rows, Server, Versions, have_same_rows
 
@@ -29,6 +30,9 @@ def run(versions: Versions) -> Iterator[Claim]:
     yield _load(versions, "texts", count, shards=1)
     plain, filtered = _list_plain_searches("texts"), _list_filtered_searches("texts")
     yield from versions.ask("texts", [*plain, *_list_expanded_searches("texts"), *filtered])
+    with start_text_search(_write_articles(count)) as postgres:
+        if postgres is not None:
+            yield from postgres.ask(versions, "texts", _list_postgres_searches())
     if versions.options.only in (title := "texts: top ten shared despite a typing error"):
         yield Claim(title, *_count_shared_rows(versions.ours), "rows", "spelt right", TYPING_ERRORS_AIM, False)
     if versions.options.only in (title := "texts: the first search after a restart"):
@@ -62,15 +66,16 @@ def run_on_four_shards(versions: Versions) -> Iterator[Claim]:
     versions.sql("DROP TABLE shards")
 
 
+def _write_articles(count: int) -> Iterator[tuple[int, str, str, int, int, str]]:
+    draw = random.Random(0).randrange
+    for key, text in enumerate(write_texts(count)):
+        yield key, " ".join(text.split()[:6]), text, draw(50), draw(10_000), f"tag-{draw(1_000)}"
+
+
 def _load(versions: Versions, table: str, count: int, *, shards: int) -> Claim:
     columns = f"id int PRIMARY KEY, name text INDEX {ENGLISH}, body text INDEX {ENGLISH}, shop int, cents int, tag text"
     versions.create(table, columns, shards=shards)
-    draw = random.Random(0).randrange
-    rows = (
-        (key, " ".join(text.split()[:6]), text, draw(50), draw(10_000), f"tag-{draw(1_000)}")
-        for key, text in enumerate(write_texts(count))
-    )
-    claim = versions.load(f"{table}: indexing", table, rows, is_merged=True)
+    claim = versions.load(f"{table}: indexing", table, _write_articles(count), is_merged=True)
     # The first search would otherwise pay for decompressing the texts.
     for turn in range(20):
         versions.sql(f"SELECT * FROM {table} WHERE MATCH(body, '{choose_words(turn)}') ORDER BY _score DESC LIMIT 100")
@@ -139,6 +144,26 @@ def _list_filtered_searches(table: str) -> list[Query]:
             f"SELECT id, name, body FROM {table} WHERE {in_shop} {cheapest}",
             FILTER_AIM,
         ),
+    ]
+
+
+def _list_postgres_searches() -> list[tuple[Query, str]]:
+    """Return each query with its form for PostgreSQL. That ranks otherwise, so only the numbers of rows must agree."""
+    # The subquery parses the words once, even in a generic plan.
+    words = "(SELECT to_tsquery('english', replace(%s, ' ', '|')) AS wanted OFFSET 0) AS query"
+    matching = f"FROM {words}, texts WHERE words @@ wanted"
+
+    def rank(title: str, condition: str = "") -> tuple[Query, str]:
+        query = _rank("texts", title, f"MATCH(body, ?) {condition}")
+        sql = f"SELECT ts_rank(words, wanted) AS _score, id, name, body {matching} {condition} {_TOP_TEN}"
+        return replace(query, check=lambda ours, theirs: len(ours) == len(theirs)), sql
+
+    rare, rare_sql = rank("the best for a rare word")
+    return [
+        rank("the best for three words"),
+        rank("the best in one shop", "AND shop = 3"),
+        (replace(rare, arguments=lambda turn: [list_words()[5_000 + turn]]), rare_sql),
+        (_search("counting hits", "SELECT count(*) FROM texts WHERE MATCH(body, ?)"), f"SELECT count(*) {matching}"),
     ]
 
 
