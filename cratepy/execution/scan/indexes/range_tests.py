@@ -23,6 +23,8 @@ from cratepy.types import lazy_compute as pc
 
 #: Up to this many values of an IN list are compared one by one, which is faster than a table lookup.
 _COMPARED_VALUES_MAX: Final = 16
+#: The number of values that the lowest 16 bits of an integer can have.
+_LOW_VALUES: Final = 2**16
 #: Rough times in nanoseconds: for a test of any rows, for each row that is picked or string that is compared, and for
 #: each value of a list.
 _TEST_NS: Final = 12_000
@@ -124,7 +126,7 @@ def mask_numbers(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnR
     mask: np.ndarray
     if wanted.values:
         # n IN (1, 5)
-        mask = _is_among(numbers, [as_bound(value) for value in wanted.values])
+        mask = _is_among(numbers, list(map(as_bound, wanted.values)))
     elif high is None and low is None:
         # n IS NOT NULL
         mask = np.ones(len(numbers), bool)
@@ -192,8 +194,24 @@ def _is_among(numbers: np.ndarray, values: Sequence[Any]) -> np.ndarray:
     if not values:
         return np.zeros(len(numbers), bool)
     if len(values) > _COMPARED_VALUES_MAX:
-        return np.isin(numbers, values)
+        return _is_in_long_list(numbers, np.array(values))
     mask: np.ndarray = numbers == values[0]
     for value in values[1:]:
         mask |= numbers == value
+    return mask
+
+
+def _is_in_long_list(numbers: np.ndarray, listed: np.ndarray) -> np.ndarray:
+    """Return what ``np.isin`` does, but without sorting the numbers if the listed integers are far apart, like ids.
+
+    A table of their lowest bits rules out most numbers, and only the others are searched for in the list.
+    """
+    listed = np.sort(listed)
+    if listed.dtype.kind != "i" or int(listed[-1]) - int(listed[0]) < _LOW_VALUES:
+        return np.isin(numbers, listed)
+    is_listed = np.zeros(_LOW_VALUES, bool)
+    is_listed[listed.astype(np.uint16)] = True
+    mask: np.ndarray = is_listed.take(numbers.astype(np.uint16))
+    candidates = numbers[mask]
+    mask[mask.nonzero()] = listed.take(listed.searchsorted(candidates), mode="clip") == candidates
     return mask
