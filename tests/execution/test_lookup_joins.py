@@ -134,6 +134,23 @@ def test_the_rows_that_are_read_do_not_grow_with_the_tables(monkeypatch: pytest.
     run_script(script, nodes=nodes)
 
 
+def test_rare_groups_are_sought_in_rounds_only_with_an_index(monkeypatch: pytest.MonkeyPatch) -> None:
+    text = f"SELECT c.id FROM {_JOINED} GROUP BY c.id, email HAVING sum(total) > 8390 ORDER BY email LIMIT 10"
+
+    async def count_scans(shop: Shop) -> int:
+        assert await shop.run(text) == [(2098,), (2099,)]
+        return sum(table == "orders" for table, _ in shop.read)
+
+    async def script(node: Any) -> None:
+        shop = Shop(node, monkeypatch)
+        await shop.grow(2_100)
+        assert await count_scans(shop) == 1
+        await shop.run("CREATE INDEX ON orders (customer)")
+        assert await count_scans(shop) > 1
+
+    run_script(script, nodes=1)
+
+
 def test_the_real_number_of_keys_decides(monkeypatch: pytest.MonkeyPatch) -> None:
     async def script(node: Any) -> None:
         shop = Shop(node, monkeypatch)

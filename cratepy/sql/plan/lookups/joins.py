@@ -30,6 +30,7 @@ from cratepy.model.plan.relations import (
     ROW_POSITION,
     Aggregation,
     Apply,
+    Filter,
     Join,
     Limit,
     MaterializedScan,
@@ -115,14 +116,23 @@ def split_lookups(
 
 
 def _regroups_in_rounds(split: KeySplit, sizes: Sizes) -> bool:
-    """Return True if each round of a page would aggregate a large table that no keys narrow."""
+    """Return True if each round of a page would read all of a large table to aggregate it.
+
+    That is so if no keys narrow its scan. Under a HAVING, the keys need an index too: such a condition usually looks
+    for rare groups, so all rounds would run, and then the plain join.
+    """
     if not any(isinstance(step, PageEnd) for step in split.steps):
         return False
-    steps = (step for part in split.steps if isinstance(part, Part) for step in operators(part.relation))
-    scans = (
-        scan for step in steps if isinstance(step, Aggregation) for scan in operators(step) if isinstance(scan, Scan)
-    )
-    return any(sizes.is_worth_narrowing(scan) and not sizes.estimate(scan).is_small for scan in scans)
+    steps = [step for part in split.steps if isinstance(part, Part) for step in operators(part.relation)]
+    groupings = [step for step in steps if isinstance(step, Aggregation)]
+    if any(sizes.is_worth_narrowing(scan) and not sizes.estimate(scan).is_small for scan in _list_scans(groupings)):
+        return True
+    with_having = [step for step in steps if isinstance(step, Filter) and isinstance(step.child, Aggregation)]
+    return any(map(sizes.is_large_without_index, _list_scans(with_having)))
+
+
+def _list_scans(relations: Sequence[Relation]) -> list[Scan]:
+    return [step for relation in relations for step in operators(relation) if isinstance(step, Scan)]
 
 
 class _Planner:

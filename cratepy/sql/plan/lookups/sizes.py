@@ -27,9 +27,12 @@ from cratepy.model.plan.relations import (
     children,
 )
 from cratepy.model.plan.walk import column_ids, operators
+from cratepy.plan_analysis.index_conditions import IndexMatcher
 from cratepy.plan_analysis.restrictions import INEQUALITIES, AllOf, Restriction, Term, restrictions_of
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality, estimate_distinct
 from cratepy.sql.plan.cost.estimates import Estimates
+from cratepy.storage.index.specs import list_declared
+from cratepy.storage.segment.blocks import Layout
 from cratepy.types.data_types import TypeKind
 
 #: A smaller table is joined as a whole in about the time that one more step takes.
@@ -85,6 +88,14 @@ class Sizes:
         return id(scan) not in self._known and (
             self._is_forced or (self._estimates.rows(scan) or 0) >= LOOKUP_TABLE_ROWS_MIN
         )
+
+    def is_large_without_index(self, scan: Scan) -> bool:
+        """Return True for the scan of a large table that has no declared index for its filter."""
+        table = self._estimates.tables.get(scan.table_uuid)
+        if table is None or (self._estimates.rows(scan) or 0) < LOOKUP_TABLE_ROWS_MIN:
+            return False
+        indexes = [spec.parts for spec in list_declared(Layout(table.definition)).values()]
+        return not IndexMatcher(scan, indexes).match_filter().matches
 
     def spares_most_rows(self, rest: Relation) -> bool:
         """Return True if the tables that have got keys are much larger than those that the rest still reads in full."""
