@@ -27,7 +27,8 @@ def show_answer(node: Node, query: str, expected: Sequence[Sequence[Any]]) -> bo
     rows = reply["rows"]
     print_rows(reply["cols"], [[f"{value:.2f}" if type(value) is float else value for value in row] for row in rows])
     problem = difference(rows, expected, is_ordered=True)
-    print(f"   {reply['duration']:.1f} ms, " + ("as the shop has sent it" if problem is None else f"WRONG: {problem}"))
+    verdict = "and the answer matches what the shop sent" if problem is None else f"WRONG: {problem}"
+    print(f"   {reply['duration']:.1f} ms, {verdict}")
     return problem is None
 
 
