@@ -209,7 +209,7 @@ def _is_in_long_list(numbers: np.ndarray, listed: np.ndarray) -> np.ndarray:
     listed = np.sort(listed)
     if listed.dtype.kind != "i" or int(listed[-1]) - int(listed[0]) < _LOW_VALUES:
         return np.isin(numbers, listed)
-    is_listed = np.zeros(_LOW_VALUES, bool)
+    is_listed: np.ndarray = np.zeros(_LOW_VALUES, bool)
     is_listed[listed.astype(np.uint16)] = True
     mask: np.ndarray = is_listed.take(numbers.astype(np.uint16))
     candidates = numbers[mask]
