@@ -136,7 +136,7 @@ def _list_scans(relations: Sequence[Relation]) -> list[Scan]:
 
 
 class _Planner:
-    """Rewrites one query in steps, each of which keeps its result."""
+    """Splits a query into inputs that run first and are materialized, and the rest, which reads their rows."""
 
     def __init__(
         self, split: KeySplit, sizes: Sizes, paths: PlanningScope, first_value_slot: int, *, is_cluster: bool
@@ -186,7 +186,10 @@ class _Planner:
         return replace_at(limit, first.path, self.limit_early(early))
 
     def _suits_rounds(self, limit: Limit, first: PageInput, wanted: Expression) -> bool:
-        """Return True for a short page in the order of one table, unless a small input finds the rows directly."""
+        """Return True if a small LIMIT should join more and more of one table's first rows, until it has enough.
+
+        That does not pay if another input is so selective that looking up its keys reads fewer rows.
+        """
         if (
             not first.order
             or not isinstance(first.rows, Scan)
@@ -248,7 +251,7 @@ class _Planner:
         return self._sizes.is_worth_narrowing(scan) and not (is_search or may_fail(key) or is_volatile_relation(scan))
 
     def _choose_source(self, link: Link) -> Operand | None:
-        """Return the small operator that has a link's values: a LIMIT if there is one, and otherwise the lowest."""
+        """Return the small input that supplies a join's keys: a LIMIT, or else the operator nearest to its table."""
         chosen = None
         for source in list_sources(link):
             if self._sizes.estimate(source.rows).is_small:

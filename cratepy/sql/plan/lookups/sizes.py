@@ -59,7 +59,7 @@ class Size(NamedTuple):
 
     @property
     def is_small(self) -> bool:
-        """True if the rows would fit in a list of keys even if there were twice as many."""
+        """True if the estimate is at most half the limit of a key list, which leaves room for its error."""
         return 2 * self.rows <= limits.LOOKUP_VALUES_MAX
 
 
@@ -98,7 +98,7 @@ class Sizes:
         return not IndexMatcher(scan, indexes).match_filter().matches
 
     def spares_most_rows(self, rest: Relation) -> bool:
-        """Return True if the tables that have got keys are much larger than those that the rest still reads in full."""
+        """Return True if the tables that are filtered by join keys are much larger than those still scanned in full."""
         narrowed = [leaf for leaf, _ in self._known.values() if isinstance(leaf, Scan)]
         scans = (step for step in operators(rest) if isinstance(step, Scan) and self.is_worth_narrowing(step))
         full = [scan for scan in scans if not self.estimate(scan).is_small]
