@@ -34,7 +34,8 @@ FIELDS = """
 """
 FOREIGN_KEYS = """
     SELECT a.attname FROM pg_constraint c JOIN pg_attribute a ON c.conrelid = a.attrelid
-    WHERE c.contype = 'f'::char AND a.attnum = ANY(c.conkey)
+    JOIN pg_namespace n ON c.connamespace = n.oid
+    WHERE c.contype = 'f'::char AND a.attnum = ANY(c.conkey) AND n.nspname IN ('synced')
 """
 INDEXES = """
     SELECT trim(BOTH '"' FROM pg_catalog.pg_get_indexdef(ci_oid, pos, false)) FROM (
@@ -61,4 +62,7 @@ with psycopg.connect(os.environ["DSN"], autocommit=True, options="-c compatibili
         ("price", "numeric", False, "Net", False),
     ]
     assert connection.execute(FOREIGN_KEYS).fetchall() == []
+    connection.execute("SET unenforced = except_unique")
+    connection.execute('CREATE TABLE synced.line (id int PRIMARY KEY, order_id int REFERENCES synced."Order")')
+    assert connection.execute(FOREIGN_KEYS).fetchall() == [("order_id",)]
     assert connection.execute(INDEXES).fetchall() == [("id",)]
