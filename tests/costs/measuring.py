@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import cProfile
+import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import msgspec
 
+from cratepy import limits
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.engine.constants import fold
 from cratepy.execution.engine.engine import Engine
@@ -62,7 +65,9 @@ def measure(text: str, engine: Engine, *, nodes: int = 1, counts_calls: bool = T
 
     plan = run("compiler", lambda: compile_query(text, nodes=nodes))
     fragments = run("renderer", lambda: list(map(prepare, _relations(plan))))
-    shown = [fragment.plan_data_frame().execution_plan().display_indent() for fragment in fragments]
+    shown = _run_on_large_stack(
+        lambda: [fragment.plan_data_frame().execution_plan().display_indent() for fragment in fragments]
+    )
     costs["plan bytes"] = len(msgspec.msgpack.encode(plan))
     costs["SQL characters"] = sum(len(fragment.sql) for fragment in fragments)
     costs["engine plan characters"] = sum(len(word) for one in shown for word in one.split())
@@ -74,6 +79,16 @@ def count_calls(work: Callable[[], object], *, of: Callable[..., Any] | None = N
     with cProfile.Profile(subcalls=False, builtins=False) as profile:
         work()
     return sum(entry.callcount for entry in profile.getstats() if of is None or entry.code is of.__code__)
+
+
+def _run_on_large_stack(work: Callable[[], list[str]]) -> list[str]:
+    """Run the work on a thread with the stack that a node's threads have."""
+    previous = threading.stack_size(limits.THREAD_STACK_BYTES)
+    try:
+        with ThreadPoolExecutor(1) as executor:
+            return executor.submit(work).result()
+    finally:
+        threading.stack_size(previous)
 
 
 def _relations(plan: QueryPlan) -> Iterator[Relation]:

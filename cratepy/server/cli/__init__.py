@@ -19,6 +19,7 @@ import logging
 import os
 import signal
 import sys
+import threading
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -338,6 +339,7 @@ def _run_node(
 ) -> int:
     """Prepare the interpreter and the libraries, and run a node in this process. Return the exit status."""
     sys.setswitchinterval(limits.THREAD_SWITCH_S)
+    threading.stack_size(limits.THREAD_STACK_BYTES)
     if assignment is not None:
         machine.divide_among(assignment.sharing)
         os.environ.setdefault("OMP_NUM_THREADS", str(machine.compute_threads()))  # The size of Arrow's thread pool.

@@ -1,0 +1,58 @@
+"""Tests that a node answers the deepest statement of each kind that it accepts.
+
+The engine recurses once for each level of a plan, and a thread that exhausts its stack ends the whole process.
+"""
+
+import bisect
+
+import pytest
+
+from harness.processes import Cluster, SqlError
+from tests import effort
+from tests.costs.constructs import NESTED_QUERIES
+
+
+def nest_windows_in_set_operations(levels):
+    """The engine can extend its stack at a set operation, but not in the windows below the innermost one."""
+    return NESTED_QUERIES["set operations"](4).replace("SELECT id, x FROM ta", NESTED_QUERIES["windows"](levels), 1)
+
+
+#: Each case has a construct, a range of levels that contains its limit, and the rows at any level.
+CASES = {
+    "windows in set operations": (nest_windows_in_set_operations, range(65, 72), lambda _: [[7, 1], [7, 2], [7, 3]]),
+    "set operations": (NESTED_QUERIES["set operations"], range(18, 25), lambda n: [[7, x] for x in range(1, n)]),
+    "windows": (NESTED_QUERIES["windows"], range(80, 87), lambda _: [[1, 1]]),
+    "groups": (NESTED_QUERIES["doubling group keys"], range(60, 67), lambda n: [[1, 2**n]]),
+}
+
+
+@pytest.fixture(params=effort.choose(short=[2048], long=[2048, 8192]))
+def node(request, tmp_path):
+    """Start a node with this limit on its stack in KiB, which glibc takes as the default size for threads."""
+    cluster = Cluster(tmp_path, size=1)
+    (node,) = cluster.nodes
+    node.prefix = ("sh", "-c", f'ulimit -s {request.param} && exec "$@"', "sh")
+    with cluster:
+        node.sql("CREATE TABLE ta (id INT PRIMARY KEY, x DOUBLE PRECISION) CLUSTERED INTO 1 SHARDS")
+        node.sql("CREATE TABLE tb (c INT) CLUSTERED INTO 1 SHARDS")
+        node.sql("INSERT INTO ta VALUES (1, 1)")
+        node.sql("INSERT INTO tb VALUES (7)")
+        node.sql("REFRESH TABLE ta, tb")
+        yield node
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_the_deepest_statement_is_answered_and_a_deeper_one_is_refused(node, name):
+    construct, depths, list_expected_rows = CASES[name]
+
+    def is_refused(levels):
+        try:
+            rows = node.sql(construct(levels), timeout_s=300)["rows"]
+        except SqlError as error:
+            if "nested too deeply" not in error.message:
+                raise
+            return True
+        assert sorted(rows) == list_expected_rows(levels)
+        return False
+
+    assert 0 < bisect.bisect_left(depths, True, key=is_refused) < len(depths)
