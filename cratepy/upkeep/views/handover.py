@@ -10,7 +10,7 @@ If anything fails, nothing has changed. Only a rollup whose owner may not hold b
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, aclosing
 
 import trio
@@ -79,13 +79,28 @@ class Handover:
             added = (ColumnDefinition(oid=0, name=WHOLE_COLUMN, type=BIGINT),) if is_split else ()
             stack = await self._stack.enter_async_context(AsyncExitStack())
             async with waits.attempt(listed, stack) as attempt_stack:
-                claiming = self._refresher.claim_rollup(listed.oid, added=added, frees_space=True)
-                view, claim = await attempt_stack.enter_async_context(claiming)
+                view, claim = await self._claim_rollup(listed.oid, added, attempt_stack)
                 session = await attempt_stack.enter_async_context(
                     aclosing(MaintenanceSession(self._services, view, view.uuid))
                 )
                 refresh = IncrementalRefresh(self._cluster, self._services, session, view)
                 self._claimed.append(_Claimed(view=view, claim=claim, refresh=refresh, stack=stack))
+
+    async def _claim_rollup(
+        self, oid: int, added: Sequence[ColumnDefinition], stack: AsyncExitStack
+    ) -> tuple[TableDefinition, RefreshClaim]:
+        """Claim one rollup until ``stack`` is closed. If another refresh gets the claim first, wait and try again.
+
+        A lost race must not count as a failure, because a reader's rollup would then lose the expiring rows.
+        """
+        attempts = 1
+        while True:
+            try:
+                return await stack.enter_async_context(self._refresher.claim_rollup(oid, added=added, frees_space=True))
+            except VersionConflict:
+                if attempts == limits.VIEW_REFRESH_ATTEMPTS_MAX:
+                    raise
+                attempts += 1
 
     def _start_waits(self) -> ExpiryWaits:
         now_ms = self._services.clock.wall_ms()

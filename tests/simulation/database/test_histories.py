@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 from pathlib import Path
 
 import pytest
 
+from cratepy.errors import VersionConflict
+from cratepy.upkeep.views.refresh import ViewRefresher
 from tests import effort
 from tests.simulation.database import pairs
 from tests.simulation.database.generator import STEPS, Setup, draw_setup
@@ -50,6 +53,21 @@ def test_a_script_that_once_failed_passes(name: str) -> None:
     history = replay(setup, steps)
     _require_success(history)
     assert history.steps == steps
+
+
+def test_a_readers_rollup_keeps_its_rows_if_other_refreshes_claim_it_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Force the race, which the script alone meets only as long as the timing of its steps stays the same."""
+    claim_rollup = ViewRefresher.claim_rollup
+    attempts = itertools.count(1)
+
+    def lose_two_of_three(self, oid, **options):
+        if options.get("frees_space") and next(attempts) % 3:
+            raise VersionConflict("Another refresh came first")
+        return claim_rollup(self, oid, **options)
+
+    monkeypatch.setattr(ViewRefresher, "claim_rollup", lose_two_of_three)
+    _require_success(replay(*_read_script("lost_race_for_claim")))
+    assert next(attempts) > 3
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)
