@@ -7,7 +7,6 @@ They arise, for example, when a WITH query or a view is referenced twice.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -87,28 +86,30 @@ def _fingerprint(groups: Aggregation, phase: Phase) -> int:
     """Return a non-zero hash of an aggregation's tree and the shards that it reads, ignoring column ids and names."""
     tables = {operator.table_uuid for operator in operators(groups) if isinstance(operator, Scan)}
     shards = sorted(repr(source) for source in phase.shards if source.scanned_uuid in tables)
-    return xxhash.xxh3_64_intdigest(repr([*_canonical_tokens(groups, {}), shards]).encode()) >> 1 | 1
+    tokens: list[object] = []
+    _append_tokens(groups, {}, tokens)
+    return xxhash.xxh3_64_intdigest(repr([*tokens, shards]).encode()) >> 1 | 1
 
 
-def _canonical_tokens(value: Any, numbers: dict[int, int]) -> Iterator[object]:
+def _append_tokens(value: Any, numbers: dict[int, int], tokens: list[object]) -> None:
     """Flatten a plan value into tokens for hashing.
 
     Columns are numbered in order of appearance, in place of ids and names. The expression of a partition column stays
     as it is, because its ids are those of the table, which may coincide with those of the plan.
     """
     if isinstance(value, PartitionColumn):
-        yield value
+        tokens.append(value)
     elif isinstance(value, tuple):
-        yield len(value)
+        tokens.append(len(value))
         for item in value:
-            yield from _canonical_tokens(item, numbers)
+            _append_tokens(item, numbers, tokens)
     elif isinstance(value, msgspec.Struct):
-        yield type(value).__name__
+        tokens.append(type(value).__name__)
         is_column = isinstance(value, Column | Item | ScanColumn | OutputColumn)
         for field in value.__struct_fields__:
             if is_column and field == "id":
-                yield numbers.setdefault(getattr(value, field), len(numbers))
+                tokens.append(numbers.setdefault(getattr(value, field), len(numbers)))
             elif not (is_column and field == "name"):
-                yield from _canonical_tokens(getattr(value, field), numbers)
+                _append_tokens(getattr(value, field), numbers, tokens)
     else:
-        yield value
+        tokens.append(value)
