@@ -14,7 +14,15 @@ from typing import Final
 
 import trio
 
-from cratepy.errors import CrateError, NodeUnavailable, ShardUnavailable
+from cratepy.errors import (
+    CrateError,
+    NodeStopping,
+    NodeUnavailable,
+    NoMaster,
+    OutcomeUnknown,
+    PublicationTimeout,
+    ShardUnavailable,
+)
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_rollups_above
@@ -24,6 +32,8 @@ logger = logging.getLogger(__name__)
 
 #: How long retention waits for rollups whose owners may not hold it back. Expired partitions refuse writes meanwhile.
 VIEW_READERS_WAIT_S: Final = 300.0
+#: The errors that a restart or an election causes. They say nothing about the rollup.
+_OUTAGES: Final = (NodeStopping, NodeUnavailable, NoMaster, OutcomeUnknown, PublicationTimeout, ShardUnavailable)
 
 
 class ExpiryWaits:
@@ -36,7 +46,7 @@ class ExpiryWaits:
         self._readers_s = VIEW_READERS_WAIT_S
         progress = state.retention.get(str(source.oid))
         waited_ms = 0 if progress is None or progress.delay is None else now_ms - progress.delay.since_ms
-        self._waits_for_shards = waited_ms < VIEW_READERS_WAIT_S * 1000
+        self._waits_for_outage = waited_ms < VIEW_READERS_WAIT_S * 1000
 
     @asynccontextmanager
     async def attempt(self, view: TableDefinition, stack: AsyncExitStack) -> AsyncIterator[AsyncExitStack]:
@@ -53,7 +63,7 @@ class ExpiryWaits:
                     stack.push_async_exit(attempt_stack.pop_all())
         except CrateError as error:
             # The restart of a node must not cost a reader's view its history.
-            is_passing = isinstance(error, NodeUnavailable | ShardUnavailable) and self._waits_for_shards
+            is_passing = isinstance(error, _OUTAGES) and self._waits_for_outage
             if not is_readers or is_passing:
                 raise
             logger.warning("retention of %s goes on without view %s: %s", self._source.name, view.name, error.message)

@@ -11,7 +11,7 @@ If anything fails, nothing has changed. Only a rollup whose owner may not hold b
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, suppress
 
 import trio
 from msgspec.structs import replace
@@ -92,15 +92,11 @@ class Handover:
         """Claim one rollup until ``stack`` is closed. If another refresh gets the claim first, wait and try again.
 
         A lost race must not count as a failure, because a reader's rollup would then lose the expiring rows.
+        Only the time limit of :meth:`ExpiryWaits.attempt` bounds the attempts, since busy clients can win many races.
         """
-        attempts = 1
         while True:
-            try:
+            with suppress(VersionConflict):
                 return await stack.enter_async_context(self._refresher.claim_rollup(oid, added=added, frees_space=True))
-            except VersionConflict:
-                if attempts == limits.VIEW_REFRESH_ATTEMPTS_MAX:
-                    raise
-                attempts += 1
 
     def _start_waits(self) -> ExpiryWaits:
         now_ms = self._services.clock.wall_ms()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cratepy.errors import VersionConflict
+from cratepy.errors import NoMaster, PublicationTimeout, VersionConflict
 from cratepy.upkeep.views.refresh import ViewRefresher
 from tests import effort
 from tests.simulation.database import pairs
@@ -55,19 +55,20 @@ def test_a_script_that_once_failed_passes(name: str) -> None:
     assert history.steps == steps
 
 
-def test_a_readers_rollup_keeps_its_rows_if_other_refreshes_claim_it_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Force the race, which the script alone meets only as long as the timing of its steps stays the same."""
+@pytest.mark.parametrize(("error", "failures"), [(VersionConflict, 500), (NoMaster, 1), (PublicationTimeout, 1)])
+def test_a_readers_rollup_keeps_its_rows_if_its_claim_fails_at_first(monkeypatch, error, failures) -> None:
+    """Force the failures, because the script alone meets one only as long as the timing of its steps stays the same."""
     claim_rollup = ViewRefresher.claim_rollup
-    attempts = itertools.count(1)
+    attempts = itertools.count()
 
-    def lose_two_of_three(self, oid, **options):
-        if options.get("frees_space") and next(attempts) % 3:
-            raise VersionConflict("Another refresh came first")
+    def fail_first_handovers(self, oid, **options):
+        if "added" in options and next(attempts) < failures:
+            raise error("The claim has failed")
         return claim_rollup(self, oid, **options)
 
-    monkeypatch.setattr(ViewRefresher, "claim_rollup", lose_two_of_three)
+    monkeypatch.setattr(ViewRefresher, "claim_rollup", fail_first_handovers)
     _require_success(replay(*_read_script("lost_race_for_claim")))
-    assert next(attempts) > 3
+    assert next(attempts) > failures
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)
