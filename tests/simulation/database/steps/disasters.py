@@ -13,6 +13,7 @@ from tests.simulation.database.steps.retention import PAUSE_RETENTION
 from tests.simulation.database.steps.snapshots import CREATE_REPOSITORY, Snapshot
 from tests.simulation.database.steps.step import Step, require, require_table
 from tests.simulation.nodes.ledger import Violation
+from tests.simulation.nodes.protocol_clients import Refused
 
 _CREATE_ORDERS: Final = (
     f"CREATE SEQUENCE {ORDERS_SCHEMA}.invoices",
@@ -51,16 +52,31 @@ class LoseCluster(Step):
         database.is_disk_full = False
 
     async def run(self, cluster: Cluster, database: Database) -> None:
-        had_cold_files = bool(cluster.state.cold_owners)
+        owner_ids = [owner.id for owner in cluster.state.cold_owners.values()]
         await cluster.replace_nodes(downtime_s=self.pause_s)
         await cluster.sql(PAUSE_RETENTION)
         await cluster.sql(CREATE_REPOSITORY)
         await cluster.sql(f"RESTORE SNAPSHOT backups.{self.snapshot} ALL WITH (wait_for_completion = true)")
-        if had_cold_files:
-            await cluster.sql("ALTER REPOSITORY backups RELEASE LOST CLUSTER")
+        if owner_ids:
+            await _release_lost_cluster(cluster, owner_ids)
         # The model does not know how users are restored from another cluster's snapshots into one that has some.
         for name in database.snapshots:
             await cluster.sql(f"DROP SNAPSHOT backups.{name}")
+
+
+async def _release_lost_cluster(cluster: Cluster, owner_ids: list[str]) -> None:
+    """Release the lost cluster's cold files, and name its ids if the statement asks for that.
+
+    A cluster that has dropped the repository and created it again has two ids until its earlier files are deleted.
+    """
+    statement = "ALTER REPOSITORY backups RELEASE LOST CLUSTER"
+    try:
+        await cluster.sql(statement)
+    except Refused as error:
+        named = [f"'{owner_id}'" for owner_id in owner_ids if owner_id in str(error)]
+        if len(named) < 2:
+            raise
+        await cluster.sql(f"{statement} {', '.join(named)}")
 
 
 class ShipOrder(Step):
