@@ -12,6 +12,7 @@ from urllib.parse import urlencode
 
 import pyarrow as pa
 
+from cratepy.telemetry.ingest.late_rows import LATE_ROWS
 from harness import prometheus, shippers
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.layouts import GROUPED_TARGETS, LOGS, PARTITION_COLUMN, Layout, RowKey
@@ -32,6 +33,8 @@ class Batch:
     is_partitioned: bool
     user: str
     rows: list[tuple[RowKey, dict[str, Any]]]
+    #: Whether rows of the table have expired into a rollup.
+    has_expired_rows: bool
 
     def list_records(self, format_time: Callable[[int], Any] = int) -> list[dict[str, Any]]:
         """Return each row with the columns of its key, and with its keys as one object."""
@@ -169,7 +172,16 @@ async def send_otlp(cluster: Cluster, batch: Batch) -> None:
     ]
     metrics = [{"name": _METRIC, "gauge": {"dataPoints": points}}]
     body = json.dumps({"resourceMetrics": [{"scopeMetrics": [{"metrics": metrics}]}]}).encode()
-    if json.loads(reply := await cluster.post("/v1/metrics?schema=doc", body, _JSON, user=batch.user)):
+    check_otlp_reply(await cluster.post("/v1/metrics?schema=doc", body, _JSON, user=batch.user), batch)
+
+
+def check_otlp_reply(reply: bytes, batch: Batch) -> None:
+    """Raise Refused unless the reply is empty, or only warns of late rows in a table that can have some."""
+    accepted: list[dict[str, Any]] = [{}]
+    if batch.has_expired_rows:
+        counters = ("rejectedDataPoints", "rejectedLogRecords")
+        accepted += [{"partialSuccess": {counter: "0", "errorMessage": LATE_ROWS}} for counter in counters]
+    if json.loads(reply) not in accepted:
         raise Refused(reply.decode())
 
 

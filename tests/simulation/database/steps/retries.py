@@ -6,17 +6,14 @@ import json
 from dataclasses import replace
 from typing import Any, Final
 
-from cratepy.telemetry.ingest.late_rows import LATE_ROWS
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.layouts import RowKey
 from tests.simulation.database.model import SENT_BY, Database, Table
+from tests.simulation.database.routes import check_otlp_reply
 from tests.simulation.database.steps.writes import ShipLogs, Write
-from tests.simulation.nodes.protocol_clients import Refused
 
 _KINDS: Final = {str: "stringValue", bool: "boolValue", int: "intValue", float: "doubleValue"}
-#: All rows were stored, but the times of some have already expired into a rollup.
-_LATE_ROWS_REPLY: Final = {"partialSuccess": {"rejectedLogRecords": "0", "errorMessage": LATE_ROWS}}
 
 
 class RepeatLogs(ShipLogs):
@@ -43,13 +40,11 @@ class RepeatLogs(ShipLogs):
             super()._store(table, key, values)
 
     async def run(self, cluster: Cluster, database: Database) -> None:
-        groups = [_describe_record(key, values) for key, values in self.make_batch(database).rows]
+        batch = self.make_batch(database)
+        groups = [_describe_record(key, values) for key, values in batch.rows]
         body, headers = json.dumps({"resourceLogs": groups}).encode(), {"Content-Type": "application/json"}
-        may_warn = any(rollup.expired for rollup in database.find_rollups(self.table).values())
         for _ in range(cluster.chance.choice((1, 2))):
-            reply = await cluster.post("/v1/logs?schema=doc", body, headers, user=self.user)
-            if (answer := json.loads(reply)) and not (may_warn and answer == _LATE_ROWS_REPLY):
-                raise Refused(reply.decode())
+            check_otlp_reply(await cluster.post("/v1/logs?schema=doc", body, headers, user=self.user), batch)
 
 
 def _describe_record(key: RowKey, values: dict[str, Any]) -> dict[str, Any]:

@@ -175,7 +175,14 @@ class Write(Step):
         layout, table = self.get_layout(database), database.tables.get(self.table)
         is_partitioned = table is None or table.is_partitioned
         rows = self.list_rows(layout)
-        return routes.Batch(table=self.table, layout=layout, is_partitioned=is_partitioned, user=self.user, rows=rows)
+        return routes.Batch(
+            table=self.table,
+            layout=layout,
+            is_partitioned=is_partitioned,
+            user=self.user,
+            has_expired_rows=any(rollup.expired for rollup in database.find_rollups(self.table).values()),
+            rows=rows,
+        )
 
     async def run(self, cluster: Cluster, database: Database) -> None:
         await type(self).send(cluster, self.make_batch(database))
