@@ -34,8 +34,8 @@ COPIED_NODES_MAX: Final = 256
 SMALL_OPERAND_NODES_MAX: Final = 8
 #: Nesting of the engine's SQL. A parenthesis and a CASE count as one level, and a subquery as two.
 RENDERED_NESTING_MAX: Final = 500
-#: The stack of a node's threads. The engine needs about 10 MiB for SQL of that depth, more than systems give a thread
-#: by default. Only the part that is used takes memory.
+#: The stack of the threads that Python starts in a node. For SQL of that depth, the engine needs a little more than the
+#: usual 8 MiB. Only the part that is used takes memory.
 THREAD_STACK_BYTES: Final = 32 * MIB
 #: The operators that a fragment may have after its correlated subqueries become joins, each of which repeats its input:
 #: a base plus an allowance for each original operator.

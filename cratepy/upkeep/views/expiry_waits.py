@@ -50,8 +50,9 @@ class ExpiryWaits:
 
     @asynccontextmanager
     async def attempt(self, view: TableDefinition, stack: AsyncExitStack) -> AsyncIterator[AsyncExitStack]:
-        """Run a block that refreshes one rollup. If it is a reader's, a CrateError ends only the block.
+        """Run a block that refreshes one rollup, within that rollup's time limit.
 
+        If its owner can only read the table, a CrateError is logged instead of raised, except during a short outage.
         What the block enters on the provided stack, such as its claim, moves to ``stack`` if it succeeds.
         """
         is_readers, started = view.oid in self._readers, trio.current_time()

@@ -13,7 +13,7 @@ from tests.costs.constructs import NESTED_QUERIES
 
 
 def nest_windows_in_set_operations(levels):
-    """The engine can extend its stack at a set operation, but not in the windows below the innermost one."""
+    """Return a query whose deepest accepted form overflows even the usual stack of 8 MiB."""
     return NESTED_QUERIES["set operations"](4).replace("SELECT id, x FROM ta", NESTED_QUERIES["windows"](levels), 1)
 
 
