@@ -20,6 +20,7 @@ from cratepy.execution.engine.sessions import ExecutionMode
 from cratepy.model.plan.plans import QueryPlan, StatementContext
 from cratepy.model.plan.relations import ExchangeInput, KeyRead, Relation, RowCount, Scan, output_columns
 from cratepy.model.plan.walk import operators
+from cratepy.model.settings.access_paths import CLOSED_PATHS
 from cratepy.resources.work_budget import budget_for_compiling
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
@@ -30,13 +31,13 @@ CONTEXT = StatementContext(
 )
 
 
-def compile_query(text: str, *, nodes: int = 1) -> QueryPlan:
+def compile_query(text: str, *, nodes: int = 1, closed_paths: str = "") -> QueryPlan:
     """Compile the query within the budget that a worker thread has."""
     (compiled,) = budget_for_compiling().run(
         lambda: compile_text(
             text,
             parameter_types=(),
-            session=SessionView(),
+            session=SessionView(settings={CLOSED_PATHS: closed_paths}),
             state=state(nodes),
             handler_id="n1",
             fold=fold,
@@ -47,7 +48,9 @@ def compile_query(text: str, *, nodes: int = 1) -> QueryPlan:
     return compiled.plan
 
 
-def measure(text: str, engine: Engine, *, nodes: int = 1, counts_calls: bool = True) -> dict[str, int]:
+def measure(
+    text: str, engine: Engine, *, nodes: int = 1, counts_calls: bool = True, closed_paths: str = ""
+) -> dict[str, int]:
     """Return the Python calls of each stage and the size of what each stage produces."""
     costs: dict[str, int] = {}
 
@@ -63,7 +66,7 @@ def measure(text: str, engine: Engine, *, nodes: int = 1, counts_calls: bool = T
             relation, list(_inputs(relation)), CONTEXT, FragmentStatus(), ExecutionMode.SPILLING
         )
 
-    plan = run("compiler", lambda: compile_query(text, nodes=nodes))
+    plan = run("compiler", lambda: compile_query(text, nodes=nodes, closed_paths=closed_paths))
     fragments = run("renderer", lambda: list(map(prepare, _relations(plan))))
     shown = _run_on_large_stack(
         lambda: [fragment.plan_data_frame().execution_plan().display_indent() for fragment in fragments]

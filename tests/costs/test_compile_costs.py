@@ -21,6 +21,7 @@ from cratepy.model.plan.relations import Project
 from cratepy.model.plan.walk import subexpressions
 from cratepy.plan_analysis.older_forms import inline_bound_operands
 from cratepy.sql.dialects.translation import translate_statements
+from cratepy.sql.plan.join_rules.rewriting import JOIN_REWRITES_MAX
 from cratepy.types.data_types import INTEGER, TEXT
 from tests import effort
 from tests.costs.constructs import INHERENTLY_EXPONENTIAL, LISTS, NESTED_EXPRESSIONS, NESTED_QUERIES, nest
@@ -41,6 +42,9 @@ QUADRATIC: Final = frozenset(
 )
 #: Each level of these nests so deeply that 28 of them are too many.
 DEEP: Final = frozenset({"set operations", "subqueries in rows", "nested correlation"})
+#: The join rules give ``JOIN_REWRITES_MAX`` of these subqueries a far smaller plan than the others get. Growth is
+#: measured for each kind of plan, because a longer list has a larger share of the costly kind.
+PARTLY_REWRITTEN: Final = "correlated exists list"
 
 
 def _smaller_size(name: str) -> int:
@@ -52,6 +56,8 @@ def _smaller_size(name: str) -> int:
         return 9 if name == "doubling with filters" else 6
     if name in DEEP:
         return 10
+    if name == PARTLY_REWRITTEN:
+        return JOIN_REWRITES_MAX // 2
     return 32 if name in LISTS and name not in QUADRATIC else 14
 
 
@@ -66,9 +72,29 @@ def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
 @pytest.mark.parametrize("name", CONSTRUCTS)
 @pytest.mark.sampled(2)
 def test_compile_costs_grow_in_proportion_to_the_statement(name: str, engine: Engine) -> None:
-    size = _smaller_size(name)
+    _check_growth(name, _smaller_size(name), engine)
+
+
+def test_subqueries_without_join_rules_grow_in_proportion(engine: Engine) -> None:
+    _check_growth(PARTLY_REWRITTEN, effort.choose(short=3, long=32), engine, closed_paths="join_rules")
+
+
+def test_rewriting_only_some_subqueries_costs_less_than_rewriting_none(engine: Engine) -> None:
+    text = LISTS[PARTLY_REWRITTEN](effort.choose(short=JOIN_REWRITES_MAX + 2, long=64))
+    some, none = (
+        measure(text, engine, counts_calls=effort.is_long, closed_paths=closed) for closed in ("", "join_rules")
+    )
+    # Without the rules, the joins are made after the plan has been sent, so only the plan itself is smaller.
+    assert some.pop("plan bytes") <= 6 * none["plan bytes"]
+    for kind, cost in some.items():
+        assert cost < none[kind], kind
+
+
+def _check_growth(name: str, size: int, engine: Engine, *, closed_paths: str = "") -> None:
     for nodes in effort.choose(short=(1,), long=(1, 3)):
-        small, large = (measure(CONSTRUCTS[name](n), engine, nodes=nodes) for n in (size, 2 * size))
+        small, large = (
+            measure(CONSTRUCTS[name](n), engine, nodes=nodes, closed_paths=closed_paths) for n in (size, 2 * size)
+        )
         for kind, cost in large.items():
             is_linear = effort.is_long and "calls" not in kind and name not in QUADRATIC
             assert cost <= (3 if is_linear else 6) * max(small[kind], 200), f"{kind}: {small[kind]}, then {cost}"
