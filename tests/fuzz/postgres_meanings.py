@@ -93,7 +93,7 @@ class DifferingExpressions(Expressions):
         def pattern() -> str:
             return f"'{self._any(*_PATTERNS)}'"
 
-        scale = self._any("1", "1e7", "1e15", "1e-5")
+        scale = self._any("1", "1e7", "1e15", "1e22", "1e-5")
         return (
             lambda: f"CAST({of('boolean')} AS TEXT)",
             lambda: f"({of('text')} || {of('boolean')})",
