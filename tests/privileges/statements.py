@@ -23,7 +23,8 @@ SETUP = (
     " wages_number bigint DEFAULT nextval('own.numbers'), wages_stamp text DEFAULT own.stamp(),"
     f" wages_spare int NOT NULL DEFAULT 1, CONSTRAINT wages_check CHECK (id > 0)) {_ONE_SHARD}",
     "INSERT INTO vault.wages (id, wages_text, wages_stamp) VALUES (1, 'wages_value', '')",
-    "CREATE INDEX wages_index ON vault.wages (lower(wages_text))",
+    "CREATE INDEX wages_index ON vault.wages (lower(wages_text), (wages_grade::text))",
+    "ALTER TYPE own.grade ADD VALUE 'higher'",  # This outdates the index, so that REINDEX has an effect.
     "COMMENT ON TABLE vault.wages IS 'wages_comment'",
     "COMMENT ON COLUMN vault.wages.id IS 'wages_column_comment'",
     f"CREATE TABLE vault.shifts (id int, shifts_text text, day int) PARTITIONED BY (day) {_ONE_SHARD}"
@@ -167,6 +168,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "CREATE INDEX ON vault.wages (id)",
         "ALTER INDEX vault.wages_index RENAME TO other",
         "[DROP|REINDEX] INDEX vault.wages_index",
+        "REINDEX TABLE vault.wages",
         "OPTIMIZE TABLE [own.decoy,] vault.wages",
         f"CREATE SNAPSHOT POLICY [IF NOT EXISTS] made REPOSITORY store [ALL|TABLE vault.wages] WITH ({_DORMANT})",
         f"CREATE SNAPSHOT store.made [ALL|TABLE own.decoy, vault.wages] WITH ({WAIT})",
