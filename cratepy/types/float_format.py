@@ -1,8 +1,10 @@
 """Formats floats in Java's style, as CrateDB sends them: ``1.0E20``, ``1.0E-7``, ``0.1``, ``NaN``, ``-Infinity``.
 
 The output has the shortest digits that parse back to the same number, with an exponent outside [10⁻³, 10⁷). Source:
-``Double.toString`` and ``Float.toString`` (JDK 19 and later). PostgreSQL's style is ``1e+20`` and ``1``. It has the
-same digits, except for some large numbers (:mod:`cratepy.types.halfway_digits`).
+``Double.toString`` and ``Float.toString`` (JDK 19 and later). PostgreSQL's style has the same digits: ``1e+20``, ``1``.
+
+PostgreSQL itself avoids a text that lies exactly halfway between two floats, and writes 1e23 as
+``9.999999999999999e+22``. We keep the shorter one, because stored keys, checks and indexes may depend on it.
 """
 
 from __future__ import annotations
@@ -18,7 +20,6 @@ import pyarrow as pa
 
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import to_numpy
-from cratepy.types.halfway_digits import find_longer_digits, find_longer_text
 from cratepy.types.string_arrays import cut_strings, take_strings
 
 #: The least and the greatest decimal exponent of a double.
@@ -57,8 +58,7 @@ def postgres_float_text(value: float, *, is_single: bool = False) -> str:
     """Format a float as PostgreSQL does: with an exponent below 10^-4, and from 10^15 on, or 10^6 for a real."""
     if not math.isfinite(value):
         return double_text(value)
-    text = find_longer_text(value, is_single=is_single) or (str(np.float32(value)) if is_single else repr(value))
-    number = decimal.Decimal(text).normalize()
+    number = decimal.Decimal(str(np.float32(value)) if is_single else repr(value)).normalize()
     if -4 <= number.adjusted() < (6 if is_single else 15):
         return format(number, "f")
     digits, _, exponent = format(number, "e").partition("e")
@@ -82,7 +82,7 @@ def _to_scientific(text: str) -> str:
 
 
 def float_texts(floats: pa.Array, *, is_postgres: bool = False) -> pa.Array:
-    """Format an Arrow array of doubles or reals with their shortest digits, in Java's or PostgreSQL's notation."""
+    """Format an Arrow array of doubles or reals like :func:`float_text`, or like :func:`postgres_float_text`."""
     if not len(floats):
         return pa.nulls(0, pa.string())
     numbers, is_valid = to_numpy(floats)
@@ -101,25 +101,6 @@ def float_texts(floats: pa.Array, *, is_postgres: bool = False) -> pa.Array:
     before = np.cumsum(is_plain)
     rows = np.where(is_plain, before - 1, len(plain) + np.arange(len(numbers)) - before)
     return take_strings(pa.concat_arrays(parts), rows, is_valid)
-
-
-def postgres_float_texts(floats: pa.Array) -> pa.Array:
-    """Format an Arrow array of doubles or reals like :func:`postgres_float_text`."""
-    shortest = float_texts(floats, is_postgres=True)
-    if not len(floats):
-        return shortest
-    numbers, is_valid = to_numpy(floats)
-    rows, digits, exponents = find_longer_digits(numbers)
-    if not len(rows):
-        return shortest
-    texts = pa.array(digits).cast(pa.string())
-    words = _words(is_postgres=True)
-    signs = take_strings(words, 2 * len(_EXPONENTS) + (numbers[rows] < 0))
-    endings = take_strings(words, exponents + pc.binary_length(texts).to_numpy() - 1 - _EXPONENT_MIN)
-    longer = pc.binary_join_element_wise(signs, pc.binary_replace_slice(texts, 1, 1, "."), endings, "")
-    chosen = np.arange(len(numbers))
-    chosen[rows] = len(numbers) + np.arange(len(rows))
-    return take_strings(pa.concat_arrays([shortest, longer]), chosen, is_valid)
 
 
 def has_no_exponent(numbers: np.ndarray, *, is_postgres: bool = False) -> np.ndarray:

@@ -93,12 +93,17 @@ class DifferingExpressions(Expressions):
         def pattern() -> str:
             return f"'{self._any(*_PATTERNS)}'"
 
-        scale = self._any("1", "1e7", "1e15", "1e22", "1e-5")
+        def rounded() -> str:
+            double = f"(round(CAST({of('double')} AS FLOAT) * 8) / 8 * {scale} + 0)"
+            # From 2**54 to 2**129, the databases may choose different texts for the same double (compatibility.md).
+            return f"{double} * CASE WHEN abs({double}) BETWEEN 1.8e16 AND 7e38 THEN 1e23 ELSE 1 END"
+
+        scale = self._any("1", "1e7", "1e15", "1e-5")
         return (
             lambda: f"CAST({of('boolean')} AS TEXT)",
             lambda: f"({of('text')} || {of('boolean')})",
             lambda: f"concat({of('boolean')}, CAST({of('integer')} AS FLOAT))",
-            lambda: f"CAST(round(CAST({of('double')} AS FLOAT) * 8) / 8 * {scale} + 0 AS TEXT)",
+            lambda: f"CAST({rounded()} AS TEXT)",
             lambda: f"CAST({self._interval(of)} AS TEXT)",
             lambda: f"CAST(CAST({of('timestamp')} AS TIMESTAMPTZ) AS TEXT)",
             lambda: f"substr({of('text')}, {of('integer')}, {self._any(0, 1, 3)})",

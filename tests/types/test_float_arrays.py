@@ -7,7 +7,7 @@ import orjson
 import pyarrow as pa
 import pytest
 
-from cratepy.types.float_format import float_text, float_texts, postgres_float_text, postgres_float_texts
+from cratepy.types.float_format import float_text, float_texts, postgres_float_text
 from cratepy.types.wire_columns import floats_to_json, micros_to_json
 from cratepy.types.wire_formats import double_to_json, real_to_json
 from cratepy.types.wire_formats import micros_to_json as micro_to_json
@@ -26,15 +26,13 @@ def draw_floats(dtype):
 
 
 @pytest.mark.parametrize("dtype", [np.float64, np.float32])
-@pytest.mark.parametrize(
-    ("write", "write_all"), [(float_text, float_texts), (postgres_float_text, postgres_float_texts)]
-)
-def test_floats_have_the_text_of_each_value(dtype, write, write_all):
-    floats = draw_floats(dtype)
+@pytest.mark.parametrize("is_postgres", [False, True])
+def test_floats_have_the_text_of_each_value(dtype, is_postgres):
+    floats, write = draw_floats(dtype), postgres_float_text if is_postgres else float_text
     wanted = [None if value is None else write(value, is_single=dtype is np.float32) for value in floats.to_pylist()]
-    assert write_all(floats).to_pylist() == wanted
+    assert float_texts(floats, is_postgres=is_postgres).to_pylist() == wanted
     for start in range(40):
-        assert write_all(floats[start : start + 2]).to_pylist() == wanted[start : start + 2]
+        assert float_texts(floats[start : start + 2], is_postgres=is_postgres).to_pylist() == wanted[start : start + 2]
 
 
 def test_floats_are_written_as_java_and_postgresql_write_them():
@@ -42,23 +40,13 @@ def test_floats_are_written_as_java_and_postgresql_write_them():
     java = ["0.0", "-2.0", "1.0E7", "-1.23456789E7", "1.2E-4", "1.0E15", "-Infinity"]
     assert float_texts(floats).to_pylist() == java
     postgres = ["0", "-2", "10000000", "-12345678.9", "0.00012", "1e+15", "-Infinity"]
-    assert postgres_float_texts(floats).to_pylist() == postgres
+    assert float_texts(floats, is_postgres=True).to_pylist() == postgres
 
 
-@pytest.mark.parametrize(
-    ("number", "text"),
-    [
-        (np.float64(1e23), "9.999999999999999e+22"),
-        (np.float64(-4.4721375e19), "-4.4721375000000004e+19"),
-        (np.float64(1e22), "1e+22"),
-        (np.float32(3.355445e7), "3.3554448e+07"),
-        (np.float32(3e10), "3.0000001e+10"),
-        (np.float32(2**25), "3.3554432e+07"),
-    ],
-)
-def test_postgresql_writes_no_number_that_is_halfway_between_two_floats(number, text):
+@pytest.mark.parametrize(("number", "text"), [(np.float64(4.4721375e19), "4.4721375e+19"), (np.float32(9e9), "9e+09")])
+def test_a_text_halfway_between_two_floats_is_kept_because_stored_keys_may_have_it(number, text):
     assert postgres_float_text(float(number), is_single=number.dtype == np.float32) == text
-    assert postgres_float_texts(pa.array([None, number])).to_pylist() == [None, text]
+    assert float_texts(pa.array([number]), is_postgres=True).to_pylist() == [text]
 
 
 @pytest.mark.parametrize(("dtype", "convert"), [(np.float64, double_to_json), (np.float32, real_to_json)])

@@ -16,7 +16,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.array_casts import Kernel
 from cratepy.types.data_types import CHARACTER_KINDS, FLOAT_KINDS, JSON_TEXT_KINDS, TEXT, DataType, TypeKind
 from cratepy.types.display_scales import pad_numbers
-from cratepy.types.float_format import float_texts, postgres_float_texts
+from cratepy.types.float_format import float_texts
 from cratepy.types.registry import definition_of
 from cratepy.types.string_arrays import null_rows
 from cratepy.types.time_formatting import timestamp_texts
@@ -42,7 +42,7 @@ def find_output_writer(source: DataType, zone: TimeZone | None) -> Kernel | None
     if source.is_timestamp:
         return partial(_write_timestamps, source, zone)
     if source.kind in FLOAT_KINDS:
-        return postgres_float_texts
+        return partial(float_texts, is_postgres=True)
     if source.kind == TypeKind.INTERVAL:
         return partial(format_intervals, is_postgres=True)
     if source.kind == TypeKind.TIMETZ or (write := find_text_writer(source)) is None:

@@ -28,7 +28,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, is_text
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.display_scales import pad_numbers
-from cratepy.types.float_format import postgres_float_texts
+from cratepy.types.float_format import float_texts
 from cratepy.types.object_numbers import has_typed_numbers, write_json_column
 from cratepy.types.registry import definition_of
 from cratepy.types.string_arrays import string_offsets, take_strings
@@ -176,7 +176,7 @@ def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool, styles
     if styles is None or styles.writer(data_type) is None:
         text = _text_column(array, data_type)
     elif data_type.kind in FLOAT_KINDS:
-        text = postgres_float_texts(array)
+        text = float_texts(array, is_postgres=True)
     else:
         is_iso = styles.date == "ISO" and data_type.is_timestamp
         text = timestamp_texts(array, data_type, styles.zone, is_trimmed=styles.is_postgres) if is_iso else None

@@ -146,8 +146,8 @@ def _format_value(column: Column, *, is_source: bool) -> str:
         return f"ARRAY[{name}]::text"  # cratepy has no cast from a bit string to text.
     if column.type.sql == "numeric":
         return f"trim_scale({name})::text"
-    # A node of 0.5.0 spells some large floats unlike PostgreSQL, such as 1e+23 for 9.999999999999999e+22. Dividing by
-    # a power of two is exact, and moves them out of that range.
+    # The two databases spell some large floats differently, such as 1e+23 and 9.999999999999999e+22. Dividing by a
+    # power of two is exact, and moves them out of that range.
     if column.type.base in ("float4", "float8"):
         double = f"{name}::float8"
         is_large = f"abs({double}) BETWEEN '1e15'::float8 AND '1e45'::float8"
