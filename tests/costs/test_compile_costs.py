@@ -79,15 +79,15 @@ def test_subqueries_without_join_rules_grow_in_proportion(engine: Engine) -> Non
     _check_growth(PARTLY_REWRITTEN, effort.choose(short=3, long=32), engine, closed_paths="join_rules")
 
 
-def test_rewriting_only_some_subqueries_costs_less_than_rewriting_none(engine: Engine) -> None:
-    text = LISTS[PARTLY_REWRITTEN](effort.choose(short=JOIN_REWRITES_MAX + 2, long=64))
-    some, none = (
-        measure(text, engine, counts_calls=effort.is_long, closed_paths=closed) for closed in ("", "join_rules")
-    )
-    # Without the rules, the joins are made after the plan has been sent, so only the plan itself is smaller.
-    assert some.pop("plan bytes") <= 6 * none["plan bytes"]
-    for kind, cost in some.items():
-        assert cost < none[kind], kind
+def test_subqueries_beyond_the_rewritten_ones_grow_in_proportion(engine: Engine) -> None:
+    further = effort.choose(short=1, long=20)
+    for nodes in effort.choose(short=(1,), long=(1, 3)):
+        base, small, large = (
+            measure(LISTS[PARTLY_REWRITTEN](JOIN_REWRITES_MAX + n), engine, nodes=nodes, counts_calls=effort.is_long)
+            for n in (0, further, 2 * further)
+        )
+        for kind, cost in large.items():
+            assert cost - base[kind] <= (6 if "calls" in kind else 3) * (small[kind] - base[kind]), kind
 
 
 def _check_growth(name: str, size: int, engine: Engine, *, closed_paths: str = "") -> None:
