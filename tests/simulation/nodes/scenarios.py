@@ -36,9 +36,12 @@ async def wait_until(condition: Callable[[], object]) -> None:
 
 
 async def wait_members(world: World, count: int) -> None:
-    """Wait until every living node has a master and sees that many members."""
+    """Wait until every living node has a master and sees that many members, and the master has begun its work."""
     await wait_until(
-        lambda: all(node.cluster.has_master and len(node.cluster.state.nodes) == count for node in world.living)
+        lambda: (
+            all(node.cluster.has_master and len(node.cluster.state.nodes) == count for node in world.living)
+            and any(node.cluster.is_master for node in world.living)
+        )
     )
 
 
