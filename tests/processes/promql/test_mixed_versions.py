@@ -79,7 +79,9 @@ def test_the_points_that_the_old_version_stored_get_their_rates(tmp_path):
     node.prefix = checked_out(FOURTH_RELEASE, tmp_path / "old")
     with cluster:
         for host, temporality in enumerate((DELTA, CUMULATIVE, CUMULATIVE)):
-            send(node, "otel", SHOP | {"host.name": host}, range(host, 600, 10), temporality=temporality)
+            # With the same start and the same values, two hosts would look like one counter and cause a warning.
+            options = {"temporality": temporality, "since": -(10**6) * (host + 1)}
+            send(node, "otel", SHOP | {"host.name": host}, range(host, 600, 10), **options)
         node.sql("OPTIMIZE TABLE otel.metrics")
         upgrade(cluster, [node])
         check_rates(node, "otel", 3, 60, range(100, 600, 77))
