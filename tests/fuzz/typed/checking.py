@@ -142,6 +142,10 @@ class TypedChecker:
             sign, compare = chance.choice(list(_ORDERINGS.items()))
             choices += [of_values(f"{sign} {value}", lambda pick: compare(pick, first))] * 2
             choices.append(of_values(f"BETWEEN {value} AND {other}", lambda pick: first <= pick <= second))
+        if column.declared in ("geo_point", "geo_shape"):  # Their values lie far apart, so each meets only itself.
+            is_point = column.declared == "geo_point"
+            meets = f"distance({name}, {value}) < 1000" if is_point else f"intersects({name}, {value})"
+            choices += [(meets, lambda row: None if picks[row] is None else picks[row] == first)] * len(choices)
         return chance.choice(choices)
 
     def _load(self, number: int) -> None:
