@@ -120,7 +120,12 @@ _USER_SETTINGS: Final = {
     session_settings.ROLE: Capability.SESSION_ROLES,
     session_settings.ROLLBACK_AFTER_WRITES: Capability.SESSION_ROLES,
 }
-_REVISIONS: Final = (Capability.REVISED_RULES, Capability.SECOND_REVISION, Capability.THIRD_REVISION)
+_REVISIONS: Final = (
+    Capability.REVISED_RULES,
+    Capability.SECOND_REVISION,
+    Capability.THIRD_REVISION,
+    Capability.FOURTH_REVISION,
+)
 _QUOTAS: Final = (session_settings.MAX_ROWS_PER_SECOND, session_settings.MAX_ACTIVE_SERIES)
 _LOG_OPTIONS: Final = frozenset({"pattern", "multiline", "keep_unmatched", "time_field", "time_unit", "year"})
 _RECORD_OPTIONS: Final = frozenset({"log_records", "message_field", "service"})

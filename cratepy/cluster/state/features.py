@@ -233,6 +233,7 @@ FEATURES: Final = (
         marks_log=False,
     ),
     StateFeature(Capability.THIRD_REVISION, "the revised rules of 0.6.0", partial(_has_revision, 3), marks_log=False),
+    StateFeature(Capability.FOURTH_REVISION, "the revised rules of 0.7.0", partial(_has_revision, 4), marks_log=False),
     StateFeature(
         Capability.KEY_RULES,
         "generated keys of objects, or defaults and constraints within arrays of objects",

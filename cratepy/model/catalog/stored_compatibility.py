@@ -11,7 +11,7 @@ read the text differently.
 
 A second comment, ``/* revised rules */``, marks SQL that relies on a rule which has changed since 0.3.0. Stored SQL
 without it goes on computing what it did (``Context.follows_revised_rule``). ``/* revised rules 2 */`` also selects the
-rules that have changed since 0.4.0, and ``/* revised rules 3 */`` those since 0.5.0.
+rules that have changed since 0.4.0, revision 3 those since 0.5.0, and revision 4 those since 0.6.0.
 
 A third, ``/* unknown keys are null */``, marks a view that names a key which its object does not have yet.
 
@@ -31,7 +31,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 _FIRST_TOKEN: Final = re.compile(r"(?>\(\s*+)++|\w++|")
 _MARKED: Final = re.compile(rf"({_FIRST_TOKEN.pattern}) ?/\* compatibility=(cratedb|postgres) \*/ ?")
 _UNKNOWN_KEYS: Final = "/* unknown keys are null */"
-_REVISION_COMMENTS: Final = {1: "/* revised rules */", 2: "/* revised rules 2 */", 3: "/* revised rules 3 */"}
+_REVISION_COMMENTS: Final = {1: "/* revised rules */"} | {n: f"/* revised rules {n} */" for n in (2, 3, 4)}
 LATEST_REVISION: Final = max(_REVISION_COMMENTS)
 #: From this revision on, a default with PostgreSQL's meaning is computed in the time zone of the writing session.
 ZONED_DEFAULTS_REVISION: Final = 3
