@@ -18,6 +18,7 @@ from cratepy.model.catalog.shard_growth import IdLayout, ShardChoice, ShardGrowt
 from cratepy.model.catalog.table_blocks import is_write_protected
 from cratepy.model.catalog.unique_placement import find_single_shard_index
 from cratepy.model.cluster.commands import AdjustShards, AdvanceResize, BeginResize
+from cratepy.model.cluster.partitions import full_definition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.write_delays import get_write_delay_ms
 from cratepy.support.records import dataclass
@@ -141,7 +142,7 @@ class GrowthPlanner:
 
     def _find_obstacle(self, now: Round, sizing: Sizing, entry: TableDefinition, load: Load, shards: int) -> str:
         """Describe why a table or partition is not resized now, or return an empty string."""
-        if (index := find_single_shard_index(entry)) is not None:
+        if (index := find_single_shard_index(full_definition(now.state, now.state.tables[entry.uuid]))) is not None:
             return f'the unique constraint "{index.name}" needs one shard'
         if shards < entry.shards * GROWTH_FACTOR_MIN:
             return "so few further shards are not worth copying all rows"
@@ -168,7 +169,7 @@ class GrowthPlanner:
         """Return the choice for a table's next partitions. It rises at once, and falls only after a day."""
         known = None if table.growth is None else table.growth.choice
         is_outgrown = any(sizing.is_outgrown(table, load) for load in loads)
-        if table.shards == 1 and not is_outgrown:
+        if (table.shards == 1 and not is_outgrown) or find_single_shard_index(table) is not None:
             return known
         choice = max((sizing.choose(table, load) for load in loads), key=_get_shards)
         surplus = self._surpluses.pop(table.uuid, _Surplus(now.now_s, choice))

@@ -33,7 +33,7 @@ from cratepy.model.catalog.rewrites import apply_rewrite, find_disturbed_column
 from cratepy.model.catalog.schema import Partition, TableDefinition
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS
 from cratepy.model.catalog.table_blocks import check_not_cold, is_write_protected
-from cratepy.model.catalog.unique_placement import check_enforceable, find_single_shard_index
+from cratepy.model.catalog.unique_placement import check_enforceable, check_may_have_shards, list_scattered_indexes
 from cratepy.model.cluster.commands import (
     AdjustShards,
     AdvanceResize,
@@ -43,7 +43,7 @@ from cratepy.model.cluster.commands import (
     MirrorReport,
     StartedCopy,
 )
-from cratepy.model.cluster.partitions import partitions_of
+from cratepy.model.cluster.partitions import full_definition, partitions_of
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
 from cratepy.model.cluster.view_dependencies import find_broken_views, refuse_broken_views
@@ -69,11 +69,8 @@ def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[
     source, running = table.definition, table.definition.running_resize
     subject = f'The number of shards of "{source.name}" cannot be changed'
     _check_replaceable(source, subject)
-    if command.shards > 1 and (index := find_single_shard_index(source)) is not None:
-        raise OperationOnInaccessibleRelation(
-            f'{subject}: the unique constraint "{index.name}" needs one shard. Drop it, or replace it with one that '
-            "includes the routing columns"
-        )
+    if command.shards > 1:
+        check_may_have_shards(full_definition(state, table))
     if source.partition is not None and command.shards != source.shards:
         check_not_cold(source, state.tables[source.partition.table_uuid].definition)
     if (leader := find_leader(state, source)).rewrite is not None:
@@ -87,8 +84,16 @@ def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[
     if command.shards == source.shards:
         return state if source.resize is None else with_definitions(state, (replace(source, resize=None),))
     check_shard_limit(state, command.shards, are_hidden=True)
+    state = _doubt_scattered_indexes(state, source)
     resize = Resize(mirror_uuid=command.mirror_uuid, shards=command.shards, started_ms=command.started_ms)
-    return _add_mirrors(state, [replace(source, resize=resize)], avoided)
+    return _add_mirrors(state, [replace(state.tables[source.uuid].definition, resize=resize)], avoided)
+
+
+def _doubt_scattered_indexes(state: ClusterState, entry: TableDefinition) -> ClusterState:
+    """Record that the shards which a resize merges may have had equal keys, until a REINDEX has ruled that out."""
+    table = state.tables[entry.uuid if entry.partition is None else entry.partition.table_uuid].definition
+    numbers = [index.number for index in list_scattered_indexes(table) if table.is_verified(index)]
+    return with_definitions(state, (table.mark_duplicates(numbers, are_possible=True),)) if numbers else state
 
 
 def begin_named_resize(state: ClusterState, command: BeginResize, avoided: Collection[str]) -> ClusterState:
@@ -170,7 +175,7 @@ def begin_rewrite(state: ClusterState, command: BeginRewrite, avoided: Collectio
     if not all(map(table.definition.is_verified, table.definition.unique_indexes)):
         raise VersionConflict(f"Another statement is adding a unique constraint to '{target.name}'")
     target = version_new_indexes(state, target, table.definition)
-    check_enforceable(target)
+    check_enforceable(target, before=table.definition)
     retention_policy(target)
     refuse_broken_views(state, table.definition, target)
     resize = Resize(mirror_uuid=command.mirror_uuid, shards=target.shards, started_ms=command.started_ms)

@@ -51,7 +51,7 @@ from cratepy.model.catalog.names import check_relation_name
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import FULL_DISK_BLOCK, OLDEST_SEGMENT_FORMAT, Partition, TableDefinition
 from cratepy.model.catalog.sort_keys import carry_sort_key
-from cratepy.model.catalog.unique_placement import find_single_shard_index, is_implied_by_key
+from cratepy.model.catalog.unique_placement import find_single_shard_index, is_implied_by_key, list_scattered_indexes
 from cratepy.model.cluster.commands import (
     CreateSubscription,
     DropSubscription,
@@ -199,6 +199,8 @@ def _without_unique_indexes(table: TableDefinition) -> TableDefinition:
 
 def _has_too_many_shards(local: TableDefinition, remote: TableDefinition) -> bool:
     """Return True if a local copy could not enforce the unique indexes of the published table after a failover."""
+    if remote.partitioned_by or list_scattered_indexes(remote):
+        return False  # The copy checks its keys across its shards, as the published table does.
     return local.shards > 1 and find_single_shard_index(remote.make_standalone()) is not None
 
 

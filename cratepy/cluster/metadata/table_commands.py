@@ -50,7 +50,7 @@ from cratepy.model.catalog.schema import (
 )
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS, ShardGrowth
 from cratepy.model.catalog.sort_keys import SORT_KEY, parse_sort_key
-from cratepy.model.catalog.unique_placement import check_enforceable
+from cratepy.model.catalog.unique_placement import check_enforceable, check_may_have_shards
 from cratepy.model.cluster.commands import (
     AddColumns,
     AlterTableSettings,
@@ -371,7 +371,7 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
         return state
     if known.version != definition.version:
         raise VersionConflict(f"Relation '{known.name}' was changed by another statement at the same time")
-    check_enforceable(definition)
+    check_enforceable(definition, before=known)
     refuse_broken_views(state, known, definition)
     if known.is_closed is definition.is_closed:
         return _with_definition(state, definition)
@@ -410,6 +410,8 @@ def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterS
     # A table's number of shards is for its new partitions, so the existing ones go on growing.
     inherited = {name: value for name, value in command.settings.items() if name != "number_of_shards"}
     after = [_with_settings(before[0], command.settings), *(_with_settings(entry, inherited) for entry in before[1:])]
+    if after[0].shards > before[0].shards:
+        check_may_have_shards(after[0])
     different = [new for old, new in zip(before, after, strict=True) if new != old]
     # The target of a running resize has to be allocated by the same rules as the table that it will replace.
     rules = {name: value for name, value in command.settings.items() if name.startswith(("routing.", "allocation."))}

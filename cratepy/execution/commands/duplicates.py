@@ -26,7 +26,7 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
-from cratepy.model.catalog.unique_placement import can_enforce
+from cratepy.model.catalog.unique_placement import can_enforce, lacks_remedy
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.partitions import check_all_blocks, tables_with_shards
 from cratepy.model.cluster.state import ClusterState
@@ -186,7 +186,7 @@ def _get_current(
     if entry is None or current is None:
         raise VersionConflict(f"The new constraint of '{table.name}' was removed while its rows were checked")
     table = entry.definition
-    if not can_enforce(table, current):
+    if not can_enforce(table, current) and not lacks_remedy(table, current):
         reason = table.resize.failure if table.resize else "its resize was cancelled"
         raise ResizeFailed(f'{table.name} could not get the one shard that "{index.name}" needs: {reason}')
     check_all_blocks(state, table, "READ")

@@ -29,6 +29,7 @@ from cratepy.execution.system.old_text_indexes import list_reindex_statements, l
 from cratepy.execution.system.placement_checks import list_blocked_shards
 from cratepy.execution.system.rules import list_failing_receivers, list_failing_rules
 from cratepy.execution.system.shown_names import ShownNames
+from cratepy.execution.system.unique_checks import list_invalid_unique_indexes, list_scattered_keys
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import SUPERUSER
@@ -410,6 +411,19 @@ def _check_text_indexes(view: SystemView) -> Iterator[Check]:
         yield Check(128, LOW, text, passed=not needed)
 
 
+def _check_unique_indexes(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check for each reason why a table that the user may see can have duplicates of a unique key."""
+    if names := list_scattered_keys(view.state):
+        rule = (
+            "Equal keys of a unique index should be on one shard, which a routing value that is generated or a float "
+            "does not ensure. Set number_of_shards = 1 for the table and each of its partitions, and run REINDEX."
+        )
+        yield _report(140, HIGH, rule, names)
+    if names := list_invalid_unique_indexes(view.state):
+        rule = "A unique index should be valid. Find its duplicates with GROUP BY, delete them, and run REINDEX."
+        yield _report(141, HIGH, rule, names)
+
+
 def _check_segment_builds(view: SystemView) -> Iterator[Check]:
     """Yield a failed check if a shard copy of a table that the user may see cannot build segments.
 
@@ -505,6 +519,7 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     by_access = (*_check_stored_settings(view), *_check_segment_builds(view), *_check_retention_losses(view))
     others = (*_check_audit_log(view), *_check_rules(view), *_check_rollup_values(view), *_check_new_shards(view))
     others += tuple(_check_text_indexes(view))
+    others += tuple(_check_unique_indexes(view))
     for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *others, *_check_clocks(view)):
         yield {
             "id": check.id,

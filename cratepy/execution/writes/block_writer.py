@@ -411,8 +411,9 @@ class BlockWriter:
             refused = {pending[row]: reason for row, reason in sorted(report.refused.items())}
             duplicates, again = self._fail_violations(program, block, refused, block_rows, context, outcome)
             if duplicates:
+                located = _locate_owners(valid, duplicates, report.owner_shards)
                 again += await self._handle_duplicates(
-                    program, block, valid, block_rows, duplicates, context, outcome, wants_rows
+                    program, block, located, block_rows, duplicates, context, outcome, wants_rows
                 )
             if not again and not dropped:
                 if block.conflicts:
@@ -552,6 +553,19 @@ class BlockWriter:
             for piece in changed.pieces
         )
         return [duplicates[position] for position in sorted(changed.missing)]
+
+
+def _locate_owners(
+    writes: RowWrites, reasons: Mapping[int, str | KeyRefusal], owner_shards: Mapping[str, int]
+) -> RowWrites:
+    """Return a write in which each refused row has the shard of the row that holds its key."""
+    if not owner_shards:
+        return writes
+    shards = np.array(writes.shards, np.int64)
+    for row, reason in reasons.items():
+        if isinstance(reason, KeyRefusal):
+            shards[row] = owner_shards.get(reason.owner, shards[row])
+    return replace(writes, shards=shards)
 
 
 def _check_partition_blocks(block: RowBlock, state: ClusterState) -> None:

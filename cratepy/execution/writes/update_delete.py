@@ -60,12 +60,15 @@ from cratepy.execution.writes.sent_changes import ChangeSender
 from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key
 from cratepy.execution.writes.unique_conflicts import list_changed_keys
 from cratepy.execution.writes.updater import Candidates, Decision, ReadRows, UpdateOutcome, Updater
+from cratepy.model.catalog.row_placement import can_routing_value_change
 from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.commands import DropPartitions
 from cratepy.model.cluster.partitions import (
+    NO_SHARD,
     find_resize_successor,
+    list_partition_shard_keys,
     shard_key_of_id,
     shard_key_of_row,
     tables_with_shards,
@@ -428,18 +431,19 @@ class UpdateDeleteExecutor:
         It is derived from the id, the first component of a composite id or the routing column, or else found by asking
         all shards.
         """
-        layout = self._layouts.of(definition)
+        layout, may_be_elsewhere = self._layouts.of(definition), can_routing_value_change(definition)
         if layout.partitioned_by:
-            return self._find_partitioned_shards(layout, found)
+            shards = self._find_partitioned_shards(layout, found)
+            return await self._probe_shards(definition, found.ids, shards) if may_be_elsewhere else shards
         if layout.routing is None or definition.shards == 1:
             return shards_of(found.ids, definition).tolist()
         if layout.clustered_position is not None:
             return shards_of([_routing_value_of_id(row_id) for row_id in found.ids], definition).tolist()
-        if layout.routing in found.columns:
+        if layout.routing in found.columns and not may_be_elsewhere:
             given = _column_texts(found, layout, layout.routing, layout.routing_leaf)
             texts = [text if text is not None else row_id for text, row_id in zip(given, found.ids, strict=True)]
             return shards_of(texts, definition).tolist()
-        return await self._probe_all_shards(definition, found.ids)
+        return await self._probe_shards(definition, found.ids, [0] * len(found.ids))
 
     def _find_partitioned_shards(self, layout: TableLayout, found: FoundRows) -> list[int]:
         """Return the shard key of each found row of a partitioned table.
@@ -460,22 +464,25 @@ class UpdateDeleteExecutor:
             for values, routing in zip(zip(*texts, strict=True), routings, strict=True)
         ]
 
-    async def _probe_all_shards(self, definition: TableDefinition, ids: Sequence[str]) -> list[int]:
-        """Find the shard of each id by reading it from all shards. A row that no longer exists gets shard 0.
+    async def _probe_shards(self, definition: TableDefinition, ids: Sequence[str], guesses: list[int]) -> list[int]:
+        """Find the shard of each id by reading it from all shards of the table or partition that its guess is in.
 
         This is needed for a table that has no primary key and routes by a column, so that the id does not determine the
-        shard.
+        shard. A row that no longer exists keeps its guess, where it will be reported missing.
         """
-        count = definition.shards
-        rows = await self._reader.read(
-            definition, [row_id for row_id in ids for _ in range(count)], list(range(count)) * len(ids), ("_seq_no",)
+        state = self._cluster.state
+        candidates = {
+            guess: []
+            if definition.partitioned_by and guess == NO_SHARD
+            else list_partition_shard_keys(state, definition, guess)
+            for guess in set(guesses)
+        }
+        probes = [(row, shard) for row, guess in enumerate(guesses) for shard in candidates[guess]]
+        found = await self._reader.read(
+            definition, [ids[row] for row, _ in probes], [shard for _, shard in probes], ("_seq_no",)
         )
-        shards = []
-        for start in range(0, len(rows), count):
-            holders = [shard for shard in range(count) if rows[start + shard] is not None]
-            # A row that no longer exists is assigned to shard 0, where it will be reported missing.
-            shards.append(holders[0] if holders else 0)
-        return shards
+        holders = {row: shard for (row, shard), stored in zip(probes, found, strict=True) if stored is not None}
+        return [holders.get(row, guess) for row, guess in enumerate(guesses)]
 
     def _layout(self, plan: UpdatePlan | DeletePlan) -> TableLayout:
         """Return the layout of the current definition of the plan's table."""

@@ -67,7 +67,8 @@ class SortedIndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True,
     constraint_id: str = ""
     #: False while the files of a new unique index are built. Writes are not checked yet, so they need not wait.
     is_ready: bool = True
-    #: True from the end of a subscription until a search finds no duplicates. New ones are refused meanwhile.
+    #: True from the end of a subscription, or a resize that merges scattered keys, until a search finds no duplicates.
+    #: New ones are refused meanwhile.
     may_have_duplicates: bool = False
 
     @property

@@ -6,58 +6,113 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import UnsupportedFeature
+from cratepy.errors import OperationOnInaccessibleRelation, UnsupportedFeature
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.row_placement import has_one_text, list_routing_paths, list_shard_columns
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
-from cratepy.model.catalog.subcolumns import get_key_column, split_path
-from cratepy.types.data_types import NUMERIC, TypeKind
+from cratepy.model.catalog.subcolumns import split_path
 
 #: The most rows of a table that is copied to one shard for a new constraint. For a larger one, its owner decides.
 SHRINK_ROWS_MAX: Final = 10_000_000
-#: Rows are routed by the text of a value, and equal values of these kinds can have different texts, as 0.0 and -0.0 do.
-_AMBIGUOUS_KINDS: Final = (TypeKind.REAL, TypeKind.DOUBLE, TypeKind.ARRAY, TypeKind.JSONB, TypeKind.COMPOSITE)
 
 
 def can_enforce(table: TableDefinition, index: SortedIndexDefinition) -> bool:
-    """Return True if equal keys meet on one shard of the table as it is now."""
-    return follows_routing(table, index) or (table.shards == 1 and not table.partitioned_by)
+    """Return True if equal keys meet on one shard of the table as it is now, or of each of its new partitions."""
+    return follows_routing(table, index) or (table.shards == 1 and is_one_shard_enough(table, index))
+
+
+def is_one_shard_enough(table: TableDefinition, index: SortedIndexDefinition) -> bool:
+    """Return True if an index holds once the table, or each of its partitions, has one shard."""
+    return not table.partitioned_by or (has_routing_columns(table, index) and follows_partitions(table))
 
 
 def follows_routing(table: TableDefinition, index: SortedIndexDefinition) -> bool:
     """Return True if the keys of an index decide a row's partition and shard, however many shards there are."""
-    return is_implied_by_key(table, index) or (
-        _is_routed_by_values(table, index) and not _list_missing_columns(table, index)
-    )
+    return has_routing_columns(table, index) and bool(list_shard_columns(table)) and follows_partitions(table)
+
+
+def has_routing_columns(table: TableDefinition, index: SortedIndexDefinition) -> bool:
+    """Return True if the keys of an index include the routing and partition columns.
+
+    A table accepts such an index whatever its number of shards. If these columns do not decide the shard, it gets one.
+    """
+    return bool(list_routing_paths(table)) and not (_list_missing_columns(table, index) or _routes_nulls(table, index))
+
+
+def list_scattered_indexes(table: TableDefinition) -> list[SortedIndexDefinition]:
+    """Return the unique indexes whose equal keys may be on several shards, which every write therefore has to ask.
+
+    Release 0.6.0 has left such tables. The number of shards of a partitioned table says nothing about older partitions.
+    """
+    if table.shards == 1 and not table.partitioned_by:
+        return []
+    return [
+        index
+        for index in table.unique_indexes
+        if index.is_ready and has_routing_columns(table, index) and not follows_routing(table, index)
+    ]
 
 
 def is_implied_by_key(table: TableDefinition, index: SortedIndexDefinition) -> bool:
-    """Return True if an index has the whole primary key among its keys, so that it holds without any check."""
-    return bool(table.primary_key) and {*table.primary_key, *table.partitioned_by} <= set(
-        list_key_columns(table, index)
-    )
+    """Return True if rows with equal keys in an index have the same id, so that it holds without any check."""
+    return has_primary_key(table, index) and all(has_one_text(table, path) for path in table.primary_key)
+
+
+def has_primary_key(table: TableDefinition, index: SortedIndexDefinition) -> bool:
+    """Return True if an index has the whole primary key among its keys."""
+    return bool(table.primary_key) and set(table.primary_key) <= set(list_key_columns(table, index))
 
 
 def repeats_primary_key(table: TableDefinition, index: SortedIndexDefinition) -> bool:
     """Return True if two rows conflict in an index exactly when they have the same primary key."""
-    return index.condition is None and len(index.keys) == len(table.primary_key) and is_implied_by_key(table, index)
+    return has_only_primary_key(table, index) and is_implied_by_key(table, index)
+
+
+def has_only_primary_key(table: TableDefinition, index: SortedIndexDefinition) -> bool:
+    """Return True if an index compares the columns of the primary key, and nothing else, in all rows."""
+    return index.condition is None and len(index.keys) == len(table.primary_key) and has_primary_key(table, index)
 
 
 def find_single_shard_index(table: TableDefinition) -> SortedIndexDefinition | None:
     """Return a unique index that holds only while the table has one shard, or None."""
-    return next((index for index in table.unique_indexes if not follows_routing(table, index)), None)
+    indexes = (index for index in table.unique_indexes if not lacks_remedy(table, index))
+    return next((index for index in indexes if not follows_routing(table, index)), None)
 
 
-def check_enforceable(table: TableDefinition) -> None:
-    """Raise UnsupportedFeature if a table's new definition would put equal keys of a unique index on two shards."""
+def check_may_have_shards(table: TableDefinition) -> None:
+    """Raise OperationOnInaccessibleRelation if a unique index needs one shard in a table or in its partitions."""
+    if (index := find_single_shard_index(table)) is not None:
+        raise OperationOnInaccessibleRelation(
+            f'The number of shards of "{table.name}" cannot be changed: the unique constraint "{index.name}" needs one '
+            "shard. Drop it, or replace it with one that includes routing columns which decide the shard"
+        )
+
+
+def check_enforceable(table: TableDefinition, *, before: TableDefinition | None = None) -> None:
+    """Raise UnsupportedFeature if a table's new definition would put equal keys of a unique index on two shards.
+
+    An index whose keys were already scattered in the definition ``before`` does not prevent a change.
+    """
     resized = table if table.running_resize is None else replace(table, shards=table.running_resize.shards)
+    scattered = () if before is None else [index.number for index in list_scattered_indexes(before)]
     for index in filter(table.is_verified, table.unique_indexes):
+        if (index.number in scattered and has_routing_columns(table, index)) or lacks_remedy(table, index):
+            continue
         if not (can_enforce(table, index) and can_enforce(resized, index)):
             raise UnsupportedFeature(
                 f'The unique constraint "{index.name}" of {table.name} could not be enforced after this change, '
                 "because equal values could be on different shards. Drop the constraint first"
             )
+
+
+def lacks_remedy(table: TableDefinition, index: SortedIndexDefinition) -> bool:
+    """Return True for an index that includes a primary key with a float by which the table is partitioned.
+
+    0.0 and -0.0 are two partitions, so that no number of shards makes equal keys meet.
+    """
+    return has_primary_key(table, index) and not follows_partitions(table)
 
 
 def check_shrinkable(table: TableDefinition, index: SortedIndexDefinition, *, rows: int) -> None:
@@ -71,12 +126,18 @@ def check_shrinkable(table: TableDefinition, index: SortedIndexDefinition, *, ro
 
 def describe_remedies(table: TableDefinition, index: SortedIndexDefinition) -> str:
     """Return the two ways to make equal keys of an index meet, as a sentence of an error."""
-    if _is_routed_by_values(table, index):
-        routed = f"include ({', '.join(_list_missing_columns(table, index))}) in the constraint"
+    missing = _list_missing_columns(table, index)
+    if missing and list_shard_columns(table) and follows_partitions(table) and not _routes_nulls(table, index):
+        routed = f"include ({', '.join(missing)}) in the constraint"
     else:
-        routed = "create the table CLUSTERED BY an integer or text column of the constraint that is NOT NULL"
+        routed = (
+            "create the table CLUSTERED BY an integer or text column of the constraint that is NOT NULL and not "
+            "generated"
+        )
         if table.partitioned_by:
             routed += f" and include ({', '.join(table.partitioned_by)})"
+    if table.partitioned_by and is_one_shard_enough(table, index):
+        return f"Either {routed}, or give each partition one shard"
     if table.partitioned_by:
         return f"Either {routed}, or use a table with one shard and no partitions"
     name = format_identifier(table.name.schema, table.name.name)
@@ -86,7 +147,11 @@ def describe_remedies(table: TableDefinition, index: SortedIndexDefinition) -> s
 
 def describe_single_shard(table: TableDefinition, index: SortedIndexDefinition) -> str:
     """Return the notice for a table that gets one shard for the sake of an index."""
-    return f'table "{table.name}" gets one shard, so that the unique constraint "{index.name}" can be enforced'
+    shard = "one shard in each partition" if table.partitioned_by else "one shard"
+    notice = f'table "{table.name}" gets {shard}, so that the unique constraint "{index.name}" can be enforced'
+    if has_routing_columns(table, index):
+        notice += ". Its routing value can change, or has equal forms such as 0 and -0, and so does not decide a shard"
+    return notice
 
 
 def list_key_columns(table: TableDefinition, index: SortedIndexDefinition) -> list[str]:
@@ -96,26 +161,22 @@ def list_key_columns(table: TableDefinition, index: SortedIndexDefinition) -> li
     return [subcolumn_path(names[base], *keys) for base, keys in sources]
 
 
-def _list_routing_columns(table: TableDefinition) -> tuple[str, ...]:
-    """Return the columns that decide a row's shard. There are none if rows are routed by a random ``_id``."""
-    return table.primary_key if table.clustered_by is None else (table.clustered_by,)
-
-
 def _list_missing_columns(table: TableDefinition, index: SortedIndexDefinition) -> list[str]:
     """Return the routing and partition columns that are not keys of an index."""
     keys = list_key_columns(table, index)
-    return [path for path in dict.fromkeys((*_list_routing_columns(table), *table.partitioned_by)) if path not in keys]
+    return [path for path in dict.fromkeys((*list_routing_paths(table), *table.partitioned_by)) if path not in keys]
 
 
-def _is_routed_by_values(table: TableDefinition, index: SortedIndexDefinition) -> bool:
-    """Return True if rows are on one shard whenever the index would take their routing values for equal."""
-    routing = _list_routing_columns(table)
+def _routes_nulls(table: TableDefinition, index: SortedIndexDefinition) -> bool:
+    """Return True if an index takes NULLs for equal although a row may have one, and be routed by its random id."""
     required = {
         *table.primary_key,
         *table.required_parts,
         *(column.name for column in table.columns if not column.is_nullable),
     }
-    if not routing or (index.nulls_are_equal and not required.issuperset(routing)):
-        return False  # A row with a NULL is routed by its random id.
-    types = (get_key_column(table, path).type for path in (*routing, *table.partitioned_by))
-    return all(kind.kind not in _AMBIGUOUS_KINDS and kind != NUMERIC for kind in types)
+    return index.nulls_are_equal and not required.issuperset(list_routing_paths(table))
+
+
+def follows_partitions(table: TableDefinition) -> bool:
+    """Return True if rows with equal values in the partition columns are in one partition."""
+    return all(has_one_text(table, path) for path in table.partitioned_by)

@@ -311,6 +311,16 @@ def shard_key_of_row(state: ClusterState, definition: TableDefinition, values: P
     return make_shard_key(partition.oid, shard_of(routing, partition))
 
 
+def list_partition_shard_keys(state: ClusterState, definition: TableDefinition, shard_key: int) -> list[int]:
+    """Return the shard keys of all shards of the partition that has this one, or of a table without partitions.
+
+    Raises PartitionUnknown if the partition was dropped.
+    """
+    entry, _ = resolve_shard_key(state, definition, shard_key)
+    oid = entry.oid if definition.partitioned_by else 0
+    return [make_shard_key(oid, shard) for shard in range(entry.shards)]
+
+
 def all_shard_keys(state: ClusterState, definition: TableDefinition) -> list[int]:
     """Return the shard keys of all shards of a table, across all its partitions.
 

@@ -20,6 +20,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import StaleRouting
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, LogPoint
+from cratepy.model.catalog.row_placement import can_routing_value_change
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.routing import key_array, routing_column, routing_hashes
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
@@ -51,6 +52,14 @@ class ChangePage:
     #: True if the reader now has everything written before this read under ``definition`` or an earlier definition.
     is_last: bool
     definition: TableDefinition
+
+
+@dataclass(frozen=True, slots=True)
+class _Selection:
+    """The range of hashes that a reader wants, and that of the shard from which it wants only some rows."""
+
+    wanted: HashRange
+    of_shard: HashRange
 
 
 class ChangeFeed:
@@ -88,6 +97,10 @@ class ChangeFeed:
             core.raise_if_unusable()
             definition, last = core.layout.definition, core.history.max_seq_no
             tombstones = self._tombstones_after(cursor)
+        shard_range = HashRange.of_shard(core.shard, shards=definition.shards, routing_shards=definition.routing_shards)
+        selection = None if wanted.covers(shard_range) else _Selection(wanted, shard_range)
+        # An update can take a row from one reader's range to another's. Such a table has no primary key.
+        lists_updates |= selection is not None and can_routing_value_change(definition)
         if core.visibility.seq_no < last:
             self._maintainer.refresh()  # Waits until all of these operations are replicated.
         with core.write_lock:
@@ -97,7 +110,6 @@ class ChangeFeed:
                 # The reader must not get a row before the delete that stands for its update.
                 last = seen.seq_no
                 tombstones = [entry for entry in self._tombstones_after(cursor) if entry[1] <= last]
-        shard_range = HashRange.of_shard(core.shard, shards=definition.shards, routing_shards=definition.routing_shards)
         after = -1 if cursor is None else cursor.rows
         try:
             if lists_updates and cursor is not None:
@@ -109,7 +121,7 @@ class ChangeFeed:
             rows, rows_end = (
                 (None, after)
                 if skips_rows or (lists_updates and deletes_end < last)
-                else _rows_after(segments, after, layout, core.cache, None if wanted.covers(shard_range) else wanted)
+                else _rows_after(segments, after, layout, core.cache, selection)
             )
         except SegmentDamaged as error:
             raise core.health.fail_with(error) from error
@@ -177,7 +189,7 @@ def _updates_after(segments: Sequence[SearchableSegment], after: int, cache: Col
 
 
 def _rows_after(
-    segments: Sequence[SearchableSegment], after: int, layout: Layout, cache: ColumnCache, wanted: HashRange | None
+    segments: Sequence[SearchableSegment], after: int, layout: Layout, cache: ColumnCache, wanted: _Selection | None
 ) -> tuple[pa.RecordBatch | None, int | None]:
     """Return a page of the live rows with a seq_no above ``after``, and the last seq_no that it covers.
 
@@ -207,12 +219,14 @@ def _rows_after(
     return _concat_batches(batches), None
 
 
-def _select_range(rows: OrderedRows, definition: TableDefinition, schema: pa.Schema, wanted: HashRange) -> OrderedRows:
+def _select_range(
+    rows: OrderedRows, definition: TableDefinition, schema: pa.Schema, selection: _Selection
+) -> OrderedRows:
     """Return the rows whose routing hash is in the range, having read only the columns that route them.
 
     When a shard is split, each new shard asks for all its rows, so this work is repeated for each of them.
     """
-    part = routing_column(definition)
+    part, wanted, own = routing_column(definition), selection.wanted, selection.of_shard
     if part is None:
         return rows.select(find_rows_in_range(definition, rows.read((ID,)), wanted))
     source = f"c{part.oid}"
@@ -221,7 +235,12 @@ def _select_range(rows: OrderedRows, definition: TableDefinition, schema: pa.Sch
         keys = conform_to_schema(rows.read((source, VERSION)), pa.schema([schema.field(source)])).column(0)
         return rows.select(_find_in_range(key_array(keys, part.type), wanted))
     batch = conform_to_schema(rows.read((source, ID)), pa.schema([schema.field(source), schema.field(ID)]))
-    return rows.select(find_rows_in_range(definition, batch, wanted))
+    if own.modulus != wanted.modulus:
+        return rows.select(find_rows_in_range(definition, batch, wanted))
+    # Only the readers whose ranges overlap this shard's ask it. A row whose routing value an UPDATE has changed may be
+    # in none of them, so its hash is folded into the shard's range. That leaves all other hashes as they are.
+    hashes = routing_hashes(routing_texts(definition, batch.column(ID), batch)) % (own.end - own.first) + own.first
+    return rows.select((wanted.first <= hashes) & (hashes < wanted.end))
 
 
 def find_rows_in_range(definition: TableDefinition, rows: pa.RecordBatch, wanted: HashRange) -> np.ndarray:

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import field, replace
 from functools import partial
 from typing import Final
+from weakref import WeakValueDictionary
 
 import msgspec
 import numpy as np
@@ -40,6 +41,7 @@ from cratepy.execution.writes.routing.pending import (
     pending_local_write,
     pending_remote_write,
 )
+from cratepy.execution.writes.routing.scattered_keys import find_withheld_rows, has_scattered_keys
 from cratepy.execution.writes.routing.shard_batches import (
     Kind,
     RowWrites,
@@ -78,6 +80,8 @@ class WriteReport:
     versions: list[tuple[int, int, int] | None] = field(default_factory=list)
     #: The fewest operations that one of the written shards had before, or None if no shard has confirmed its rows.
     earlier_operations_min: int | None = None
+    #: The shard key of a row that has a refused key, by its id, if that may be another shard than the refused row's.
+    owner_shards: dict[str, int] = field(default_factory=dict)
 
     @property
     def failed(self) -> int:
@@ -128,6 +132,8 @@ class WriteRouter:
         self._clock = clock
         self._requests = WriteRequestBuilder(cluster)
         self._nodes = NodeWriter(cluster=cluster, clock=clock, requests=self._requests)
+        #: The lock under which the writes of a table with scattered keys take turns, by the table's oid.
+        self._turns: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
 
     def start_local_write(
         self, writes: RowWrites, *, only_if_new: bool = False, has_new_ids: bool = False
@@ -142,6 +148,8 @@ class WriteRouter:
         if not self._primary.has_capacity or may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             return None
         try:
+            if has_scattered_keys(writes, self._cluster.state):
+                return None
             local, remote = self._split_local_and_remote(self._split(writes))
         except PartitionUnknown:
             return None
@@ -174,11 +182,37 @@ class WriteRouter:
         """
         if may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             await self._cluster.submit(KeepTable(writes.definition.uuid))
+        if started is None and has_scattered_keys(writes, self._cluster.state):
+            async with self._turns.setdefault(writes.definition.oid, trio.Lock()):
+                return await self._write_scattered(writes)
         batches = await self._start_whole(writes) if started is None else started.batches
         if wants_versions:
             batches.report.versions = [None] * len(writes.ids)
         await self.finish([batches], waits_for_group=writes.kind == "insert")
         return batches.report
+
+    async def _write_scattered(self, writes: RowWrites) -> WriteReport:
+        """Write the rows whose unique keys no shard has."""
+        withheld = await find_withheld_rows(writes, self._cluster.state, self._run_trial)
+        count = len(writes.ids)
+        kept = np.setdiff1d(np.arange(count), [*withheld.refused, *withheld.errors]).astype(np.int64)
+        shard_batches = [
+            replace(batch, positions=(kept if batch.positions is None else kept[batch.positions]).tolist())
+            for batch in (self._split(take_rows(writes, kept)) if len(kept) else [])
+        ]
+        batches = await self.start(shard_batches)
+        report = batches.report
+        report.versions = [None] * count
+        await self.finish([batches], waits_for_group=False)
+        report.refused |= withheld.refused
+        report.errors |= withheld.errors
+        report.owner_shards = withheld.owner_shards
+        return report
+
+    async def _run_trial(self, trial: RowWrites) -> tuple[dict[int, str | KeyRefusal], dict[int, CrateError]]:
+        batches = await self.start(self._split(trial))
+        await self.finish([batches], waits_for_group=False)
+        return batches.report.refused, batches.report.errors
 
     async def _start_whole(self, writes: RowWrites) -> StartedBatches:
         """Start a write. If one batch can make the rows of others fail, first have all of them checked."""
@@ -200,9 +234,10 @@ class WriteRouter:
         """Return the rows that the shards of a table with unique indexes would refuse now. Nothing is written."""
         assert writes.rule is not None
         trial = replace(writes, rule=msgspec.structs.replace(writes.rule, is_trial=True))
-        batches = await self.start(self._split(trial))
-        await self.finish([batches], waits_for_group=False)
-        return batches.report.refused
+        if has_scattered_keys(writes, self._cluster.state):
+            return (await find_withheld_rows(writes, self._cluster.state, self._run_trial)).refused
+        refused, _ = await self._run_trial(trial)
+        return refused
 
     async def start(self, shard_batches: Sequence[ShardBatch]) -> StartedBatches:
         """Write those batches of one write that have local primaries. The caller must then call `finish`.
@@ -504,7 +539,7 @@ class WriteRouter:
         for new_batch in split_by_shard(writes):
             await self._write_shard_batch(new_batch, again)
         positions = rows if shard_batch.positions is None else [shard_batch.positions[row] for row in rows]
-        # A delete may have gone to every shard. The row is missing only if all of them say so.
+        # A delete or an update may have gone to every shard. The row is missing only if all of them say so.
         answers = {position: at for at, position in enumerate(positions)}
         answers |= {position: at for at, position in enumerate(positions) if again.refused.get(at) != "missing"}
         answers |= {position: at for at, position in enumerate(positions) if again.versions[at] is not None}

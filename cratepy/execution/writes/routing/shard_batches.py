@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.writes.routing.reserving import get_holder
+from cratepy.model.catalog.row_placement import can_routing_value_change
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import resolve_shard_key
 from cratepy.model.cluster.routing import possible_shards, shards_of
@@ -129,8 +130,13 @@ def resolve_partition(shard_batch: ShardBatch, state: ClusterState) -> ShardBatc
 def reroute_after_resize(writes: RowWrites, resized: TableDefinition) -> tuple[list[int], RowWrites]:
     """Reassign rows to the shards of a table or partition that has been resized.
 
-    Return the index in ``writes`` of each new row, and the new rows. A delete may be sent to several shards.
+    Return the index in ``writes`` of each new row, and the new rows. A delete may be sent to several shards, and so may
+    an update if the routing value can change. Only the shard that has the row accepts it.
     """
+    if writes.rows is not None and writes.expected is not None and can_routing_value_change(resized):
+        rows, shards = possible_shards(writes.ids, resized)
+        whole = replace(writes, rows=writes.rows.batch()) if isinstance(writes.rows, TupleRow) else writes
+        return rows, replace(take_rows(whole, np.array(rows, np.int64)), definition=resized, shards=shards)
     if writes.rows is not None:
         writes = expand_series(writes)
         batch = writes.rows.batch() if isinstance(writes.rows, TupleRow) else writes.rows

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from cratepy.errors import BadRequest, CircuitBreaking, CrateError
+from cratepy.errors import BadRequest, CircuitBreaking, ColumnValidation, CrateError
 from cratepy.execution.batches import copied_bytes
 from cratepy.execution.column_values import column_of_values
 from cratepy.execution.engine.engine import Engine
@@ -30,11 +30,15 @@ from cratepy.execution.writes.rows.steps import add_generated, check_columns, ru
 from cratepy.functions.exact_values import raw_value
 from cratepy.model.catalog.inferred_types import is_inferred_at, takes_raw_values, types_by_keys
 from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS
+from cratepy.model.catalog.subcolumns import get_key_column
+from cratepy.model.cluster.routing import key_array
 from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SubqueryValue, strip_casts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
+from cratepy.storage.segment.shredding import shred
 from cratepy.support.records import dataclass
+from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
 from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import DataType, TypeKind, is_undetermined
@@ -131,6 +135,7 @@ def apply_changes(
     defaults = [item for name in parts for item in changes.defaults if item.name.startswith(f"{name}[")]
     add_key_defaults(block, defaults, engine, context)
     add_generated(block, *changes.select_generated(layout), engine, context)
+    _check_keys_stay(block, image)
     check_columns(block)
     run_checks(block, changes.checks, engine, context, shown=layout.columns)
     reject_truncated_fractions(changes.returning, block.columns, layout, block.errors)
@@ -139,6 +144,26 @@ def apply_changes(
         kept = {key: array for key, array in columns.items() if key == SYSTEM_COLUMN_IDS["_id"]}
         block.errors.update(try_returning(engine, changes.returning, block.columns | kept, count, context))
     return block, grown
+
+
+def _check_keys_stay(block: RowBlock, before: Mapping[int, pa.Array]) -> None:
+    """Fail each row in which a key of an object has changed that is in the primary key or partitions the table.
+
+    No statement can assign such a key. But its object may be generated, or may have been NULL and now get its defaults.
+    """
+    table = block.layout.definition
+    for path in dict.fromkeys((*table.primary_key, *table.partitioned_by)):
+        part = get_key_column(table, path)
+        if part.subcolumn is None or part.oid not in before or block.columns[part.oid] is before[part.oid]:
+            continue
+        old, new = (
+            key_array(shred(columns[part.oid], [part.subcolumn])[0], part.type) for columns in (before, block.columns)
+        )
+        is_same = pc.coalesce(pc.equal(old, new), pc.and_(old.is_null(), new.is_null()))
+        role = "primary key" if path in table.primary_key else "partitioned-by column"
+        error = ColumnValidation(f"Validation failed for {path}: Updating a {role} is not supported")
+        for row in pc.indices_nonzero(pc.invert(is_same)).to_pylist():
+            block.errors.setdefault(row, error)
 
 
 def _forget_earlier_conflicts(block: RowBlock, changes: Changes) -> None:

@@ -22,6 +22,7 @@ from cratepy import limits
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import PartitionedRows, RowBlock
 from cratepy.model.catalog.subcolumns import Subcolumn
+from cratepy.model.catalog.unique_placement import list_scattered_indexes
 from cratepy.model.cluster.partitions import NO_SHARD, PartitionValues, make_shard_key, partitions_of
 from cratepy.model.cluster.routing import (
     composite_id,
@@ -75,8 +76,12 @@ def _make_key_writer(data_type: DataType) -> Callable[[Any], str]:
 
 
 def supports_single_row_routing(layout: TableLayout) -> bool:
-    """Return True if `make_row_router` supports the table. It does not if a sub-column routes or partitions rows."""
-    return layout.routing_leaf is None and all(part.subcolumn is None for part in layout.partitioned_by)
+    """Return True if single rows can be sent straight to the shard that `make_row_router` gives.
+
+    They cannot if a sub-column routes or partitions rows, or if other shards have to be asked for a unique key.
+    """
+    has_plain_columns = layout.routing_leaf is None and all(part.subcolumn is None for part in layout.partitioned_by)
+    return has_plain_columns and not list_scattered_indexes(layout.definition)
 
 
 def make_row_router(layout: TableLayout) -> Callable[[ClusterState, str, TupleRow], int]:

@@ -14,7 +14,7 @@ from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS
-from cratepy.model.catalog.unique_placement import can_enforce
+from cratepy.model.catalog.unique_placement import can_enforce, has_routing_columns
 from cratepy.model.cluster.index_names import name_indexes
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.index_keys import analyze_indexes_again
@@ -60,7 +60,9 @@ def like_definition(
     if "constraints" not in including:
         made = replace(made, primary_key=(), primary_key_name=None, checks=())
         # A unique index that held only thanks to the primary key goes with it.
-        lost = [index for index in made.unique_indexes if not can_enforce(made, index)]
+        lost = [
+            index for index in made.unique_indexes if not (can_enforce(made, index) or has_routing_columns(made, index))
+        ]
         context.notices += (
             ["unique constraints that rely on the primary key need INCLUDING CONSTRAINTS"] if lost else []
         )

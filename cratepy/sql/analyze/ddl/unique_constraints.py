@@ -24,6 +24,7 @@ from cratepy.model.catalog.foreign_keys import list_foreign_keys
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.index_text import IndexPrinter, list_indexes
 from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.row_placement import has_one_text
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.sql_text import quote_literal
@@ -33,11 +34,15 @@ from cratepy.model.catalog.unique_placement import (
     describe_remedies,
     describe_single_shard,
     follows_routing,
+    has_routing_columns,
     is_implied_by_key,
+    is_one_shard_enough,
+    lacks_remedy,
 )
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.index_names import list_taken_names
 from cratepy.model.cluster.machines import DEFAULT_SHARDS_MIN, choose_default_shards
+from cratepy.model.cluster.partitions import partitions_of
 from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan, RewritePlan, ScriptPlan, UniquePlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.index_definitions import define_index, with_index
@@ -49,7 +54,7 @@ def with_unique_constraints(context: Context, table: TableDefinition, node: Crea
     """Return a new table with the constraints of its statement, and with one shard if they need that."""
     key = tuple(IndexKeyNode(text=_quote_path(path)) for path in table.primary_key)
     for written in _without_repetitions([*list_column_uniques(node.columns), *node.uniques]):
-        if written.keys == key and not written.name:
+        if written.keys == key and not written.name and all(has_one_text(table, path) for path in table.primary_key):
             continue
         # Earlier releases accepted a constraint with the whole primary key in any session, since it holds anyway.
         is_implied = bool(key) and set(key) <= set(written.keys)
@@ -63,7 +68,7 @@ def _place_table(context: Context, table: TableDefinition) -> TableDefinition:
     for index in table.unique_indexes:
         if not _check_placement(context, table, index):
             table = with_index(table, replace(index, is_enforced=False))
-        elif not can_enforce(table, index):
+        elif not can_enforce(table, index) and is_one_shard_enough(table, index):
             context.notices.append(describe_single_shard(table, index))
             table = replace(table, shards=1)
     return table
@@ -201,8 +206,11 @@ def _plan_index(
     index = _define(context, table, node)
     if not _check_placement(context, table, index):
         return _plan_change(table, replace(index, is_enforced=False))
-    if is_implied_by_key(table, index):
+    if is_implied_by_key(table, index) or lacks_remedy(table, index):
         return _plan_change(table, index)
+    if table.partitioned_by and not can_enforce(table, index):
+        context.notices.append(describe_single_shard(table, index))
+        table = replace(table, shards=1)
     changed = with_index(table, replace(index, constraint_id=context.new_uuid()))
     return UniquePlan(command=ChangeTable(definition=changed), accepts_unenforced=context.accepts_unenforced_unique)
 
@@ -258,7 +266,11 @@ def _check_placement(context: Context, table: TableDefinition, index: SortedInde
     shards = max(table.shards, (table.running_resize or table).shards)
     if table.materialized is not None:
         reason = "the query of a materialized view decides its rows. Create an index that is not unique"
-    elif follows_routing(table, index) or (not table.partitioned_by and (shards == 1 or _may_shrink(context, table))):
+    elif follows_routing(table, index) or _may_have_one_shard(context, table, index, shards):
+        return True
+    elif lacks_remedy(table, index):
+        warning = f'two nodes can store 0 and -0 at the same moment despite "{index.name}", as these are two partitions'
+        context.notices.append(WarningText(warning))
         return True
     else:
         layout = "is partitioned" if table.partitioned_by else f"has {shards} shards"
@@ -269,6 +281,17 @@ def _check_placement(context: Context, table: TableDefinition, index: SortedInde
         raise UnsupportedFeature(f'UNIQUE "{index.name}" cannot be enforced: {reason}')
     context.notices.append(WarningText(f'UNIQUE "{index.name}" is not enforced: {reason}'))
     return False
+
+
+def _may_have_one_shard(context: Context, table: TableDefinition, index: SortedIndexDefinition, shards: int) -> bool:
+    """Return True if a table, or each of its partitions, has one shard or may be given one for an index."""
+    if not table.partitioned_by:
+        return shards == 1 or has_routing_columns(table, index) or _may_shrink(context, table)
+    state = context.catalog.state
+    partitions = (state.tables[uuid].definition for uuid in partitions_of(state, table.uuid).by_oid.values())
+    return is_one_shard_enough(table, index) and all(
+        partition.shards == (partition.running_resize or partition).shards == 1 for partition in partitions
+    )
 
 
 def _may_shrink(context: Context, table: TableDefinition) -> bool:

@@ -9,11 +9,12 @@ from __future__ import annotations
 import msgspec
 
 from cratepy.errors import ColumnUnknown, InvalidConflictTarget, UnsupportedFeature
+from cratepy.model.catalog.row_placement import has_one_text
 from cratepy.model.catalog.schema import TableDefinition, primary_key_name
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.subcolumns import split_path
-from cratepy.model.catalog.unique_placement import repeats_primary_key
+from cratepy.model.catalog.unique_placement import has_only_primary_key, repeats_primary_key
 from cratepy.model.plan.expressions import Cast, Expression, conjuncts
 from cratepy.model.plan.plans import PRIMARY_KEY
 from cratepy.model.plan.walk import transform
@@ -47,9 +48,12 @@ def find_arbiters(
         for node, name in zip(written.columns, names, strict=True):
             if isinstance(node, tree.Name | tree.Subscript) and table.column(split_path(name)[0]) is None:
                 raise ColumnUnknown(f"Column {name} unknown")
-        if sorted(names) == sorted(table.primary_key):
+        is_primary_key = sorted(names) == sorted(table.primary_key)
+        if is_primary_key and all(has_one_text(table, path) for path in table.primary_key):
             return (PRIMARY_KEY,)
         found = [index for index in indexes if _is_named(context, table, index, written, alias)]
+        if is_primary_key and not found:
+            return (PRIMARY_KEY,)
         if not found:
             raise InvalidConflictTarget(
                 f"Conflict target ({', '.join(names)}) did not match the primary key columns "
@@ -58,7 +62,9 @@ def find_arbiters(
     else:
         # An agent skips the rows that it has sent before. It has to learn of any other row that is not stored.
         return (PRIMARY_KEY,) if context.catalog.access.is_ingest else None
-    return tuple(PRIMARY_KEY if repeats_primary_key(table, index) else index.number for index in found)
+    # An index of a primary key with a float has the conflicts of that key, and also those between 0 and -0.
+    numbers = [index.number for index in found if not repeats_primary_key(table, index)]
+    return (PRIMARY_KEY, *numbers) if any(has_only_primary_key(table, index) for index in found) else tuple(numbers)
 
 
 def _is_named(

@@ -1,32 +1,24 @@
-"""Finds the columns of a scan whose values determine the shard of a row.
-
-Two kinds of routing columns do not count. Equal floats, decimals and padded strings can have different key strings. An
-UPDATE can change a generated column, and the row then stays in the shard of its first value.
-"""
+"""Finds the columns of a scan whose values determine the shard of a row."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Final
 
+from cratepy.model.catalog.row_placement import list_shard_columns
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
+from cratepy.model.catalog.subcolumns import KeyColumn
 from cratepy.model.cluster.series_placement import find_series_placement
 from cratepy.model.plan.relations import Scan, ScanColumn
 from cratepy.types.data_types import IDENTICAL_KINDS, TypeKind
 
-#: The kinds whose equal values have equal key strings.
+#: The kinds for which a constant, or a value of another table, has the key string of the stored values that it equals.
 _ROUTABLE_KINDS: Final = IDENTICAL_KINDS | {TypeKind.UUID}
 
 
 def find_routing_columns(scan: Scan, table: TableDefinition) -> list[ScanColumn]:
     """Return the scan's columns whose values determine a row's shard, or an empty list if it has no such columns."""
-    names = table.primary_key if table.clustered_by is None else (table.clustered_by,)
-    keys = [get_key_column(table, name) for name in names]
-    oids = {key.oid for key in keys}
-    if any(column.generated_sql is not None for column in table.columns if column.oid in oids):
-        return []
-    return find_key_columns(scan, keys)
+    return find_key_columns(scan, list_shard_columns(table))
 
 
 def find_pruning_columns(scan: Scan, table: TableDefinition) -> list[ScanColumn]:

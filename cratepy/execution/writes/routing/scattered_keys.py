@@ -1,0 +1,83 @@
+"""Checks a write against all shards that may have its unique keys, if equal keys do not meet on one shard.
+
+That concerns the tables of :func:`cratepy.model.catalog.unique_placement.list_scattered_indexes`. Each shard checks all
+rows without writing them, and the rows that none of them refuses are written afterwards. The writes of one handler node
+take turns, but two nodes can still take a key at the same moment, which is why ``sys.checks`` names such a table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import field, replace
+
+import msgspec
+import numpy as np
+
+from cratepy.errors import CrateError
+from cratepy.execution.writes.routing.shard_batches import RowWrites
+from cratepy.model.catalog.unique_placement import follows_partitions, list_scattered_indexes
+from cratepy.model.cluster.partitions import all_shard_keys, list_partition_shard_keys
+from cratepy.model.cluster.state import ClusterState
+from cratepy.storage.operations import DEFAULT_RULE, KeyRefusal
+from cratepy.support.records import dataclass
+
+#: Has the shards check a write, and returns the rows that they refuse and those that fail.
+RunTrial = Callable[[RowWrites], Awaitable[tuple[Mapping[int, str | KeyRefusal], Mapping[int, CrateError]]]]
+
+
+@dataclass(frozen=True, slots=True)
+class WithheldRows:
+    """The rows of a write that must not be written. The fields are as in ``WriteReport``."""
+
+    refused: dict[int, str | KeyRefusal] = field(default_factory=dict)
+    errors: dict[int, CrateError] = field(default_factory=dict)
+    owner_shards: dict[str, int] = field(default_factory=dict)
+
+
+def has_scattered_keys(writes: RowWrites, state: ClusterState) -> bool:
+    """Return True if another shard than its own may have the key of one of the rows. Raises PartitionUnknown."""
+    if writes.rows is None or not list_scattered_indexes(writes.definition):
+        return False
+    return not follows_partitions(writes.definition) or any(
+        len(list_partition_shard_keys(state, writes.definition, shard)) > 1 for shard in set(map(int, writes.shards))
+    )
+
+
+async def find_withheld_rows(writes: RowWrites, state: ClusterState, run_trial: RunTrial) -> WithheldRows:
+    """Ask each shard about all rows, and return those that have to stay unwritten. Raises PartitionUnknown."""
+    table, count, rule = writes.definition, len(writes.ids), writes.rule or DEFAULT_RULE
+    own = {key for shard in set(map(int, writes.shards)) for key in list_partition_shard_keys(state, table, shard)}
+    # No row has its expected version on another shard. A list of None still lets the rows of an UPDATE swap their keys.
+    expected = None if writes.expected is None else [None] * count
+    trial = replace(writes, expected=expected, rule=msgspec.structs.replace(rule, is_trial=True))
+    withheld, ids = WithheldRows(), set(writes.ids)
+    for shard in sorted(own) if follows_partitions(table) else all_shard_keys(state, table):
+        refused, errors = await run_trial(replace(trial, shards=np.full(count, shard, np.int64)))
+        withheld.errors.update(errors if shard in own else {})
+        for row, reason in refused.items():
+            if isinstance(reason, KeyRefusal) and reason.owner in ids and not _stops_others(writes, reason):
+                # An earlier row of the write has the key, and may yet be refused itself. This one is offered again.
+                withheld.refused.setdefault(row, "conflict")
+            elif reason != "conflict" and _is_decisive(writes, reason, withheld.refused.get(row)):
+                withheld.refused[row] = reason
+                if isinstance(reason, KeyRefusal):
+                    withheld.owner_shards[reason.owner] = shard
+    failing = min((row for row, reason in withheld.refused.items() if _stops_others(writes, reason)), default=None)
+    if failing is not None:
+        violation = withheld.refused[failing]
+        withheld.refused.update(dict.fromkeys(range(failing if rule.scope == "rest" else 0, count), "conflict"))
+        withheld.refused[failing] = violation
+    for row in withheld.errors:
+        withheld.refused.pop(row, None)
+    return withheld
+
+
+def _stops_others(writes: RowWrites, reason: str | KeyRefusal) -> bool:
+    """Return True if a refusal keeps other rows of the write from being written."""
+    return writes.rule is not None and writes.rule.scope != "row" and writes.rule.is_violation(reason)
+
+
+def _is_decisive(writes: RowWrites, reason: str | KeyRefusal, known: str | KeyRefusal | None) -> bool:
+    """Return True if a refusal replaces that of another shard. One that ON CONFLICT handles goes before an error."""
+    rule = writes.rule or DEFAULT_RULE
+    return known is None or known == "conflict" or (rule.is_violation(known) and not rule.is_violation(reason))
