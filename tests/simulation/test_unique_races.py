@@ -8,12 +8,21 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy.errors import CrateError, DuplicateKey
+from cratepy.errors import CrateError, DuplicateKey, JobKilled
+from cratepy.execution.plan_executor import wait_for_earlier_writes
 from cratepy.execution.writes.updater import Updater
 from tests.simulation.nodes.node import ConnectionLost, Process
-from tests.simulation.nodes.scenarios import find_table, isolate, run_scenario, wait_all_started, wait_members
-from tests.simulation.nodes.scripts import fetch
+from tests.simulation.nodes.scenarios import (
+    find_table,
+    isolate,
+    run_scenario,
+    wait_all_started,
+    wait_members,
+    wait_until,
+)
+from tests.simulation.nodes.scripts import fetch, run_script
 from tests.simulation.nodes.world import World
+from tests.simulation.test_unique_constraints import run
 
 UPSERT = "INSERT INTO t VALUES ({}, 'a', 1) ON CONFLICT (name) DO UPDATE SET n = t.n + 1 RETURNING n"
 
@@ -109,3 +118,32 @@ def test_no_answer_rests_on_a_value_that_only_the_lost_primary_had() -> None:
         assert await other.sql("INSERT INTO t VALUES (9, 'a', 9)") == 1
 
     run_scenario(script)
+
+
+@pytest.mark.parametrize("setting", ["unenforced = error", "unenforced = notice"])
+@pytest.mark.parametrize(
+    ("addition", "removal"),
+    [
+        ("ALTER TABLE t ADD CONSTRAINT c UNIQUE (v)", "ALTER TABLE t DROP CONSTRAINT c"),
+        ("CREATE UNIQUE INDEX c ON t (v)", "DROP INDEX c"),
+        ("ALTER TABLE t ADD CONSTRAINT c CHECK (v > 0)", "ALTER TABLE t DROP CONSTRAINT c"),
+        ("ALTER TABLE t ALTER COLUMN v SET NOT NULL", "ALTER TABLE t ALTER COLUMN v DROP NOT NULL"),
+    ],
+)
+def test_a_constraint_that_is_dropped_while_it_is_added_stays_away(addition: str, removal: str, setting: str) -> None:
+    async def script(node: Process) -> None:
+        async def drop_once(*arguments) -> None:
+            if removals:
+                await node.sql(removals.pop())
+            await wait_for_earlier_writes(*arguments)
+
+        removals = [removal]
+        await node.sql("CREATE TABLE t (id int PRIMARY KEY, v int)")
+        await node.sql("INSERT INTO t VALUES (1, 1), (2, 2)")
+        with mock.patch("cratepy.execution.plan_executor.wait_for_earlier_writes", drop_once), pytest.raises(JobKilled):
+            await run(node, f"SET {setting}", addition)
+        await wait_until(lambda: find_table(node, "t").definition.running_resize is None)
+        table = find_table(node, "t").definition
+        assert (table.shards, table.sorted_indexes, table.checks, table.columns[1].is_nullable) == (4, (), (), True)
+
+    run_script(script)

@@ -24,7 +24,10 @@ from cratepy.model.cluster.state import ClusterState
 def begin_shrinking(
     before: ClusterState, after: ClusterState, table_uuid: str, avoided: Collection[str]
 ) -> ClusterState:
-    """Start the resize to one shard that a new verification of a table asks for, if it has one."""
+    """Start the resize to one shard that a new verification of a table asks for, if it has one.
+
+    If the change drops an index that was still being verified, give the table its former number of shards instead.
+    """
     uuid = after.current_uuid(table_uuid)
     table = after.tables[uuid].definition
     for verification in table.unverified:
@@ -32,6 +35,9 @@ def begin_shrinking(
             # With a record of growth, the resize would count as an automatic one, which gives way to statements.
             after = with_definitions(after, (replace(table, growth=None),))
             return begin_resize(after, _plan_resize(table, verification, shards=1), avoided)
+    for verification in before.tables[uuid].definition.unverified:
+        if verification not in table.unverified:
+            after = _grow_back(after, table, verification, avoided)
     return after
 
 
@@ -68,8 +74,16 @@ def end_verification(state: ClusterState, command: EndVerification, avoided: Col
         table = replace(table.without_constraint(ended.constraint), rewrite=rewrite)
     state = with_definitions(state, (table,))
     if command.is_verified:
-        check_enforceable(table)
-    elif ended.former_shards:
+        check_enforceable(table, before=table.without_constraint(ended.constraint))
+        return state
+    return _grow_back(state, table, ended, avoided)
+
+
+def _grow_back(
+    state: ClusterState, table: TableDefinition, ended: Verification, avoided: Collection[str]
+) -> ClusterState:
+    """Give a table the shards that it had before it shrank for an index which has been removed."""
+    if ended.former_shards:
         # The index has to go even if the table cannot grow, for example because another index needs one shard by now.
         with contextlib.suppress(CrateError):
             return begin_resize(state, _plan_resize(table, ended, shards=ended.former_shards), avoided)

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.cluster.service import lowest_protocol_level, until_state
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, JobKilled, RelationUnknown, VersionConflict
 from cratepy.model.catalog.schema import Verification
 from cratepy.model.cluster.commands import EndVerification
 from cratepy.model.cluster.table_changes import TableFindings
@@ -40,6 +40,7 @@ class Verifications:
         self._cluster = cluster
         self._clock = clock
         self._running: set[str] = set()
+        self._published: set[str] = set()
         self._unverified = TableFindings(lambda table: table.definition.unverified)
 
     @property
@@ -53,7 +54,8 @@ class Verifications:
     ) -> AsyncIterator[Verification]:
         """Yield a verification, which the block adds to the table with the constraint before it checks the rows.
 
-        The constraint stays only if the block succeeds. Raises VersionConflict if it was removed in the meantime.
+        The constraint stays only if the block succeeds. If it is removed after :meth:`note_published`, this raises
+        JobKilled and not VersionConflict, because a statement that began again would undo another's DROP.
         """
         verification = Verification(id=self._clock.new_id(), node_id=self._cluster.node_id, constraint=constraint)
         if former_shards:
@@ -64,12 +66,35 @@ class Verifications:
             await self._cluster.submit(
                 EndVerification(table_oid=table_oid, verification=verification, is_verified=True)
             )
-        except BaseException:
+        except BaseException as error:
+            is_explained = isinstance(error, CrateError) and verification.id in self._published
+            removal = self._find_removal(table_oid, verification, error) if is_explained else None
             with trio.move_on_after(limits.ALTER_UNDO_S, shield=True):
                 await self._abandon(table_oid, verification)
+            if removal is not None:
+                raise removal from error
             raise
         finally:
             self._running.remove(verification.id)
+            self._published.discard(verification.id)
+
+    def note_published(self, verification: Verification) -> None:
+        """Record that other statements have been able to see the constraint of a running verification."""
+        self._published.add(verification.id)
+
+    def _find_removal(self, table_oid: int, verification: Verification, error: BaseException) -> CrateError | None:
+        """Return the error for a verification whose constraint is gone, or None if it has failed for another reason."""
+        definitions = (entry.definition for entry in self._cluster.state.tables.values())
+        table = next((table for table in definitions if table.oid == table_oid and table.is_relation), None)
+        if table is None:
+            return RelationUnknown("The table was dropped while its rows were checked against the new constraint")
+        # The master may have seen the removal before this node has.
+        if verification in table.unverified and not isinstance(error, VersionConflict):
+            return None
+        return JobKilled(
+            f"The new constraint of '{table.name}' was dropped while its rows were checked, by another statement or "
+            "because this node lost contact with the master"
+        )
 
     async def run(self) -> None:
         """Remove the constraints whose verifications no statement runs, until cancelled."""

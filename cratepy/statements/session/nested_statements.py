@@ -164,7 +164,7 @@ async def _add_and_check(session: Session, compiled: CompiledStatement) -> Resul
     plan, verifications = current.plan, session.services.execution.verifications
     if not isinstance(plan, ConstraintPlan):
         return await session.execute(current)
-    table = plan.command.definition
+    table, verification = plan.command.definition, None
     async with contextlib.AsyncExitStack() as stack:
         if not verifications.is_supported:
             await stack.enter_async_context(_undo_on_failure(session, plan))
@@ -173,6 +173,8 @@ async def _add_and_check(session: Session, compiled: CompiledStatement) -> Resul
             table = replace(table, unverified=(*table.unverified, verification))
         step = CommandPlan(command=ChangeTable(definition=table), awaits_writes_to=table.uuid)
         result = await session.execute(replace(compiled, plan=step, may_recompile=False))
+        if verification is not None:
+            verifications.note_published(verification)
         await _check_rows(session, plan)
     return result
 

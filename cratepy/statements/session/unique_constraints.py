@@ -145,13 +145,16 @@ async def _add_and_verify(
     # Another statement that has shrunk the table may still fail, and leave it to this one to undo that.
     shards = max([(table.running_resize or table).shards, *(other.former_shards for other in table.unverified)])
     shrinks = max(shards, table.shards) > 1 and not follows_routing(table, index)
-    verify = session.services.execution.verifications.verify
+    verifications = session.services.execution.verifications
     try:
-        async with verify(table.oid, index.constraint_id, former_shards=shards if shrinks else 0) as verification:
+        async with verifications.verify(
+            table.oid, index.constraint_id, former_shards=shards if shrinks else 0
+        ) as verification:
             table = replace(table, unverified=(*table.unverified, verification))
             if shrinks and table.has_named_shards is None:
                 table = replace(table, has_named_shards=False)  # These resizes must not pass for those of a user.
             result = await _change_table(session, compiled, _set_ready(table, index, is_ready=False))
+            verifications.note_published(verification)
             await _enforce_and_search(session, compiled, table, index)
     except DuplicateKey:
         with trio.move_on_after(REGROW_WAIT_S):
