@@ -17,7 +17,7 @@ WARNED = [
     ("CREATE TEMP TABLE clock (t time({})); DROP TABLE clock", "6", "0", "six digits"),
     ("SELECT '{}'::float8 * 10", "Infinity", "1e308", "out of range"),
     ("SELECT '12:00{}'::timetz", "+01", "", "UTC"),
-    ("ALTER TABLE kept ALTER moment SET DEFAULT '2026-01-01 00:00{}'", "+01", "", "UTC"),
+    ("ALTER TABLE kept ALTER moment SET DEFAULT {}", "'2026-01-01 00:00'", "make_date(2026, 1, 1)", "UTC"),
     ("SELECT {} FROM kept a JOIN kept b USING (fine), kept c JOIN kept d USING (fine)", "a.fine", "fine", "ambiguous"),
     ("SELECT pg_has_role('crate', '{}')", "usage", "select", "MEMBER"),
 ]

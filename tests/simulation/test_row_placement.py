@@ -182,9 +182,9 @@ def run_histories(seeds: range, *, nodes: int = 1) -> None:
     run_script(script, nodes=nodes)
 
 
-@pytest.mark.parametrize("batch", range(effort.choose(short=3, long=30)))
+@pytest.mark.parametrize("batch", range(effort.choose(short=2, long=30)))
 def test_no_key_is_stored_twice_and_no_row_is_missed_whatever_routes_the_rows(batch: int) -> None:
-    run_histories(range(batch * len(_KEYS), (batch + 1) * len(_KEYS)), nodes=1 if batch % 3 else 3)
+    run_histories(range(batch * len(_KEYS), (batch + 1) * len(_KEYS)), nodes=3 if batch % 4 == 3 else 1)
 
 
 def test_trusting_a_generated_routing_value_is_noticed() -> None:

@@ -26,7 +26,7 @@ from cratepy.model.catalog.stored_compatibility import (
     is_postgres_sql,
     read_revision,
 )
-from cratepy.model.plan.expressions import Expression, Parameter
+from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
 from cratepy.model.settings.session_settings import APPLICATION_SETTINGS, DUMP_MODE, RESTORE, UNENFORCED
@@ -210,6 +210,8 @@ class Context:
         #: The names of the MATCH predicates that ``search`` has made. ``highlight`` marks those terms instead.
         self.search_lookups: set[str] = set()
         self.notices: list[str] = []
+        #: Set to learn which constants are cast to moments: the value as written, what is cast for it, and the type.
+        self.moment_casts: list[tuple[object, Literal, DataType]] | None = None
         #: The WITH queries that precede an INSERT, UPDATE or DELETE, by name.
         self.with_names: dict[str, WithBinding] = {}
         #: The WITH queries that are evaluated once for all of their readers; a query's number is its index.

@@ -270,7 +270,7 @@ def test_every_way_to_write_reads_local_times_in_the_zone(db, cluster, tmp_path)
     assert value(db, f"SELECT extract(epoch FROM z) FROM {files}, timezone => 'UTC')") == NOON_IN_BERLIN + 7200
 
 
-def test_a_table_definition_ignores_the_zone_and_a_view_follows_it(db):
+def test_a_table_fixes_its_literals_and_computes_in_utc_and_a_view_follows_the_zone(db):
     db.execute("SET TIME ZONE 'Asia/Tokyo'")
     db.execute(
         "CREATE TABLE p (z timestamptz CHECK (z >= '2026-01-01'), day AS date_trunc('day', z), d date AS z, "
@@ -278,8 +278,8 @@ def test_a_table_definition_ignores_the_zone_and_a_view_follows_it(db):
     )
     db.execute("INSERT INTO p (z) VALUES ('2026-01-02 05:00'), ('2026-01-02 12:00'), ('2026-01-09 12:00')")
     with pytest.raises(psycopg.errors.CheckViolation):
-        db.execute("INSERT INTO p (z) VALUES ('2026-01-01 05:00')")
-    first = ["2026-01-01 09:00:00+09", "2026-01-01", "2026-01-01 09:00:00+09"]
+        db.execute("INSERT INTO p (z) VALUES ('2025-12-31 23:00')")
+    first = ["2026-01-01 09:00:00+09", "2026-01-01", "2026-01-01 00:00:00+09"]
     assert ask(db, "SELECT day, d, since FROM p ORDER BY z LIMIT 1") == [first]
     for condition in ("z::date = '2026-01-02'", "date_trunc('day', z) = '2026-01-02'", "z < '2026-01-03'"):
         assert value(db, f"SELECT count(*) FROM p WHERE {condition}") == 2

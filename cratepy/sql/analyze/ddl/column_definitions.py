@@ -18,7 +18,8 @@ from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.inexact_values import warn_of_collations, warn_of_precision
 from cratepy.sql.analyze.expression.storable import check_storable
-from cratepy.sql.analyze.expression.stored_expressions import as_written, to_stored_sql
+from cratepy.sql.analyze.expression.stored_expressions import as_written, parse_stored_sql, to_stored_sql
+from cratepy.sql.analyze.expression.stored_times import fix_expression_times
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import statement_tree, tree
@@ -117,8 +118,9 @@ def analyze_default_sql(context: Context, name: str, default: tuple[tree.Node, s
         ) from error
     with as_written(context, text):
         cast_to(context, expression, kind)
-        _choose_zone(a, name, node, kind)
-    return to_stored_sql(context, text)
+        fixed = fix_expression_times(context, text, None, kind)
+        _choose_zone(a, name, node if fixed == text else parse_stored_sql(fixed), kind)
+    return to_stored_sql(context, fixed)
 
 
 def _choose_zone(a: ExpressionAnalyzer, name: str, default: tree.Node, kind: DataType) -> None:

@@ -7,6 +7,7 @@ state may be newer.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final, assert_never
 
 from msgspec.structs import replace
@@ -62,6 +63,7 @@ from cratepy.sql.analyze.ddl.view_options import alter_view_options, with_view_o
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.analyze.expression.stored_expressions import as_written, to_stored_query, unquote_widths
+from cratepy.sql.analyze.expression.stored_times import fix_query_times
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyzed_statements import AnalyzedStatement, wrap_plan
 from cratepy.sql.parse import statement_tree
@@ -211,7 +213,8 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
         is_temporary(tables[uuid].definition.name.schema) for uuid in context.tables
     ):
         raise UnsupportedFeature("A view of a temporary table has to be temporary")
-    view = replace(view, sql=unquote_widths(context, view.sql))
+    analyze = partial(analyze_query, parent=None, with_names={})
+    view = replace(view, sql=fix_query_times(context, unquote_widths(context, view.sql), analyze))
     if context.needed_revision:
         view = replace(view, sql=mark_revised_query(view.sql, context.needed_revision))
     if context.uses_unknown_keys:

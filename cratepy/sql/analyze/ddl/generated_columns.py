@@ -20,10 +20,12 @@ from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.expression.stored_expressions import (
     as_written,
     cast_to_column,
+    parse_stored_sql,
     referenced_paths,
     table_scope,
     to_stored_sql,
 )
+from cratepy.sql.analyze.expression.stored_times import fix_expression_times
 from cratepy.sql.analyze.expression.timestamp_precision import follows_postgres
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import Field, TypeKind, innermost, object_of
@@ -67,6 +69,8 @@ def _with_expression(
     scope, _ = table_scope(context, definition)
     column = definition.column(path)
     kind = find_type(definition, path)
+    if (fixed := fix_expression_times(context, text, definition, kind)) != text:
+        node, text = parse_stored_sql(fixed), fixed
     a = ExpressionAnalyzer(context, scope, clause="a generated column")
     are_exact = context.target.has_low_precisions
     with context.in_utc(), as_written(context, text), context.with_exact_times(are_exact=are_exact):

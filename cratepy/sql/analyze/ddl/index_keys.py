@@ -34,6 +34,7 @@ from cratepy.sql.analyze.expression.stored_expressions import (
     table_scope,
     to_stored_sql,
 )
+from cratepy.sql.analyze.expression.stored_times import fix_expression_times
 from cratepy.sql.parse.tokens import tokenize_statements
 from cratepy.types.data_types import UNDEFINED, TypeKind, innermost
 
@@ -60,7 +61,9 @@ def make_key(context: Context, table: TableDefinition, text: str) -> IndexKey:
         if cursor.advance() == table.name.name and cursor.take("."):
             pieces.append(text[copied_to:start])
             copied_to = cursor.start
-    return IndexKey(sql=to_stored_sql(context, "".join(pieces) + text[copied_to:], is_generated=True))
+    text = "".join(pieces) + text[copied_to:]
+    text = fix_expression_times(context, text, table, UNDEFINED, subject=f"The expression {text} of the index")
+    return IndexKey(sql=to_stored_sql(context, text, is_generated=True))
 
 
 def analyze_index(context: Context, table: TableDefinition, index: SortedIndexDefinition) -> SortedIndexDefinition:

@@ -78,6 +78,7 @@ from cratepy.sql.analyze.expression.partition_clause import check_partition_colu
 from cratepy.sql.analyze.expression.scales import find_column_scales
 from cratepy.sql.analyze.expression.storable import EARLIER_NUMERIC, to_column_type
 from cratepy.sql.analyze.expression.stored_expressions import as_written, referenced_paths, table_scope, to_stored_sql
+from cratepy.sql.analyze.expression.stored_times import fix_expression_times
 from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.analyzed_statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
@@ -257,7 +258,8 @@ def analyze_check_constraints(
         if any(map(_tests_array_of_keys, subexpressions(expression))):
             warning = f"CHECK ({text}) tests the array, and not each element. Declare the key NOT NULL for that"
             context.notices.append(WarningText(warning))
-        sql = to_stored_sql(context, text)
+        scope = with_one_element(definition, array_path)
+        sql = to_stored_sql(context, fix_expression_times(context, text, scope, BOOLEAN, subject=f"CHECK ({text})"))
         found.append(CheckConstraint(name or _generate_check_name(definition.name, column, sql), sql, array_path))
     names = [check.name for check in found]
     for name in names:

@@ -22,9 +22,11 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.stored_expressions import parse_stored_sql, table_scope
+from cratepy.sql.analyze.expression.stored_times import fold_constants
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.statement_tree import OnConflict
 from cratepy.types.data_types import TEXT, TypeKind
+from cratepy.types.time_zones import TimeZone
 
 
 def find_arbiters(
@@ -51,7 +53,11 @@ def find_arbiters(
         is_primary_key = sorted(names) == sorted(table.primary_key)
         if is_primary_key and all(has_one_text(table, path) for path in table.primary_key):
             return (PRIMARY_KEY,)
-        found = [index for index in indexes if _is_named(context, table, index, written, alias)]
+        # A time without an offset is in the session's zone in the target, and may be in UTC in the index.
+        zones = dict.fromkeys((None, context.zone))
+        found = [
+            index for index in indexes if any(_is_named(context, table, index, written, alias, zone) for zone in zones)
+        ]
         if is_primary_key and not found:
             return (PRIMARY_KEY,)
         if not found:
@@ -68,18 +74,23 @@ def find_arbiters(
 
 
 def _is_named(
-    context: Context, table: TableDefinition, index: SortedIndexDefinition, written: OnConflict, alias: str | None
+    context: Context,
+    table: TableDefinition,
+    index: SortedIndexDefinition,
+    written: OnConflict,
+    alias: str | None,
+    zone: TimeZone | None,
 ) -> bool:
-    """Return True if a target names an index. Both are read with the compatibility that the index was made with."""
+    """Return True if a target names an index. Both are read in one zone, and with the index's compatibility."""
 
     def analyze(node: tree.Node) -> Expression:
         analyzer = ExpressionAnalyzer(context, table_scope(context, table, alias)[0], clause="ON CONFLICT")
         expression = analyzer.analyze(node)
         if analyzer.applies:
             raise UnsupportedFeature("A conflict target cannot have a subquery")
-        return expression
+        return fold_constants(context, expression)
 
-    with context.in_utc(), context.with_compatibility(is_postgres=is_postgres_sql(index.keys[0].sql)):
+    with context.in_zone(zone), context.with_compatibility(is_postgres=is_postgres_sql(index.keys[0].sql)):
         keys = {_identify(analyze(parse_stored_sql(key.sql))) for key in index.keys}
         if keys != {_identify(analyze(node)) for node in written.columns}:
             return False

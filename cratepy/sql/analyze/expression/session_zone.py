@@ -43,7 +43,7 @@ from cratepy.types.shapes import has_heights
 from cratepy.types.temporal import MILLIS, RELATIVE_TIMES
 from cratepy.types.time_zones import UTC, TimeZone, unambiguous_name
 from cratepy.types.written_times import split_written_time
-from cratepy.types.zoned_casts import depends_on_zone
+from cratepy.types.zoned_casts import depends_on_zone, holds_moments
 
 
 def zone_argument(context: Context, *, is_folded: bool = False) -> Literal:
@@ -72,6 +72,14 @@ def build_cast(
 
 def prepare_cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
     """Return the expression that is cast in place of the operand, which in most cases is the operand itself."""
+    prepared = _adapt_operand(context, operand, target)
+    casts = context.moment_casts
+    if casts is not None and isinstance(operand, Literal) and isinstance(prepared, Literal) and holds_moments(target):
+        casts.append((operand.value, prepared, target))
+    return prepared
+
+
+def _adapt_operand(context: Context, operand: Expression, target: DataType) -> Expression:
     if isinstance(operand, Literal) and operand.type == TEXT and operand.value is not None:
         warn_of_texts(context, [operand.value], target)
         if (relative := _read_relative_time(context, operand.value, target)) is not None:

@@ -20,6 +20,7 @@ from cratepy.model.plan.plans import ShowPlan
 from cratepy.model.plan.relations import OutputColumn, Values
 from cratepy.model.settings.session_settings import CATALOG_TYPES, POSTGRES
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.stored_times import show_table_times
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedQuery, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
@@ -115,7 +116,7 @@ def _show_create_table(context: Context, node: statement_tree.ShowStatement) -> 
             f'The relation "{found.name}" doesn\'t support or allow SHOW CREATE operations'
         )
     column = OutputColumn(context.next_id(), f"SHOW CREATE TABLE {found.name}", TEXT)
-    shown = show_table(found, is_postgres=context.is_postgres)
+    shown = show_table(show_table_times(context, found), is_postgres=context.is_postgres)
     shown = change_foreign_keys(
         shown, lambda key: key if context.catalog.find((key.target.schema, key.target.name)) else None
     )
