@@ -267,6 +267,23 @@ def test_both_zeros_conflict_in_a_primary_key_that_is_also_unique_even_across_pa
     run_script(script)
 
 
+def test_a_constraint_with_a_float_key_is_checked_on_all_shards_where_the_table_cannot_get_one() -> None:
+    async def script(node: Process) -> None:
+        for columns, change in (
+            ("x real, n int, PRIMARY KEY (x, n)) PARTITIONED BY (n)", "ADD UNIQUE (x, n)"),
+            ("x int, n int, PRIMARY KEY (x), UNIQUE (x, n))", "ALTER COLUMN x TYPE double precision"),
+        ):
+            await node.sql(f"CREATE TABLE t ({columns}")
+            await node.sql("INSERT INTO t VALUES (0, 1)")
+            await node.sql(f"ALTER TABLE t {change}")
+            with pytest.raises(DuplicateKey):
+                await node.sql("INSERT INTO t VALUES ('-0.0', 1)")
+            assert await fetch(node, _FAILED_CHECKS) == [(140,)]
+            await node.sql("DROP TABLE t")
+
+    run_script(script)
+
+
 def test_a_key_of_an_object_does_not_leave_its_partition_and_is_found_on_its_first_shard() -> None:
     async def script(node: Process) -> None:
         defaulted = "(e text, o object AS (x int, k text DEFAULT 'z'))"

@@ -93,12 +93,13 @@ def check_may_have_shards(table: TableDefinition) -> None:
 def check_enforceable(table: TableDefinition, *, before: TableDefinition | None = None) -> None:
     """Raise UnsupportedFeature if a table's new definition would put equal keys of a unique index on two shards.
 
-    An index whose keys were already scattered in the definition ``before`` does not prevent a change.
+    An index does not prevent a change if its keys were already scattered in the definition ``before``, or if it has the
+    primary key. Writes check such an index on all shards if need be.
     """
     resized = table if table.running_resize is None else replace(table, shards=table.running_resize.shards)
     scattered = () if before is None else [index.number for index in list_scattered_indexes(before)]
     for index in filter(table.is_verified, table.unique_indexes):
-        if (index.number in scattered and has_routing_columns(table, index)) or lacks_remedy(table, index):
+        if (index.number in scattered and has_routing_columns(table, index)) or has_primary_key(table, index):
             continue
         if not (can_enforce(table, index) and can_enforce(resized, index)):
             raise UnsupportedFeature(

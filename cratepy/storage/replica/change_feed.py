@@ -226,7 +226,7 @@ def _select_range(
 
     When a shard is split, each new shard asks for all its rows, so this work is repeated for each of them.
     """
-    part, wanted, own = routing_column(definition), selection.wanted, selection.of_shard
+    part, wanted, shard_range = routing_column(definition), selection.wanted, selection.of_shard
     if part is None:
         return rows.select(find_rows_in_range(definition, rows.read((ID,)), wanted))
     source = f"c{part.oid}"
@@ -235,11 +235,14 @@ def _select_range(
         keys = conform_to_schema(rows.read((source, VERSION)), pa.schema([schema.field(source)])).column(0)
         return rows.select(_find_in_range(key_array(keys, part.type), wanted))
     batch = conform_to_schema(rows.read((source, ID)), pa.schema([schema.field(source), schema.field(ID)]))
-    if own.modulus != wanted.modulus:
+    if shard_range.modulus != wanted.modulus:
         return rows.select(find_rows_in_range(definition, batch, wanted))
     # Only the readers whose ranges overlap this shard's ask it. A row whose routing value an UPDATE has changed may be
     # in none of them, so its hash is folded into the shard's range. That leaves all other hashes as they are.
-    hashes = routing_hashes(routing_texts(definition, batch.column(ID), batch)) % (own.end - own.first) + own.first
+    hashes = (
+        routing_hashes(routing_texts(definition, batch.column(ID), batch)) % (shard_range.end - shard_range.first)
+        + shard_range.first
+    )
     return rows.select((wanted.first <= hashes) & (hashes < wanted.end))
 
 

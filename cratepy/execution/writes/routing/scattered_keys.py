@@ -46,14 +46,16 @@ def has_scattered_keys(writes: RowWrites, state: ClusterState) -> bool:
 async def find_withheld_rows(writes: RowWrites, state: ClusterState, run_trial: RunTrial) -> WithheldRows:
     """Ask each shard about all rows, and return those that have to stay unwritten. Raises PartitionUnknown."""
     table, count, rule = writes.definition, len(writes.ids), writes.rule or DEFAULT_RULE
-    own = {key for shard in set(map(int, writes.shards)) for key in list_partition_shard_keys(state, table, shard)}
+    row_shards = {
+        key for shard in set(map(int, writes.shards)) for key in list_partition_shard_keys(state, table, shard)
+    }
     # No row has its expected version on another shard. A list of None still lets the rows of an UPDATE swap their keys.
     expected = None if writes.expected is None else [None] * count
     trial = replace(writes, expected=expected, rule=msgspec.structs.replace(rule, is_trial=True))
     withheld, ids = WithheldRows(), set(writes.ids)
-    for shard in sorted(own) if follows_partitions(table) else all_shard_keys(state, table):
+    for shard in sorted(row_shards) if follows_partitions(table) else all_shard_keys(state, table):
         refused, errors = await run_trial(replace(trial, shards=np.full(count, shard, np.int64)))
-        withheld.errors.update(errors if shard in own else {})
+        withheld.errors.update(errors if shard in row_shards else {})
         for row, reason in refused.items():
             if isinstance(reason, KeyRefusal) and reason.owner in ids and not _stops_others(writes, reason):
                 # An earlier row of the write has the key, and may yet be refused itself. This one is offered again.

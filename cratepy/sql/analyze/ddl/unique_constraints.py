@@ -34,10 +34,10 @@ from cratepy.model.catalog.unique_placement import (
     describe_remedies,
     describe_single_shard,
     follows_routing,
+    has_primary_key,
     has_routing_columns,
     is_implied_by_key,
     is_one_shard_enough,
-    lacks_remedy,
 )
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.index_names import list_taken_names
@@ -206,8 +206,10 @@ def _plan_index(
     index = _define(context, table, node)
     if not _check_placement(context, table, index):
         return _plan_change(table, replace(index, is_enforced=False))
-    if is_implied_by_key(table, index) or lacks_remedy(table, index):
+    if is_implied_by_key(table, index):
         return _plan_change(table, index)
+    if not follows_routing(table, index) and not _may_have_one_shard(context, table, index):
+        return _plan_change(table, index)  # It has the primary key, so older rows can differ only in a zero's sign.
     if table.partitioned_by and not can_enforce(table, index):
         context.notices.append(describe_single_shard(table, index))
         table = replace(table, shards=1)
@@ -266,10 +268,10 @@ def _check_placement(context: Context, table: TableDefinition, index: SortedInde
     shards = max(table.shards, (table.running_resize or table).shards)
     if table.materialized is not None:
         reason = "the query of a materialized view decides its rows. Create an index that is not unique"
-    elif follows_routing(table, index) or _may_have_one_shard(context, table, index, shards):
+    elif follows_routing(table, index) or _may_have_one_shard(context, table, index):
         return True
-    elif lacks_remedy(table, index):
-        warning = f'two nodes can store 0 and -0 at the same moment despite "{index.name}", as these are two partitions'
+    elif has_primary_key(table, index):
+        warning = f'"{index.name}" is checked on several shards, so two nodes can store 0 and -0 at the same moment'
         context.notices.append(WarningText(warning))
         return True
     else:
@@ -283,9 +285,10 @@ def _check_placement(context: Context, table: TableDefinition, index: SortedInde
     return False
 
 
-def _may_have_one_shard(context: Context, table: TableDefinition, index: SortedIndexDefinition, shards: int) -> bool:
+def _may_have_one_shard(context: Context, table: TableDefinition, index: SortedIndexDefinition) -> bool:
     """Return True if a table, or each of its partitions, has one shard or may be given one for an index."""
     if not table.partitioned_by:
+        shards = max(table.shards, (table.running_resize or table).shards)
         return shards == 1 or has_routing_columns(table, index) or _may_shrink(context, table)
     state = context.catalog.state
     partitions = (state.tables[uuid].definition for uuid in partitions_of(state, table.uuid).by_oid.values())
