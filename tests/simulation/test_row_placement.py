@@ -193,7 +193,7 @@ def test_trusting_a_generated_routing_value_is_noticed() -> None:
         pytest.raises((Violation, ExceptionGroup)) as raised,
     ):
         run_histories(range(len(_KEYS)))
-    assert "Violation" in repr(raised.value)
+    assert "a key is stored twice" in repr(raised.value)
 
 
 @pytest.mark.parametrize("shards", [8, 6])
