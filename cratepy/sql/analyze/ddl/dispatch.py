@@ -25,7 +25,7 @@ from cratepy.errors import (
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS, RelationName, check_relation_name
 from cratepy.model.catalog.rollup_history import HISTORY_SUFFIX
 from cratepy.model.catalog.schema import ViewDefinition
-from cratepy.model.catalog.stored_compatibility import mark_revised_query, mark_unknown_keys
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql, mark_revised_query, mark_unknown_keys
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
 from cratepy.model.cluster.commands import (
     ChangeTable,
@@ -64,9 +64,11 @@ from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.analyze.expression.stored_expressions import as_written, to_stored_query, unquote_widths
 from cratepy.sql.analyze.expression.stored_times import fix_query_times
+from cratepy.sql.analyze.query.call_names import name_calls
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyzed_statements import AnalyzedStatement, wrap_plan
-from cratepy.sql.parse import statement_tree
+from cratepy.sql.parse import statement_tree, tree
+from cratepy.sql.parse.parser import parse
 
 #: Comments are part of the cluster state.
 COMMENT_CHARS_MAX: Final = 8192
@@ -203,9 +205,12 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
     with as_written(context, node.text, Stored.VIEW), context.with_keys_of_view(node.text):
         result = analyze_query(context, node.query, parent=None, with_names={})
     names = [column.name for column in result.columns]
-    for column in names:
-        if names.count(column) > 1:
-            raise SQLParseError(f'Query in CREATE VIEW must not have duplicate column names: "{column}"')
+    if repeated := [column for column in names if names.count(column) > 1]:
+        if is_postgres_sql(view.sql) or (text := name_calls(node.text)) == node.text:
+            raise SQLParseError(f'Query in CREATE VIEW must not have duplicate column names: "{repeated[0]}"')
+        (named,) = parse(text)
+        assert isinstance(named.tree, tree.Query)
+        return _create_view(context, replace(node, query=named.tree, text=text))  # Each round leaves fewer unnamed.
     if context.parameter_types:
         raise SQLParseError("Cannot use parameters in CREATE VIEW")
     tables = context.catalog.state.tables
