@@ -32,7 +32,8 @@ from cratepy.model.cluster.table_changes import compare_tables
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.support.records import dataclass
 from cratepy.types.casts import to_json_value
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import UNDEFINED, DataType, TypeKind
+from cratepy.types.object_numbers import make_type_remover
 
 replace = msgspec.structs.replace
 
@@ -390,6 +391,10 @@ def typed_values(table: TableDefinition, partition: TableDefinition) -> Iterator
 
 
 def decode_values(table: TableDefinition, texts: Sequence[str | None]) -> Iterator[tuple[str, Any]]:
-    """Yield the name of each partition column with its value as in an object, given the values as strings."""
+    """Yield the name of each partition column with its value as in an object, given the values as strings.
+
+    The object has no typed keys, so a ``real`` becomes the double with its digits, such as 19.99.
+    """
     for column, text in zip(partition_columns(table), texts, strict=True):
-        yield column.name, to_json_value(parse_key_string(text, column.type), column.type)
+        value = to_json_value(parse_key_string(text, column.type), column.type)
+        yield column.name, make_type_remover(column.type, UNDEFINED)(value)
