@@ -406,3 +406,18 @@ def test_column_keeps_the_key_that_it_was_made_for(cluster, connect, tmp_path):
     session.execute("REFRESH TABLE t")
     assert session.execute("SELECT * FROM t ORDER BY 1").fetchall() == [("dotted", "plain"), ("later", None)]
     session.execute("DROP SCHEMA keyed CASCADE")
+
+
+def test_an_array_without_a_type_still_waits_for_one_after_a_restore(cluster, connect):
+    session, dsn = connect(dbname="waiting"), cluster.nodes[0].dsn
+    session.execute("CREATE TABLE t (id int, sizes ARRAY(UNDEFINED), tags ARRAY(UNDEFINED), grid UNDEFINED[][])")
+    session.execute("INSERT INTO t VALUES (1, %s, [NULL], [[]])", [[]])  # The driver sends the text {}.
+    dumped = run("pg_dump", "-n", "waiting", dsn).stdout
+    session.execute("DROP SCHEMA waiting CASCADE")
+    restore(dsn, dumped)
+    session.execute("REFRESH TABLE t")
+    for is_binary in (False, True):
+        assert session.execute("SELECT * FROM t", binary=is_binary).fetchall() == [(1, [], [None], [[]])]
+    session.execute("INSERT INTO t VALUES (2, %s, %s, [[true]])", [[10, 9], ["a,b"]])
+    assert session.execute("SELECT * FROM t WHERE id = 2").fetchall() == [(2, [10, 9], ["a,b"], [[True]])]
+    session.execute("DROP SCHEMA waiting CASCADE")

@@ -71,7 +71,7 @@ def format_dumped_column(table: TableDefinition, column: ColumnDefinition) -> st
     if clauses or _is_own_type(column.type):
         kind = spell_out_type(column.declared_type)
         native = table_text.type_text(kind, 1, column.name, *table_text.subcolumn_clauses(table))
-        text += format_hint("column", (text if is_undetermined(column.type) else native) + clauses)
+        text += format_hint("column", native + clauses)
     if inferred := ((),) * column.is_inferred + column.inferred_keys:
         text += format_hint("guessed", msgspec.json.encode(inferred).decode())
     text += format_source_hint(column.source_key)
@@ -109,7 +109,8 @@ def _format_table_hint(table: TableDefinition) -> str:
 def _is_own_type(data_type: DataType) -> bool:
     """Return True if PostgreSQL's name for the type would give another type when it is restored."""
     inner = innermost(data_type)
-    return (inner.kind in _NEAREST_TYPES and inner != INET) or data_type.element not in (None, inner)
+    is_nearest = (inner.kind in _NEAREST_TYPES and inner != INET) or is_undetermined(inner)
+    return is_nearest or data_type.element not in (None, inner)
 
 
 def _postgres_type(data_type: DataType, *, has_written_precision: bool) -> str:

@@ -28,9 +28,7 @@ def create_table_text(table: TableDefinition, *, is_postgres: bool = False) -> s
     if table.materialized is not None:
         return _create_view_text(table, table.materialized)
     part_indexes, rules = subcolumn_clauses(table)
-    # SQL has no name for the type of a column that has only had empty arrays. Its first value adds it again.
-    columns = [column for column in table.columns if not is_undetermined(column.type)]
-    elements = [_column_text(column, part_indexes, rules) for column in columns]
+    elements = [_column_text(column, part_indexes, rules) for column in table.columns]
     elements += key_and_index_elements(table)
     elements += [
         f"CONSTRAINT {quote_identifier(check.name)} CHECK({print_stored_sql(check.sql)})" for check in table.checks

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from cratepy.protocols.postgres.text import json_encoder
-from cratepy.types.data_types import JSON, DataType, TypeKind
+from cratepy.types.data_types import JSON, TEXT, UNDEFINED, DataType, TypeKind, array_of
 from cratepy.types.display_scales import pad_number
 from cratepy.types.object_numbers import has_typed_numbers
 from cratepy.types.registry import codec_of, is_json_array, postgres_type_oid, type_oid
@@ -23,13 +23,18 @@ BinaryEncoder = Callable[[Any], bytes]
 RANGE_EMPTY, LOWER_INCLUDED, UPPER_INCLUDED, LOWER_INFINITE, UPPER_INFINITE = 1, 2, 4, 8, 16
 
 
+def to_result_type(data_type: DataType) -> DataType:
+    """Return ``text[]`` for an array that has no type of elements yet, which drivers would return as a string."""
+    return array_of(TEXT) if data_type.element == UNDEFINED else data_type
+
+
 def binary_encoder(data_type: DataType) -> BinaryEncoder:
     """Return the function that encodes a non-NULL value of the type in binary format."""
     if is_json_array(data_type) or (data_type.element is None and has_typed_numbers(data_type)):
         return json_encoder(data_type)
     if (element := data_type.element) is not None:
         encode = json_element_bytes if element.is_any_json else binary_encoder(element)
-        oid = postgres_type_oid(JSON if element.is_any_json else element)
+        oid = postgres_type_oid(JSON if element.is_any_json else to_result_type(data_type).element or element)
         return lambda value: encode_array(value, encode, oid)
     if data_type.kind == TypeKind.RECORD:
         fields = [(type_oid(field.type), binary_encoder(field.type)) for field in data_type.fields]

@@ -14,6 +14,7 @@ from cratepy.errors import CrateError
 from cratepy.model.catalog.dump_escapes import escape_for_dump
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.settings.client_encodings import Encoding
+from cratepy.protocols.postgres.binary import to_result_type
 from cratepy.protocols.postgres.styles import Styles, described_oid
 from cratepy.types.data_types import DataType
 from cratepy.types.pg_names import type_modifier
@@ -104,7 +105,7 @@ def row_description(
         name = escape_for_dump(column.name.encode()) + b"\0" if is_escaped else _string(column.name)
         parts.append(name if styles is None or styles.encoding is None else styles.encoding.from_utf8(name))
         length = _type_length(column.type)
-        oid = described_oid(column.type, styles)
+        oid = described_oid(to_result_type(column.type), styles)
         parts.append(struct.pack(">IHIhih", *column.origin, oid, length, type_modifier(column.type), code))
     return _message(b"T", b"".join(parts))
 

@@ -308,6 +308,7 @@ def test_the_definition_of_a_table_with_a_column_that_has_no_type_yet_can_be_run
     objects.sql("CREATE TABLE only_empty (id INTEGER) WITH (column_policy = 'dynamic')")
     objects.sql("INSERT INTO only_empty (id, tags) VALUES (1, [])")
     [[definition]] = rows(objects, "SHOW CREATE TABLE only_empty")
+    assert '"tags" ARRAY(UNDEFINED)' in definition
     objects.sql(definition.replace("only_empty", "empty_copy"))
     objects.sql("REFRESH TABLE only_empty")
     objects.sql("INSERT INTO empty_copy (id, tags) SELECT id, tags FROM only_empty")

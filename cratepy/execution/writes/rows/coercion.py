@@ -23,7 +23,7 @@ from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, too_many_columns
 from cratepy.model.settings.access_paths import AccessPath, note_path
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost, is_undetermined
+from cratepy.types.data_types import TEXT, UNDEFINED, DataType, TypeKind, innermost, is_undetermined, with_element
 from cratepy.types.input_casts import convert_values
 
 
@@ -56,6 +56,8 @@ def coerce_column(
         data_type = _coerce_objects(block, column, values, source_type)
     elif column is None or is_undetermined(column.type):
         values = raw_values(values, source_type, UNDEFINED)
+        if column is not None and column.type.element is not None and str in set(map(type, values)):
+            values, source_type = _parse_array_texts(block, values, column.type), None
         found = _infer_new_column_type(block, name, values, source_type or UNDEFINED)
         if found.kind != TypeKind.UNDEFINED and (column is None or not is_undetermined(found)):
             grown[name] = found
@@ -73,6 +75,14 @@ def coerce_column(
     # The first integer beyond 2**53 also needs a schema change, which registers it but keeps the type.
     if data_type is not column.type or any(owner == name for owner, _ in block.large_integers):
         grown[name] = data_type
+
+
+def _parse_array_texts(block: RowBlock, values: list[Any], untyped: DataType) -> list[Any]:
+    """Return the values with an array for each text such as ``{a,b}``, which is how COPY and many drivers send one."""
+    texts = with_element(untyped, TEXT)
+    given = [value if type(value) is str else None for value in values]
+    arrays = from_arrow(convert_values(given, texts, block.errors, are_raw=False), texts)
+    return [array if type(value) is str else value for value, array in zip(values, arrays, strict=True)]
 
 
 def _coerce_objects(

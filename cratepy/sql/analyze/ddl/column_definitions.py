@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cratepy.errors import ColumnUnknown, CrateError, SQLParseError, UnsupportedFeature
+from cratepy.limits import ARRAY_DEPTH_MAX
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
@@ -22,8 +23,9 @@ from cratepy.sql.analyze.expression.stored_expressions import as_written, parse_
 from cratepy.sql.analyze.expression.stored_times import fix_expression_times
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyze.similar_names import unknown_column
+from cratepy.sql.analyze.view_binding import walk_syntax
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import NUMERIC, TEXT, DataType, Field, TypeKind, innermost, object_of
+from cratepy.types.data_types import NUMERIC, TEXT, UNDEFINED, DataType, Field, TypeKind, array_of, innermost, object_of
 from cratepy.types.time_zones import TimeZone, require_zone
 
 
@@ -50,11 +52,29 @@ def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> 
     return result
 
 
+def find_untyped_arrays(node: statement_tree.CreateTableNode) -> dict[str, DataType]:
+    """Return the types of the columns that are declared as ``ARRAY(UNDEFINED)``, and wait for their first elements.
+
+    A column is not among them if a rule, an index or an expression of the table needs to know its type.
+    """
+    untyped = [column for column in node.columns if column.type and column.type.name == "undefined"]
+    used = {name.parts[0] for name in walk_syntax(node) if isinstance(name, tree.Name)} if untyped else set()
+    found = {}
+    for column in untyped:
+        assert column.type is not None
+        has_rules = column.default or column.generated or column.is_primary_key or column.index == "fulltext"
+        if 0 < column.type.depth <= ARRAY_DEPTH_MAX and not has_rules and column.name not in used:
+            found[column.name] = UNDEFINED
+            for _ in range(column.type.depth):
+                found[column.name] = array_of(found[column.name])
+    return found
+
+
 def _without_undefined(context: Context, name: str, written: tree.TypeName) -> tree.TypeName:
     """Replace UNDEFINED, which CrateDB prints for a column or key that has only held NULL or ``[]``.
 
-    Such a key is left undeclared, so that its first value decides its type. A column, or a key of a strict object,
-    has to be declared, and becomes text.
+    Such a key is left undeclared, so that its first value decides its type. A key of a strict object has to be
+    declared, and becomes text. So does a column, unless ``find_untyped_arrays`` returns it.
     """
     if written.name == "undefined":
         context.notices.append(f"{name} gets the type TEXT instead of UNDEFINED")

@@ -54,6 +54,7 @@ from cratepy.sql.analyze.admin.settings import table_settings
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import (
     analyze_default_sql,
+    find_untyped_arrays,
     has_written_precision,
     is_declared_varchar,
     resolve_column_type,
@@ -106,7 +107,10 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
         if written.name in seen:
             raise SQLParseError(f'column "{written.name}" specified more than once')
         seen.add(written.name)
-    columns = tuple(column_definition(context, c, oid) for oid, c in enumerate(node.columns, 1))
+    untyped = find_untyped_arrays(node)
+    columns = tuple(
+        column_definition(context, c, oid, kind=untyped.get(c.name)) for oid, c in enumerate(node.columns, 1)
+    )
     definition = TableDefinition(name=name, uuid=context.new_uuid(), oid=0, columns=columns)
     definition = with_subcolumn_rules(context, definition, node.columns)
     for_keys = definition
@@ -161,10 +165,12 @@ def _with_indexes(
 # --- columns ---------------------------------------------------------------------------------------------------------
 
 
-def column_definition(context: Context, written: statement_tree.ColumnDef, oid: int) -> ColumnDefinition:
+def column_definition(
+    context: Context, written: statement_tree.ColumnDef, oid: int, *, kind: DataType | None = None
+) -> ColumnDefinition:
     """Build a column's definition, except for its generated expression, which needs the other columns.
 
-    PRIMARY KEY and CHECK constraints are also left to the caller.
+    PRIMARY KEY and CHECK constraints are also left to the caller. ``kind`` takes the place of the written type.
     """
     check_new_column_name(written.name)
     if written.declares_both:
@@ -173,7 +179,7 @@ def column_definition(context: Context, written: statement_tree.ColumnDef, oid: 
         raise SQLParseError(f'Column "{written.name}" is declared as PRIMARY KEY, therefore, cannot be declared NULL')
     if written.generated is not None and written.type is None:
         kind = UNDEFINED
-    else:
+    elif kind is None:
         kind = resolve_column_type(context, written)
     index, analyzer, searching = column_index(context, written, kind)
     index_options: tuple[tuple[str, str], ...] = ()
