@@ -2,6 +2,7 @@
 
 INSERTS = "Left out, so inserts will fail or store other values"
 ANSWERS = "Left out, so answers change or statements fail"
+UNCHECKED = "Copied but not compared, so check these yourself"
 HARMLESS = "Left out, but harmless"
 
 

@@ -11,7 +11,7 @@ import pytest
 from cratepy.server.cli import main
 from cratepy.server.cli.commands.client import NodeClient, RequestFailed
 from tests.imports.recorded_cratedb import PAGES, is_recorded_kind, play_cratedb
-from tests.imports.reports import ANSWERS, HARMLESS, INSERTS, read_lists
+from tests.imports.reports import ANSWERS, HARMLESS, INSERTS, UNCHECKED, read_lists
 
 #: The recorded views and privileges name these tables, which the recording lacks.
 OTHER_TABLES = (
@@ -53,6 +53,7 @@ def test_every_recorded_table_arrives_with_every_value(sql, import_cratedb, caps
             assert list(read_lists(output).items()) == [
                 (INSERTS, {"expression of app.weekpart.w"}),
                 (ANSWERS, {"NOT NULL of app.added.must", "_id", "password of user ann", "password of user u1"}),
+                (UNCHECKED, {f"view app.v{number}" for number in range(1, 6)}),  # Their rows are not recorded.
             ], output
 
     for name, page in PAGES.items():

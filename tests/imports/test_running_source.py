@@ -4,7 +4,7 @@ import psycopg
 import pytest
 
 from cratepy.server.cli.commands.client import NodeClient
-from tests.imports.reports import ANSWERS, INSERTS, read_lists
+from tests.imports.reports import ANSWERS, INSERTS, UNCHECKED, read_lists
 
 SOURCE = """
 CREATE ANALYZER shouted (TOKENIZER whitespace, TOKEN_FILTERS (lowercase, few WITH (type = 'stop', stopwords = ['oh'])));
@@ -29,7 +29,8 @@ def test_analyzers_functions_blocks_and_the_owners_of_views_are_kept(source_node
     for _ in range(2):
         assert import_cratedb(source_node.http_port, "--schema=shop") == 0
         output = capsys.readouterr().out
-        assert read_lists(output) == {ANSWERS: {"_id"}}, output
+        # The owner of that view may not read its table.
+        assert read_lists(output) == {ANSWERS: {"_id"}, UNCHECKED: {"view shop.peek"}}, output
     clerk = connect()
     clerk.execute("SET SESSION AUTHORIZATION clerk")
     assert clerk.execute("SELECT id, shop.head([7]) FROM shop.notes WHERE MATCH(body, 'hello')").fetchall() == [("", 7)]

@@ -37,7 +37,7 @@ def _import_postgres(options: argparse.Namespace, client: NodeClient) -> None:
                 [*database.tables, *database.views, *database.counters.values()], database.omissions, database.failures
             )
             return
-        target = Target(client, compatibility="postgres")
+        target = Target(client, compatibility="postgres", failures=database.failures)
         target.omissions += database.omissions
         import_database(PostgresMove(database, source, target, batch_rows=options.batch_rows), target)
 
@@ -50,6 +50,6 @@ def _import_cratedb(options: argparse.Namespace, client: NodeClient) -> None:
             print_plan([*cluster.tables, *cluster.views], [*cluster.omissions, *unknown], cluster.failures)
             return
         source.require_other_than(client)
-        target = Target(client, compatibility="cratedb")
+        target = Target(client, compatibility="cratedb", failures=cluster.failures)
         target.omissions += cluster.omissions
         import_database(CrateMove(cluster, source, target, batch_rows=options.batch_rows), target)

@@ -7,12 +7,13 @@ compared, never written to.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import Protocol, TypeVar
 
 from cratepy.model.catalog.names import RelationName
 from cratepy.server.cli.commands.client import RequestFailed
+from cratepy.server.cli.commands.database_import.failures import Failures
 from cratepy.server.cli.commands.database_import.names import make_digest, quote_relation
 from cratepy.server.cli.commands.database_import.reporting import (
     Consequence,
@@ -44,8 +45,6 @@ class Move(Protocol[Table, View]):
     source_id: str
     tables: Sequence[Table]
     views: Sequence[View]
-    #: The other tables, with the reasons why they cannot be copied.
-    failures: Mapping[RelationName, str]
 
     def prepare(self) -> AbstractContextManager[None]:
         """Create what the tables need, let the block import them, and then do what has to precede the views."""
@@ -68,41 +67,41 @@ class Move(Protocol[Table, View]):
     def create_view(self, view: View) -> str | None:
         """Create a view, or return the reason why cratepy refuses it."""
 
+    def compare_view(self, view: View) -> None:
+        """List how a view that exists in both databases differs between them."""
 
-def print_plan(
-    relations: Iterable[Relation], omissions: Collection[Omission], failures: Mapping[RelationName, str]
-) -> None:
+
+def print_plan(relations: Iterable[Relation], omissions: Collection[Omission], failures: Failures) -> None:
     """Print what an import would copy and leave out."""
     print_list("To copy", [f"{relation.kind} {relation.name}" for relation in relations])
     print_omissions(omissions)
-    _print_failures("Will fail", failures)
+    print_list("Will fail", failures.format())
     print("Nothing was copied. The import also lists each view, default and check whose SQL cratepy refuses.")
 
 
 def import_database(move: Move[Table, View], target: Target) -> None:
-    """Import what is still missing, and print what was left out. Raise RequestFailed unless all tables are equal."""
-    failures = dict(move.failures)
+    """Import what is still missing, and print what was left out. Raise RequestFailed if any part has failed."""
+    failures = target.failures
     counts = []
     try:
         with move.prepare():
             for number, table in enumerate(move.tables, 1):
                 report(f"{table.name}: table {number} of {len(move.tables)}")
-                try:
+                with failures.isolate("table", table.name):
                     exists = table.name in target.relations
                     counts.append(_compare_table(move, table) if exists else _import_table(move, target, table))
-                except RequestFailed as error:
-                    if not is_refusal(error):
-                        raise
-                    failures[table.name] = str(error)
         _create_views(move, target)
     except (RequestFailed, KeyboardInterrupt):
         report("The import is not complete. Run the same command again to resume it.")
         raise
     print_omissions(target.omissions)
-    _print_failures("Failed", failures)
+    print_list("Failed", failures.format())
     print(f"Equal in both databases: {len(counts):,} tables with {sum(counts):,} rows")
-    if failures:
-        raise RequestFailed(f"{len(failures):,} of the tables failed. Correct them, or skip them with --exclude")
+    if failures.reasons:
+        raise RequestFailed(
+            f"{len(failures.reasons):,} of the tables and other objects failed. Correct them and run the command "
+            "again, or skip tables and views with --exclude"
+        )
 
 
 def _compare_table(move: Move[Table, View], table: Table) -> int:
@@ -146,19 +145,25 @@ def _import_table(move: Move[Table, View], target: Target, table: Table) -> int:
 
 
 def _create_views(move: Move[Table, View], target: Target) -> None:
-    """Create the views in rounds, because one may read another, until a round adds none."""
+    """Create the views in rounds, because one may read another, until a round adds none. Then compare them."""
     for view in move.views:
         if view.kind == "view" and view.name in target.relations and view.name not in target.earlier_views:
             target.omit(Consequence.ANSWERS, f"view {view.name}: a table has its name")
+    present = [view for view in move.views if view.name in target.earlier_views]
     pending = [view for view in move.views if view.name not in target.relations]
     while pending:
-        refusals = [(view, reason) for view in pending if (reason := move.create_view(view))]
+        refusals = []
+        for view in pending:
+            with target.failures.isolate(view.kind, view.name):
+                if reason := move.create_view(view):
+                    refusals.append((view, reason))
+                else:
+                    present.append(view)
         if len(refusals) == len(pending):
             for view, reason in refusals:
                 target.omit(Consequence.ANSWERS, f"{view.kind} {view.name}: {reason}")
-            return
+            break
         pending = [view for view, _ in refusals]
-
-
-def _print_failures(heading: str, failures: Mapping[RelationName, str]) -> None:
-    print_list(heading, [f"table {name}: {reason}" for name, reason in failures.items()])
+    for view in present:
+        with target.failures.isolate(view.kind, view.name):
+            move.compare_view(view)

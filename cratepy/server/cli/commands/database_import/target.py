@@ -1,18 +1,23 @@
-"""Runs statements in the cluster that an import writes to, and tells refusals from outages.
+"""Runs statements in the cluster that an import writes to, and tells refusals from other errors.
 
-A refusal is caused by a definition or by rows, so the import goes on without them. Any other error ends it.
+A refusal is caused by a definition or by rows, so the import goes on without them. Any other error fails the table or
+view that it belongs to (see ``failures``).
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from http import HTTPStatus
-from typing import Any
+from typing import Any, Final
 
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.server.cli.commands.client import NodeClient, RequestFailed
+from cratepy.server.cli.commands.database_import.failures import Failures
 from cratepy.server.cli.commands.database_import.names import make_digest
 from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
+
+#: An expression that fails for a row has the status of an internal error.
+_EXPRESSION_ERRORS: Final = ("ArithmeticException[", "ScriptException[")
 
 
 class TableFailed(RequestFailed):
@@ -28,10 +33,12 @@ class RowsDiffer(RequestFailed):
 
 
 class Target:
-    """A session in the cluster, with the relations that it has and the omissions of this run."""
+    """A session in the cluster, with the relations that it has, and the omissions and failures of this run."""
 
-    def __init__(self, client: NodeClient, *, compatibility: str) -> None:
+    def __init__(self, client: NodeClient, *, compatibility: str, failures: Failures) -> None:
         self.client = client
+        self.failures = failures
+        failures.checks.append(lambda: self.run("SELECT 1"))
         self.omissions: list[Omission] = []
         for setting in (
             f"compatibility = {compatibility}",
@@ -59,13 +66,25 @@ class Target:
             self.omit(consequence, f"{subject}: {reason}")
         return reason is None
 
-    def test_definition(self, table: RelationName, definition: str) -> str | None:
-        """Return the reason if cratepy refuses to create a table with this definition. It keeps no such table."""
+    def test_definition(
+        self, table: RelationName, definition: str, *, fill: Callable[[str], None] | None = None
+    ) -> str | None:
+        """Return the reason if cratepy refuses to create a table with this definition. It keeps no such table.
+
+        ``fill`` is called with the quoted name of the table, and may be refused too.
+        """
         trial = quoted_name(table.schema, f"importing_trial_{make_digest(table.name)}")
         try:
-            return self.find_refusal(f"CREATE TABLE IF NOT EXISTS {trial} {definition}")
+            self.run(f"CREATE TABLE IF NOT EXISTS {trial} {definition}")
+            if fill is not None:
+                fill(trial)
+        except RequestFailed as error:
+            if not is_refusal(error):
+                raise
+            return str(error)
         finally:
             self.run(f"DROP TABLE IF EXISTS {trial}")
+        return None
 
     def find_refusal(self, statement: str) -> str | None:
         """Run a statement, and return the reason if cratepy refuses it."""
@@ -81,5 +100,7 @@ class Target:
 def is_refusal(error: RequestFailed) -> bool:
     """Return True if the definition or the rows are the cause, and not an outage or a missing privilege."""
     statuses = (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT)
+    if str(error).startswith(_EXPRESSION_ERRORS):
+        return True
     # The status is taken from the error's code, of which a few have a fifth digit.
     return isinstance(error, TableFailed | RowsDiffer) or int(str(error.status)[:3]) in statuses

@@ -12,8 +12,9 @@ from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.server.cli.commands.database_import.cratedb.definitions import Clause, Definition, parse_definition
 from cratepy.server.cli.commands.database_import.cratedb.literals import format_value
 from cratepy.server.cli.commands.database_import.cratedb.roles import Roles, read_roles
-from cratepy.server.cli.commands.database_import.cratedb.routines import format_analyzers, format_function
+from cratepy.server.cli.commands.database_import.cratedb.routines import format_analyzer, format_function
 from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource
+from cratepy.server.cli.commands.database_import.failures import Failures
 from cratepy.server.cli.commands.database_import.names import find_invalid_name, is_excluded
 from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
 from cratepy.server.cli.commands.database_import.target import TableFailed
@@ -50,8 +51,11 @@ class View:
 
 @dataclass(slots=True)
 class Cluster:
-    """What is to be created, what is left out, and the tables that cannot be read."""
+    """What is to be created, what is left out, and what cannot be read."""
 
+    failures: Failures
+    #: The schemas that have nothing in them.
+    empty_schemas: list[str] = field(default_factory=list)
     #: The statements that create analyzers and functions, by ``name`` and by ``schema.name(types)``.
     analyzers: dict[str, str | Omission] = field(default_factory=dict)
     functions: dict[str, str] = field(default_factory=dict)
@@ -59,7 +63,6 @@ class Cluster:
     views: list[View] = field(default_factory=list)
     roles: Roles = field(default_factory=Roles)
     omissions: list[Omission] = field(default_factory=list)
-    failures: dict[RelationName, str] = field(default_factory=dict)
 
     def omit(self, consequence: Consequence, text: str) -> None:
         self.omissions.append(Omission(consequence, text))
@@ -74,25 +77,51 @@ def read_cluster(source: CrateSource, *, schemas: Sequence[str], excluded: Seque
     }
     routines = source.read_routines()
     functions = [row for row in routines if row["routine_type"] == "FUNCTION"]
-    known = {name.schema for name in relations} | {row["routine_schema"] for row in functions}
+    cluster = Cluster(Failures(source.check_available))
+    used = {name.schema for name in relations} | {row["routine_schema"] for row in functions}
+    known = used | _read_schemas(cluster, source)
     if unknown := set(schemas) - known:
         raise RequestFailed(f"CrateDB at {source.address} shows no schema {min(unknown)}")
     chosen_schemas = set(schemas) or known
     chosen = {name for name in relations if name.schema in chosen_schemas and not is_excluded(name, excluded)}
-    cluster = Cluster(analyzers=format_analyzers(routines))
+    cluster.empty_schemas = sorted(chosen_schemas - used - {DEFAULT_SCHEMA})
+    for row in routines:
+        if row["routine_type"] == "ANALYZER":
+            with cluster.failures.isolate("analyzer", row["routine_name"]):
+                cluster.analyzers[row["routine_name"]] = format_analyzer(row["routine_name"], routines)
     for row in functions:
         if row["routine_schema"] in chosen_schemas:
-            cluster.functions[f"{row['routine_schema']}.{row['specific_name']}"] = format_function(row)
+            _add_function(cluster, row)
     _add_tables(cluster, source, {name: relations[name] for name in sorted(chosen)})
     for row in source.read_catalog("information_schema.views", chosen_schemas):
         if _name_of(row) in chosen:
-            _add_view(cluster, row, relations)
-    try:
-        cluster.roles = read_roles(source, schemas=schemas, excluded=excluded)
-    except TableFailed as error:
-        cluster.omit(Consequence.ANSWERS, f"users, roles and privileges: {error}")
+            with cluster.failures.isolate("view", _name_of(row)):
+                _add_view(cluster, row, relations)
+    with cluster.failures.isolate("catalog", "of users, roles and privileges"):
+        try:
+            cluster.roles = read_roles(source, schemas=schemas, excluded=excluded)
+        except TableFailed as error:
+            cluster.omit(Consequence.ANSWERS, f"users, roles and privileges: {error}")
     cluster.omissions += cluster.roles.list_omissions()
     return cluster
+
+
+def _read_schemas(cluster: Cluster, source: CrateSource) -> set[str]:
+    try:
+        names = {row["schema_name"] for row in source.read_catalog("information_schema.schemata")}
+    except TableFailed as error:
+        cluster.omit(Consequence.HARMLESS, f"empty schemas: {error}")
+        return set()
+    return names - {BLOB_SCHEMA, *SYSTEM_SCHEMAS}
+
+
+def _add_function(cluster: Cluster, row: Any) -> None:
+    name = f"{row['routine_schema']}.{row['specific_name']}"
+    with cluster.failures.isolate("function", name):
+        cluster.functions[name] = format_function(row)
+        if row["data_type"].startswith("timestamp"):
+            reason = "if it returns a computed whole number, that counts milliseconds here, but seconds in CrateDB"
+            cluster.omit(Consequence.UNCHECKED, f"function {name}: {reason}")
 
 
 def _add_tables(cluster: Cluster, source: CrateSource, relations: Mapping[RelationName, Any]) -> None:
@@ -101,12 +130,10 @@ def _add_tables(cluster: Cluster, source: CrateSource, relations: Mapping[Relati
         partitions.setdefault(_name_of(row), []).append(row)
     for name, row in relations.items():
         if name.schema == BLOB_SCHEMA:
-            cluster.failures[name] = "it is a blob table, whose blobs have to be uploaded again"
+            cluster.failures.add("table", name, "it is a blob table, whose blobs have to be uploaded again")
         elif row["table_type"] == "BASE TABLE":
-            try:
+            with cluster.failures.isolate("table", name):
                 cluster.tables.append(_read_table(source, row, partitions.get(name, ())))
-            except TableFailed as error:
-                cluster.failures[name] = str(error)
             if any(part["number_of_shards"] != row["number_of_shards"] for part in partitions.get(name, ())):
                 cluster.omit(Consequence.HARMLESS, f"shards of {name}: all partitions get the table's number")
         elif row["table_type"] != "VIEW":

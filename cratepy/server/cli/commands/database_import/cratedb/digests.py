@@ -21,10 +21,11 @@ from cratepy.server.cli.commands.database_import.cratedb.scanning import Page
 from cratepy.server.cli.commands.database_import.target import RowsDiffer
 
 _EXACT: Final = decimal.Context(prec=decimal.MAX_PREC)
-_encode_sorted: Final = msgspec.json.Encoder(order="sorted").encode
+encode_sorted: Final = msgspec.json.Encoder(order="sorted").encode
 
 
-def _spell_number(number: msgspec.Raw) -> msgspec.Raw:
+def spell_number(number: msgspec.Raw) -> msgspec.Raw:
+    """Return the one spelling of a number, without an exponent or trailing zeros."""
     return msgspec.Raw(format(Decimal(bytes(number).decode()).normalize(_EXACT), "f").encode())
 
 
@@ -41,6 +42,8 @@ class RowDigests:
     def __init__(self, table: Table) -> None:
         definition = table.definition
         self.columns = definition.column_names
+        #: The lengths of the values with a character above U+FFFF, by the path of their CHARACTER column or key.
+        self._padded_lengths: dict[tuple[str, ...], set[int]] = {}
         self._paths = [(name,) for name in self.columns]
         self._types = dict(definition.columns)
         filled = {clause.subject for clause in definition.clauses if clause.kind == Kind.DEFAULT}
@@ -58,6 +61,10 @@ class RowDigests:
             _fill_key([row[position] for row in rows], keys)
         return rows
 
+    def list_repadded(self) -> list[str]:
+        """Return the CHARACTER columns and keys whose values have not all been padded to the same length."""
+        return [subcolumn_path(*path) for path, lengths in self._padded_lengths.items() if len(lengths) > 1]
+
     def hash_row(self, row: Sequence[Any]) -> int:
         return _hash(list(map(self._normalize, row, self._paths)))
 
@@ -73,9 +80,13 @@ class RowDigests:
         declared = self._types.get(path)
         if declared in _FLOATS and kind in (msgspec.Raw, int):
             return _FLOATS[declared](float(value if kind is int else bytes(value)))
+        if declared == "CHARACTER" and kind is str and max(value, default="") > "\uffff":
+            # CrateDB counts such a character twice, and so pads the value with fewer spaces.
+            self._padded_lengths.setdefault(path, set()).add(len(value))
+            return value.rstrip(" ")
         if declared == "BIT" and kind is str:
             return value.strip("B'")
-        return _spell_number(value) if kind is msgspec.Raw else value
+        return spell_number(value) if kind is msgspec.Raw else value
 
 
 def _fill_key(value: Any, keys: Sequence[str]) -> None:
@@ -87,4 +98,4 @@ def _fill_key(value: Any, keys: Sequence[str]) -> None:
 
 
 def _hash(value: Any) -> int:
-    return int.from_bytes(hashlib.blake2b(_encode_sorted(value), digest_size=8).digest())
+    return int.from_bytes(hashlib.blake2b(encode_sorted(value), digest_size=8).digest())

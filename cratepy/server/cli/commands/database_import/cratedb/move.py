@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from cratepy.model.catalog.names import RelationName, quoted_name
@@ -11,12 +11,17 @@ from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.server.cli.commands.database_import.cratedb.catalog import Cluster, Table, View
 from cratepy.server.cli.commands.database_import.cratedb.definitions import parse_definition
 from cratepy.server.cli.commands.database_import.cratedb.existing import list_differences
+from cratepy.server.cli.commands.database_import.cratedb.meanings import (
+    list_unchecked_expressions,
+    list_untyped_columns,
+)
 from cratepy.server.cli.commands.database_import.cratedb.relaxing import relax_table
 from cratepy.server.cli.commands.database_import.cratedb.roles import create_roles, grant_privileges
 from cratepy.server.cli.commands.database_import.cratedb.rows import TableRows
 from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource
+from cratepy.server.cli.commands.database_import.cratedb.views import compare_view, define_view
 from cratepy.server.cli.commands.database_import.names import make_digest, quote_relation
-from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
+from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission, report
 from cratepy.server.cli.commands.database_import.target import Target
 
 #: These ask for nodes of the old cluster, without which a new partition would get no shards.
@@ -30,12 +35,10 @@ class CrateMove:
         self.source_id = source.address
         self.tables: Sequence[Table] = cluster.tables
         self.views: Sequence[View] = cluster.views
-        self.failures: Mapping[RelationName, str] = cluster.failures
         self._cluster = cluster
         self._source = source
         self._target = target
         self._batch_rows = batch_rows
-        self._equal_tables: set[RelationName] = set()
 
     @contextlib.contextmanager
     def prepare(self) -> Iterator[None]:
@@ -51,10 +54,16 @@ class CrateMove:
                 if isinstance(statement, Omission):
                     target.omissions.append(statement)
                 else:
-                    target.attempt(statement, Consequence.ANSWERS, f"{kind} {name}")
+                    with target.failures.isolate(kind, name):
+                        target.attempt(statement, Consequence.ANSWERS, f"{kind} {name}")
+        for schema in cluster.empty_schemas:
+            try:
+                target.run(f"CREATE SCHEMA IF NOT EXISTS {quoted_name(schema)}")
+            except RequestFailed as error:  # The user may lack the privilege. The schema's first table creates it too.
+                target.omit(Consequence.HARMLESS, f"empty schema {schema}: {error}")
         create_roles(cluster.roles, target)
         yield
-        failed = {*self.failures, *(table.name for table in self.tables)} - self._equal_tables
+        failed = {name for kind, name in target.failures.reasons if kind == "table" and isinstance(name, RelationName)}
         # A view on another view can be created only if the owner of that one may read its tables.
         later = {(view.name.schema, view.name.name) for view in self.views if view.name not in target.relations}
         grant_privileges([each for each in cluster.roles.privileges if each.name not in later], target, failed=failed)
@@ -63,7 +72,15 @@ class CrateMove:
         return table.definition.format(table.replacements)
 
     def copy_rows(self, table: Table, temporary: RelationName) -> int:
-        return TableRows(table, self._source, self._target, copy=temporary, batch_rows=self._batch_rows).copy()
+        rows = TableRows(table, self._source, self._target, copy=temporary, batch_rows=self._batch_rows)
+        count = rows.copy()
+        self._list_changes(table, rows, copy=temporary, count=count)
+        return count
+
+    def _list_changes(self, table: Table, rows: TableRows, *, copy: RelationName, count: int) -> None:
+        self._target.omissions += rows.list_changes()
+        self._target.omissions += list_untyped_columns(table, copy, self._target)
+        self._target.omissions += list_unchecked_expressions(table, has_rows=count > 0)
 
     def relax(self, table: Table, error: RequestFailed) -> tuple[Table, list[Omission]] | None:
         return relax_table(table, error, self._target)
@@ -81,7 +98,6 @@ class CrateMove:
             target.relations.add(marker)
         target.run(f"ALTER TABLE {quote_relation(temporary)} RENAME TO {quoted_name(table.name.name)}")
         self._apply_pending_blocks(table)
-        self._equal_tables.add(table.name)
 
     def _name_marker(self, table: Table) -> RelationName:
         return RelationName(table.name.schema, f"importing_blocks_{make_digest(self.source_id, table.name.name)}")
@@ -105,12 +121,13 @@ class CrateMove:
                     self._target.attempt(alter, _judge_setting(name), subject)
 
     def compare_table(self, table: Table) -> int:
-        count = TableRows(table, self._source, self._target, copy=table.name, batch_rows=self._batch_rows).compare()
+        rows = TableRows(table, self._source, self._target, copy=table.name, batch_rows=self._batch_rows)
+        count = rows.compare()
+        self._list_changes(table, rows, copy=table.name, count=count)
         self._apply_pending_blocks(table)
         ((statement,),) = self._target.run(f"SHOW CREATE TABLE {quote_relation(table.name)}")
         existing = parse_definition(statement)
         self._target.omissions += list_differences(table, existing)
-        self._equal_tables.add(table.name)
         for name in table.definition.late_settings.keys() - existing.late_settings.keys():
             if table.definition.late_settings[name] != "false":
                 self._target.omit(_judge_setting(name), f"setting {name} on {table.name}: the existing table lacks it")
@@ -122,7 +139,7 @@ class CrateMove:
         temporary = quoted_name(view.name.schema, f"importing_view_{make_digest(self.source_id, view.name.name)}")
         target.run(f"SET search_path = {', '.join(map(quoted_name, view.search_path))}")
         try:
-            reason = target.find_refusal(f"CREATE OR REPLACE VIEW {temporary} AS {view.query}")
+            reason = define_view(view, temporary, self._source, target)
             reason = reason or self._hand_over(temporary, view.owner)
             reason = reason or target.find_refusal(f"ALTER VIEW {temporary} RENAME TO {quoted_name(view.name.name)}")
         finally:
@@ -131,6 +148,10 @@ class CrateMove:
             name = (view.name.schema, view.name.name)
             grant_privileges([each for each in self._cluster.roles.privileges if each.name == name], target)
         return reason
+
+    def compare_view(self, view: View) -> None:
+        report(f"{view.name}: comparing the view")
+        self._target.omissions += compare_view(view.name, self._source, self._target)
 
     def _hand_over(self, view: str, owner: str | None) -> str | None:
         """Give a view its owner, or return why that fails. The importer may keep a view of the superuser."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from cratepy.model.catalog.full_text import subcolumn_path
@@ -15,6 +16,7 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.server.cli.commands.database_import.cratedb.catalog import Table
 from cratepy.server.cli.commands.database_import.cratedb.definitions import Clause, Kind
+from cratepy.server.cli.commands.database_import.cratedb.rows import RowsRefused, insert_rows
 from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
 from cratepy.server.cli.commands.database_import.target import RowsDiffer, Target
 
@@ -40,7 +42,11 @@ def relax_table(table: Table, error: RequestFailed, target: Target) -> tuple[Tab
     if _find_refusal(table, table.replacements, target):
         found = _find_refused_clause(table, remaining, target)
     else:
-        found = _find_violated_clause(remaining, error)
+        found = (
+            _find_violated_clause(remaining, error)
+            or _find_failing_expression(table, remaining, error, target)
+            or _find_uncastable_object(remaining, error)
+        )
     if found is None:
         return None
     clause, reason = found
@@ -99,7 +105,35 @@ def _find_violated_clause(remaining: list[Clause], error: RequestFailed) -> tupl
                 is_cause = bool(re.search(r"(?<!\w)" + re.escape(message.format(clause.subject)), str(error)))
             if clause.kind == kind and is_cause:
                 return clause, str(error)
-    # A failed cast does not name its column. A column's value fits its own type, so the value belongs to a key.
+    return None
+
+
+def _find_failing_expression(
+    table: Table, remaining: list[Clause], error: RequestFailed, target: Target
+) -> tuple[Clause, str] | None:
+    """Return the generated column or check whose expression fails for the refused rows, which no message names.
+
+    The rows are inserted into a table without any expression, which then gets them back one by one.
+    """
+    absent = {clause: "" for clause in remaining if clause.kind in (Kind.GENERATED, Kind.CHECK)}
+    if not absent or not isinstance(error, RowsRefused):
+        return None
+    fill = partial(insert_rows, target.client, columns=table.definition.column_names, rows=error.rows)
+
+    def insert() -> str | None:
+        return target.test_definition(table.name, table.definition.format({**table.replacements, **absent}), fill=fill)
+
+    if (other_refusal := insert()) == str(error):
+        return None
+    for clause in list(absent):
+        del absent[clause]
+        if (reason := insert()) and reason != other_refusal:
+            return clause, reason
+    return None
+
+
+def _find_uncastable_object(remaining: list[Clause], error: RequestFailed) -> tuple[Clause, str] | None:
+    """A failed cast does not name its column. A column's value fits its own type, so the value belongs to a key."""
     objects = [clause for clause in remaining if clause.kind == Kind.KEYS]
     return (objects[0], str(error)) if len(objects) == 1 and "Cannot cast value" in str(error) else None
 

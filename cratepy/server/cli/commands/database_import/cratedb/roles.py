@@ -10,6 +10,7 @@ from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.server.cli.commands.database_import.cratedb.literals import format_options
 from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource
+from cratepy.server.cli.commands.database_import.failures import CannotContinue
 from cratepy.server.cli.commands.database_import.names import is_excluded
 from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
 from cratepy.server.cli.commands.database_import.target import Target
@@ -67,23 +68,30 @@ def read_roles(source: CrateSource, *, schemas: Sequence[str], excluded: Sequenc
 
 @contextlib.contextmanager
 def _advising_on_privileges() -> Iterator[None]:
-    """Say what the importing user needs. The import has to end, since a GRANT without its DENY would open too much."""
+    """Say what the importing user needs. The import ends, because no other user or privilege could be copied."""
     try:
         yield
     except RequestFailed as error:
         if not str(error).startswith(("MissingPrivilegeException", "SchemaUnknownException")):
             raise
-        raise RequestFailed(f"{error}. To copy users and privileges, --user needs GRANT ALL in cratepy") from error
+        raise CannotContinue(f"{error}. To copy users and privileges, --user needs GRANT ALL in cratepy") from error
 
 
-@_advising_on_privileges()
+@contextlib.contextmanager
+def _isolating(target: Target, kind: str, name: str) -> Iterator[None]:
+    with target.failures.isolate(kind, name), _advising_on_privileges():
+        yield
+
+
 def create_roles(roles: Roles, target: Target) -> None:
     """Create the missing users and roles, and give them their settings and memberships."""
     if not roles.users and not roles.roles:
         return
-    existing = {name for (name,) in target.run("SELECT name FROM sys.users UNION ALL SELECT name FROM sys.roles")}
-    for kind, rows in (("role", roles.roles), ("user", roles.users)):
-        for row in rows:
+    with _advising_on_privileges():
+        existing = {name for (name,) in target.run("SELECT name FROM sys.users UNION ALL SELECT name FROM sys.roles")}
+    listed = [(kind, row) for kind, rows in (("role", roles.roles), ("user", roles.users)) for row in rows]
+    for kind, row in listed:
+        with _isolating(target, kind, row["name"]):
             name, subject = quoted_name(row["name"]), f"{kind} {row['name']}"
             if row["name"] not in existing:
                 jwt = {key: value for key, value in (row.get("jwt") or {}).items() if value is not None}
@@ -92,18 +100,19 @@ def create_roles(roles: Roles, target: Target) -> None:
             for setting, value in (row.get("session_settings") or {}).items():
                 alter = f"ALTER USER {name} SET ({format_options({setting: value})})"
                 target.attempt(alter, Consequence.ANSWERS, f"setting {setting} of {subject}")
-    for row in (*roles.roles, *roles.users):
-        for granted in row["granted_roles"] or ():
-            grant = f"GRANT {quoted_name(granted['role'])} TO {quoted_name(row['name'])}"
-            target.attempt(grant, Consequence.ANSWERS, grant)
+    for kind, row in listed:
+        with _isolating(target, kind, row["name"]):
+            for granted in row["granted_roles"] or ():
+                grant = f"GRANT {quoted_name(granted['role'])} TO {quoted_name(row['name'])}"
+                target.attempt(grant, Consequence.ANSWERS, grant)
 
 
-@_advising_on_privileges()
 def grant_privileges(privileges: Sequence[Privilege], target: Target, *, failed: Collection[RelationName] = ()) -> None:
     """Repeat the source's privileges in the target. ``failed`` names the tables whose import has failed.
 
     If such a table does not exist, it cannot get its DENY, and its rows may lie under a temporary name. Grants that
     would open it therefore wait for the next run. If it exists, it may have unrelated rows, and so gets no GRANT.
+    Grants also wait for a DENY that has failed itself, and for a user or role that may lack a membership.
     """
     missing = {*failed} - target.relations
     unprotected = [
@@ -114,11 +123,19 @@ def grant_privileges(privileges: Sequence[Privilege], target: Target, *, failed:
     for privilege in privileges:
         statement = privilege.format()
         opened = [
-            other for other in unprotected if other.type == privilege.type and privilege.name in ((), other.name[:1])
+            other
+            for other in unprotected
+            if other.type == privilege.type and privilege.name == other.name[: len(privilege.name)]
         ]
-        if privilege.state == "GRANT" and opened:
-            target.omit(Consequence.ANSWERS, f"{statement}: it waits for {opened[0].format()}, whose table has failed")
-        elif privilege.state == "GRANT" and privilege.scope == "TABLE" and RelationName(*privilege.name) in failed:
+        is_incomplete = any(target.failures.has(kind, privilege.grantee) for kind in ("user", "role"))
+        if privilege.state == "GRANT" and privilege.scope == "TABLE" and RelationName(*privilege.name) in failed:
             target.omit(Consequence.ANSWERS, f"{statement}: its table has failed")
+        elif privilege.state == "GRANT" and opened:
+            target.omit(Consequence.ANSWERS, f"{statement}: it waits for {opened[0].format()}, which is missing")
+        elif privilege.state == "GRANT" and is_incomplete:
+            target.omit(Consequence.ANSWERS, f"{statement}: its grantee has failed")
         else:
-            target.attempt(statement, Consequence.ANSWERS, statement)
+            with _isolating(target, "privilege", statement):
+                target.attempt(statement, Consequence.ANSWERS, statement)
+            if privilege.state == "DENY" and target.failures.has("privilege", statement):
+                unprotected.append(privilege)

@@ -19,34 +19,27 @@ _COMPONENTS: Final = (
 )
 
 
-def format_analyzers(routines: Sequence[Mapping[str, Any]]) -> dict[str, str | Omission]:
-    """Return the statement for each custom analyzer, or the reason why it is not known.
+def format_analyzer(name: str, routines: Sequence[Mapping[str, Any]]) -> str | Omission:
+    """Return the statement for a custom analyzer, or the reason why it is not known.
 
     CrateDB lists custom components in rows of their own, but gives ``{}`` as the definition of a token filter.
     """
-    known = {
-        (row["routine_type"], row["routine_name"]): json.loads(row["routine_definition"])
-        for row in routines
-        if row["routine_type"] != "FUNCTION"
-    }
-    return {name: _format_analyzer(name, known) for kind, name in known if kind == "ANALYZER"}
-
-
-def _format_analyzer(name: str, known: Mapping[tuple[str, str], Mapping[str, Any]]) -> str | Omission:
-    settings = dict(known["ANALYZER", name])
+    texts = {(row["routine_type"], row["routine_name"]): row["routine_definition"] for row in routines}
+    settings = json.loads(texts["ANALYZER", name])
     base = settings.pop("type", "custom")
     elements = []
     for key, kind, clause in _COMPONENTS:
         if names := settings.pop(key, None):
             parts = [names] if isinstance(names, str) else names
-            if hidden := [part for part in parts if known.get((kind, part)) == {}]:
+            known = {part: json.loads(texts[kind, part]) for part in parts if (kind, part) in texts}
+            if hidden := [part for part in parts if known.get(part) == {}]:
                 return Omission(
                     Consequence.ANSWERS,
                     f"analyzer {name}: CrateDB does not show the options of {', '.join(hidden)}. Create the analyzer "
                     "in cratepy before its tables are copied",
                 )
             components = [
-                quoted_name(part) + (f" WITH ({format_options(known[kind, part])})" if known.get((kind, part)) else "")
+                quoted_name(part) + (f" WITH ({format_options(known[part])})" if known.get(part) else "")
                 for part in parts
             ]
             elements.append(clause.format(", ".join(components)))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import array
 import contextlib
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -22,13 +22,39 @@ from cratepy.server.cli.commands.database_import.cratedb.digests import RowDiges
 from cratepy.server.cli.commands.database_import.cratedb.scanning import CRATEDB_IMPORT_PAGE_BYTES, scan
 from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource, ScanFailed
 from cratepy.server.cli.commands.database_import.names import quote_relation
-from cratepy.server.cli.commands.database_import.reporting import Consequence, report
+from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission, report
 from cratepy.server.cli.commands.database_import.target import RowsDiffer, TableFailed, Target
 
 #: Resuming takes 12 bytes of memory for each row that is there already. A larger table is copied from its start.
 CRATEDB_IMPORT_RESUMED_ROWS_MAX: Final = 200_000_000
 
 _Batch: TypeAlias = list[list[Any]]
+
+
+class RowsRefused(RequestFailed):
+    """cratepy has refused at least one of ``rows``."""
+
+    def __init__(self, message: str, status: int, rows: _Batch) -> None:
+        super().__init__(message, status)
+        self.rows = rows
+
+
+def insert_rows(client: NodeClient, table: str, columns: Sequence[str], rows: _Batch) -> None:
+    """Insert rows with all their columns, so that a NULL does not become a default. Raise RowsRefused.
+
+    A duplicate key is skipped. It belongs to a row that has changed since the last run, which the checksum finds.
+    """
+    statement = (
+        f"INSERT INTO {table} ({', '.join(map(quoted_name, columns))}) VALUES ({', '.join('?' * len(columns))}) "
+        "ON CONFLICT DO NOTHING"
+    )
+    try:
+        reply = client.request("/_sql", msgspec.json.encode({"stmt": statement, "bulk_args": rows}))
+    except RequestFailed as error:
+        raise RowsRefused(str(error), error.status, rows) from error
+    for row, result in zip(rows, reply["results"], strict=True):
+        if failure := result.get("error"):
+            raise RowsRefused(failure["message"], failure["code"] // 10, [row])
 
 
 class TableRows:
@@ -55,6 +81,14 @@ class TableRows:
     def compare(self) -> int:
         """Return the number of rows. Raise RowsDiffer or TableFailed."""
         return self._run_with_fallback(lambda: self._require(self._sum(self._read_source("read"))[1]))
+
+    def list_changes(self) -> list[Omission]:
+        """Return the differences between the rows that have been read, which the comparison has allowed."""
+        reason = "a value with an emoji or the like ends in more spaces, because that is one character and not two"
+        return [
+            Omission(Consequence.HARMLESS, f"padding of {self._table.name}.{path}: {reason}")
+            for path in self._digests.list_repadded()
+        ]
 
     def _require_all_shards(self) -> None:
         """Raise TableFailed if a partition lacks a shard. CrateDB silently skips it, in queries and in count(*)."""
@@ -107,25 +141,12 @@ class TableRows:
         return checksum
 
     def _insert(self, rows: _Batch) -> None:
-        """Insert rows with all their columns, so that a NULL does not become a default.
-
-        A duplicate key is skipped. It belongs to a row that has changed since the last run, which the checksum finds.
-        """
-        if not rows:
-            return
-        names = self._digests.columns
-        statement = (
-            f"INSERT INTO {self._copy} ({', '.join(map(quoted_name, names))}) VALUES ({', '.join('?' * len(names))}) "
-            "ON CONFLICT DO NOTHING"
-        )
-        body = msgspec.json.encode({"stmt": statement, "bulk_args": rows})
-        if len(body) > 2 * CRATEDB_IMPORT_PAGE_BYTES and len(rows) > 1:
+        """Insert rows in requests of a bounded size. Raise RowsRefused."""
+        if len(rows) > 1 and len(msgspec.json.encode(rows)) > 2 * CRATEDB_IMPORT_PAGE_BYTES:
             self._insert(rows[: len(rows) // 2])
             self._insert(rows[len(rows) // 2 :])
-            return
-        for result in self._target.client.request("/_sql", body)["results"]:
-            if error := result.get("error"):
-                raise RequestFailed(error["message"], error["code"] // 10)
+        elif rows:
+            insert_rows(self._target.client, self._copy, self._digests.columns, rows)
 
     def _require(self, checksum: int) -> int:
         """Return the number of rows if the target has the source's count and checksum, or else raise RowsDiffer."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import itertools
 import json
-from collections.abc import Iterator
+import re
+from collections.abc import Generator, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -17,6 +18,9 @@ from cratepy.server.cli.commands.database_import.target import TableFailed
 CRATEDB_IMPORT_PAGE_BYTES: Final = 2 * limits.MIB
 #: The rows of the first page, whose size is not known yet.
 _FIRST_PAGE_ROWS: Final = 16
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
+#: How much of a text an error shows.
+_SHOWN_CHARS: Final = 30
 
 
 class Page(NamedTuple):
@@ -24,16 +28,18 @@ class Page(NamedTuple):
 
     columns: list[str]
     rows: list[list[Any]]
+    #: HTTP's id of each column's type.
+    types: Sequence[Any] = ()
 
 
 def query_exactly(client: NodeClient, statement: str, **fields: object) -> Page:
     """Run a statement. ``fields`` are further keys of the request."""
     body = json.dumps({"stmt": statement, **fields}).encode()
     reply = client.request("/_sql?types", body, parse_float=lambda text: msgspec.Raw(text.encode()))
-    return Page(reply["cols"], reply["rows"])
+    return Page(reply["cols"], reply["rows"], reply.get("col_types", ()))
 
 
-def scan(client: NodeClient, query: str, *, batch_rows: int) -> Iterator[Page]:
+def scan(client: NodeClient, query: str, *, batch_rows: int) -> Generator[Page, None, None]:
     """Yield the result of a query through a cursor, which lives as long as the client's connection."""
     try:
         query_exactly(client, "BEGIN")
@@ -75,6 +81,25 @@ def scan_by_id(client: NodeClient, table: str, *, batch_rows: int) -> Iterator[P
         yield page
 
 
+def measure_page(page: Page) -> int:
+    """Return the bytes of the rows as JSON. Raise TableFailed if a text is not Unicode, which CrateDB's need not be."""
+    try:
+        return len(msgspec.json.encode(page.rows))
+    except UnicodeEncodeError as error:
+        row, column = next(
+            (row, column)
+            for row in page.rows
+            for column, value in zip(page.columns, row, strict=True)
+            if _SURROGATE.search(json.dumps(value, ensure_ascii=False, default=repr))
+        )
+        around = error.object[max(0, error.start - _SHOWN_CHARS) : error.start + 1]
+        key = json.dumps(row[0], default=lambda number: float(bytes(number)))[: 2 * _SHOWN_CHARS]
+        raise TableFailed(
+            f"{column} has half of a surrogate pair, which cratepy cannot store, at {around!r} in the row with "
+            f"{page.columns[0]} = {key}. Correct that value in CrateDB"
+        ) from error
+
+
 def _size_next_page(page: Page, batch_rows: int) -> int:
-    fitting = CRATEDB_IMPORT_PAGE_BYTES * len(page.rows) // len(msgspec.json.encode(page.rows))
+    fitting = CRATEDB_IMPORT_PAGE_BYTES * len(page.rows) // measure_page(page)
     return max(1, min(fitting, 4 * len(page.rows), batch_rows))

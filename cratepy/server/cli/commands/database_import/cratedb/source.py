@@ -1,4 +1,4 @@
-"""Reads CrateDB over HTTP. Every statement that the source gets is written here or in ``scanning``.
+"""Reads CrateDB over HTTP. Every statement that it gets is written here, in ``scanning`` or in ``views``.
 
 They are of the kinds whose answers from a real CrateDB are recorded in tests/imports/cratedb_answers.jsonl. None
 changes data or a setting.
@@ -16,6 +16,7 @@ from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.server.cli.commands.client import NodeClient, RequestFailed
 from cratepy.server.cli.commands.database_import.cratedb.scanning import (
     Page,
+    measure_page,
     query_after_id,
     query_exactly,
     scan,
@@ -43,19 +44,25 @@ class CrateSource:
             parts = urlsplit(url if "://" in url else f"http://{url}")
             password = unquote(parts.password or "") or password
             user = unquote(parts.username or "") or ("crate" if password else None)
-            self._client = NodeClient(url, user, password, CRATEDB_IMPORT_TIMEOUT_S)
+            self.client = NodeClient(url, user, password, CRATEDB_IMPORT_TIMEOUT_S)
         except (ValueError, RequestFailed):
             # The message does not repeat the URL, which may have a password.
             raise RequestFailed("CrateDB needs the address of its HTTP API, like http://user@host:4200") from None
-        self.address = self._client.address
+        self.address = self.client.address
 
     def close(self) -> None:
-        self._client.close()
+        self.client.close()
 
     def require_other_than(self, target: NodeClient) -> None:
         """Raise RequestFailed if the target is this source or no cratepy. Both have the same default port."""
         if target.address == self.address or not target.is_cratepy():
             raise RequestFailed(f"--url must name the cratepy node to copy into, which {target.address} is not")
+
+    def check_available(self) -> None:
+        """Raise RequestFailed if CrateDB does not answer. Any answer will do, since the user may lack the privilege."""
+        self.client.end_session()
+        with contextlib.suppress(TableFailed):
+            self._query("SELECT version['number'] FROM sys.nodes")
 
     def read_catalog(self, table: str, schemas: Collection[str] = ()) -> list[dict[str, Any]]:
         """Return the rows of a system table, if necessary only those about some schemas."""
@@ -108,20 +115,21 @@ class CrateSource:
         name = quote_relation(table)
         with self._naming_errors(ScanFailed):
             if count <= min(CRATEDB_IMPORT_SMALL_ROWS, batch_rows):
-                page = query_after_id(self._client, name, "", count + 1)
+                page = query_after_id(self.client, name, "", count + 1)
                 if len(page.rows) == count:  # It lacks a row whose key is the empty string.
+                    measure_page(page)
                     yield page
                     return
             limit = f" LIMIT {count + 1}" if has_points and count < _LIMIT_MAX else ""
-            yield from scan(self._client, f"SELECT * FROM {name}{limit}", batch_rows=batch_rows)
+            yield from scan(self.client, f"SELECT * FROM {name}{limit}", batch_rows=batch_rows)
 
     def read_rows_by_id(self, table: RelationName, *, batch_rows: int) -> Generator[Page, None, None]:
         with self._naming_errors():
-            yield from scan_by_id(self._client, quote_relation(table), batch_rows=batch_rows)
+            yield from scan_by_id(self.client, quote_relation(table), batch_rows=batch_rows)
 
     def _query(self, statement: str) -> list[dict[str, Any]]:
         with self._naming_errors():
-            page = query_exactly(self._client, statement)
+            page = query_exactly(self.client, statement)
         return [dict(zip(page.columns, row, strict=True)) for row in page.rows]
 
     @contextlib.contextmanager

@@ -16,6 +16,7 @@ from typing import Any, Final
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.server.cli.commands.client import RequestFailed
+from cratepy.server.cli.commands.database_import.failures import Failures
 from cratepy.server.cli.commands.database_import.names import find_invalid_name, is_excluded, quote_relation
 from cratepy.server.cli.commands.database_import.postgres.column_types import ColumnType, TypeMapper
 from cratepy.server.cli.commands.database_import.postgres.omissions import list_omissions
@@ -189,14 +190,14 @@ class View:
 class Database:
     """What is to be created, and a line for each thing that is left out or changed."""
 
+    #: What cannot be read, or cannot be created in cratepy.
+    failures: Failures
     types: dict[str, str] = field(default_factory=dict)
     #: The sequences that do not belong to a column, by oid.
     counters: dict[int, Counter] = field(default_factory=dict)
     tables: list[Table] = field(default_factory=list)
     views: list[View] = field(default_factory=list)
     omissions: list[Omission] = field(default_factory=list)
-    #: The tables that cratepy cannot create, with the reasons.
-    failures: dict[RelationName, str] = field(default_factory=dict)
 
 
 def read_database(source: Source, *, schemas: Sequence[str], excluded: Sequence[str]) -> Database:
@@ -214,7 +215,7 @@ class _CatalogReader:
     def __init__(self, source: Source) -> None:
         self._source = source
         self._types = TypeMapper(source)
-        self._database = Database(types=self._types.definitions)
+        self._database = Database(Failures(lambda: source.fetch("SELECT 1")), types=self._types.definitions)
         self._uuid_functions = {call.removesuffix("()"): is_random for call, is_random in source.fetch(_UUID_FUNCTIONS)}
 
     def read(self, schemas: Sequence[str], excluded: Sequence[str]) -> Database:
@@ -223,23 +224,28 @@ class _CatalogReader:
             self._types.map(oid, -1)
         rows = {row["oid"]: row for row in self._choose_relations(schemas, excluded)}
         database.omissions += list_omissions(self._source, relation_oids=list(rows), schemas=schemas)
-        database.counters = {oid: self._read_counter(row) for oid, row in rows.items() if row["relkind"] == "S"}
+        for oid, row in rows.items():
+            if row["relkind"] == "S":
+                with database.failures.isolate("sequence", RelationName(row["nspname"], row["relname"])):
+                    database.counters[oid] = self._read_counter(row)
         parents = {name for (name,) in self._source.fetch(_PARENTS)}
         for row in rows.values():
+            name = RelationName(row["nspname"], row["relname"])
             if "security_invoker" in row["switches"]:
                 self._omit(
-                    f"view {row['nspname']}.{row['relname']}: it is a security_invoker, "
+                    f"view {name}: it is a security_invoker, "
                     "and here it would give its readers the privileges of its owner"
                 )
             elif row["relkind"] in ("v", "m"):
-                self._add_view(self._read_view(row), parents)
+                with database.failures.isolate("view", name):
+                    self._add_view(self._read_view(row), parents)
             elif row["relkind"] in ("r", "p") and row["root"] not in rows:
-                has_children = any(child in rows for child in row["children"])
-                table = self._read_table(row, has_children=has_children)
-                if table.name not in database.failures:
-                    database.tables.append(table)
-                for line in self._list_changed_readers(table, row["oid"], chosen_oids=rows.keys()):
-                    self._omit(line)
+                with database.failures.isolate("table", name):
+                    table = self._read_table(row, has_children=any(child in rows for child in row["children"]))
+                    for line in self._list_changed_readers(table, row["oid"], chosen_oids=rows.keys()):
+                        self._omit(line)
+                    if not database.failures.has("table", name):
+                        database.tables.append(table)
         return database
 
     def _omit(self, text: str) -> None:
@@ -300,7 +306,7 @@ class _CatalogReader:
             key = None
         key_columns = [column for column, row in zip(columns, rows, strict=True) if key and row["key"]]
         if reason := self._find_obstacle(name, columns, key_columns):
-            self._database.failures[name] = reason
+            self._database.failures.add("table", name, reason)
         ranks = {
             column: row["index_rank"]
             for column, row in zip(columns, rows, strict=True)

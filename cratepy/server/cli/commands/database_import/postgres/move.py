@@ -31,7 +31,6 @@ class PostgresMove:
         self.source_id = self._server = f"import_postgres_{make_digest(address.host, address.port, address.database)}"
         self.tables: Sequence[Table] = database.tables
         self.views: Sequence[View] = database.views
-        self.failures: Mapping[RelationName, str] = database.failures
         self._database = database
         self._source = source
         self._target = target
@@ -55,7 +54,8 @@ class PostgresMove:
             yield
             self._record_foreign_keys()
             for counter in counters:  # The copied rows may have taken further numbers.
-                self._advance(quote_relation(counter.name), counter)
+                with self._target.failures.isolate("sequence", counter.name):
+                    self._advance(quote_relation(counter.name), counter)
         except KeyboardInterrupt:
             self._client.close()  # This cancels the running statement.
             raise
@@ -67,20 +67,23 @@ class PostgresMove:
         for table in self._complete:
             for name, clause in table.foreign_keys.items():
                 add = f"ADD CONSTRAINT {quoted_name(name)} {clause.removesuffix(' NOT ENFORCED')} NOT ENFORCED"
-                self._target.find_refusal(f"ALTER TABLE {quote_relation(table.name)} {add}")
+                with self._target.failures.isolate("foreign key", f"{name} on {table.name}"):
+                    self._target.find_refusal(f"ALTER TABLE {quote_relation(table.name)} {add}")
 
     def _create_types_and_sequences(self) -> list[Counter]:
         """Create the types and the sequences, and return the sequences that cratepy has accepted."""
         created = []
         for name, definition in self._database.types.items():
-            if self._client.sql(f"SELECT to_regtype({quote_literal(name)}) IS NULL")["rows"][0][0]:
-                self._target.attempt(f"CREATE TYPE {name} AS {definition}", Consequence.ANSWERS, f"type {name}")
+            with self._target.failures.isolate("type", name):
+                if self._client.sql(f"SELECT to_regtype({quote_literal(name)}) IS NULL")["rows"][0][0]:
+                    self._target.attempt(f"CREATE TYPE {name} AS {definition}", Consequence.ANSWERS, f"type {name}")
         for counter in self._database.counters.values():
             name = quote_relation(counter.name)
             create = f"CREATE SEQUENCE IF NOT EXISTS {name} AS {counter.type_name} {counter.options}"
-            if self._target.attempt(create, Consequence.INSERTS, f"sequence {counter.name}"):
-                self._advance(name, counter)
-                created.append(counter)
+            with self._target.failures.isolate("sequence", counter.name):
+                if self._target.attempt(create, Consequence.INSERTS, f"sequence {counter.name}"):
+                    self._advance(name, counter)
+                    created.append(counter)
         return created
 
     def _advance(self, sequence: str, counter: Counter) -> None:
@@ -209,6 +212,9 @@ class PostgresMove:
             self._create_indexes(view, quote_relation(view.name))
             self._comment(subject, view.comment, on=str(view.name))
         return reason
+
+    def compare_view(self, view: View) -> None:
+        """Do nothing. PostgreSQL prints the names of a view's columns, and the view keeps PostgreSQL's meaning."""
 
     def _comment(self, subject: str, comment: str | None, *, on: str) -> None:
         if comment is not None:
