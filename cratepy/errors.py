@@ -44,6 +44,8 @@ class Fault(StrEnum):
     UNCLOSED_QUOTE = "unclosed quote"
     DUPLICATE_COLUMN = "duplicate column"
     DUPLICATE_CONSTRAINT = "duplicate constraint"
+    #: A write has not reached its table, because another one has replaced it.
+    REPLACED_TABLE = "replaced table"
 
 
 class CrateError(Exception):
@@ -908,6 +910,12 @@ class StaleRouting(Condition):
 
 class UnknownSeries(StaleRouting):
     """Rows refer to series that the receiving copy lacks. Nothing was written; send them again with their labels."""
+
+
+def describe_missing_extra(what: str, extra: str) -> str:
+    """Return the message for a feature whose optional dependencies are missing. ``what`` is its subject."""
+    # The advice names a directory, because the package with our name on PyPI belongs to another project.
+    return f"{what} needs the extra '{extra}' on every node. In your checkout of cratepy, run: pip install '.[{extra}]'"
 
 
 def upgrade_needed(what: str) -> UnsupportedFeature:

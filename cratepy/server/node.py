@@ -41,7 +41,7 @@ from cratepy.cluster.state.state_log import StateDamaged
 from cratepy.cluster.transport.cluster_secret import from_secret
 from cratepy.cluster.transport.network import TcpNetwork
 from cratepy.cluster.transport.security import SecurityError, TransportSecurity, from_files, is_loopback
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, describe_missing_extra
 from cratepy.model.catalog.roles import Role
 from cratepy.model.cluster.machines import format_process_name
 from cratepy.model.cluster.state import ClusterState, format_address
@@ -384,7 +384,7 @@ class _Node:
             try:
                 from cratepy.server.monitoring.traces import Traces
             except ModuleNotFoundError as error:
-                raise StartError("[tracing.endpoint] needs the extra 'traces': pip install '.[traces]'") from error
+                raise StartError(describe_missing_extra("[tracing.endpoint]", "traces")) from error
             traces = Traces(
                 config.tracing_endpoint,
                 sample_ratio=config.tracing_sample_ratio,

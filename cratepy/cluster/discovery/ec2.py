@@ -4,7 +4,7 @@ It reads these settings under ``discovery.ec2.``: ``access_key``, ``secret_key``
 ``any_group``, ``host_type`` (``private_ip``, ``public_ip``, ``private_dns``, ``public_dns``), ``availability_zones``
 and ``tag.<name>``. The addresses have the default transport port.
 
-It needs the extra ``cratepy[ec2]`` (botocore, which signs the requests and finds credentials in the usual AWS
+It needs the extra ``ec2`` (botocore, which signs the requests and finds credentials in the usual AWS
 locations). The calls block, so run them on a worker thread.
 """
 
@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from cratepy.cluster.discovery.addresses import DEFAULT_PORT, SeedError
 from cratepy.cluster.transport.network import Address
+from cratepy.errors import describe_missing_extra
 
 #: The pages of a response that are read.
 SEED_EC2_PAGES_MAX: Final = 20
@@ -38,7 +39,7 @@ def list_instance_addresses(settings: Mapping[str, Any]) -> Sequence[Address]:
         import botocore.parsers
         import botocore.session
     except ImportError as error:
-        raise SeedError("EC2 needs botocore: pip install 'cratepy[ec2]'") from error
+        raise SeedError(describe_missing_extra("Discovery through EC2", "ec2")) from error
     host_type = str(settings.get("host_type", "private_ip"))
     if host_type not in _HOST_TYPES:
         raise SeedError(f"[discovery.ec2.host_type] must be one of {', '.join(_HOST_TYPES)}, got [{host_type}]")

@@ -14,7 +14,13 @@ import msgspec
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import ConversionError, ScriptFailed, UnsupportedFeature, ValueConversionError
+from cratepy.errors import (
+    ConversionError,
+    ScriptFailed,
+    UnsupportedFeature,
+    ValueConversionError,
+    describe_missing_extra,
+)
 from cratepy.functions.sandbox.processes import Check, ProcessPool
 from cratepy.model.catalog.catalog_objects import UserFunction, argument_types
 from cratepy.types.arrow import arrow_type, from_arrow, stored_type, to_arrow
@@ -108,9 +114,7 @@ def _encode_definition(function: UserFunction) -> bytes:
     Raise UnsupportedFeature for a JavaScript function if ``quickjs`` is not installed.
     """
     if function.language == "javascript" and importlib.util.find_spec("quickjs") is None:
-        raise UnsupportedFeature(
-            "Functions in JavaScript need an extra on every node: pip install 'cratepy[javascript]'"
-        )
+        raise UnsupportedFeature(describe_missing_extra("A function in JavaScript", "javascript"))
     return msgspec.json.encode(
         {
             "key": function.key,
