@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import ipaddress
 import re
 from datetime import date
 from typing import Any, Final
@@ -37,6 +38,15 @@ WILDCARD_CLUSTER_SETTINGS: Final = re.compile(
 )
 _LEVELS: Final = frozenset({"trace", "debug", "info", "warn", "error", "off", "all"})
 _NUMBER: Final = re.compile(r"-?[0-9.]+(?:e[+-][0-9]+)?")
+_WEB_ADDRESS: Final = re.compile(
+    r"""https?://(?=[!-~]+\Z)
+    (?:(?:[-\w.~!$&'()*+,;=:@]|%[0-9A-Fa-f]{2})*@)?  # the user and the password
+    (?:\[(?P<ipv6>[0-9A-Fa-f:.]+)(?:%25[-\w.~]+)?\] | (?:[-\w.~!$&'()*+,;=<>"]|%25|%[89A-Fa-f][0-9A-Fa-f])+)
+    (?::[0-9]*)?  # the port
+    (?:/(?:[^%?]|%[0-9A-Fa-f]{2})*)?  # the path, with any fragment
+    (?:\?.*)?""",
+    re.VERBOSE,
+)
 #: What stands in for an invalid stored value where the default would delete data.
 _SAFE_VALUES: Final = {"cluster.retention.interval": 0}
 
@@ -109,11 +119,21 @@ def parse_cluster_value(name: str, value: Any) -> SettingValue:
 
 def _check_alert_setting(name: str, text: str) -> None:
     """Raise SQLParseError for a value with which Alertmanager would refuse every alert."""
-    if name == EXTERNAL_URL and not re.fullmatch(r"https?://[!-~]+", text):
-        raise SQLParseError(f"Setting [{name}] must be an http or https address")
+    if name == EXTERNAL_URL and not _is_web_address(text):
+        raise SQLParseError(f"Setting [{name}] must be an http or https address like 'https://db.example.com:4200'")
     pairs = (pair.partition("=") for pair in text.split(",") if name == EXTERNAL_LABELS)
     if not all(label.isascii() and label.strip().isidentifier() and value.strip() for label, _, value in pairs):
         raise SQLParseError(f"Setting [{name}] must list labels like 'cluster=eu,env=prod'")
+
+
+def _is_web_address(text: str) -> bool:
+    """Return True for an http or https address that Go's ``url.ParseRequestURI`` accepts, as Alertmanager requires."""
+    if (found := _WEB_ADDRESS.fullmatch(text)) is None:
+        return False
+    try:
+        return found["ipv6"] is None or bool(ipaddress.IPv6Address(found["ipv6"]))
+    except ValueError:
+        return False
 
 
 def _parse_date(name: str, text: str) -> str:

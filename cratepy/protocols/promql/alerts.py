@@ -15,7 +15,7 @@ from cratepy.model.cluster.rule_states import Alert
 from cratepy.protocols.promql.numbers import print_value
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
-_NOT_IN_PLAIN_NAMES: Final = re.compile(r"^(?=[0-9])|[^a-zA-Z0-9_]")
+_NOT_IN_PLAIN_NAMES: Final = re.compile(r"^(?=[0-9]|\Z)|[^a-zA-Z0-9_]")
 _FNV_OFFSET, _FNV_PRIME = 0xCBF29CE484222325, 0x100000001B3
 
 
@@ -40,7 +40,8 @@ def describe_alert(alert: Alert) -> dict[str, Any]:
 
 def encode_for_alertmanager(alerts: Sequence[Alert], *, valid_until_ms: int, url: str) -> bytes:
     """Return the body of ``POST /api/v2/alerts``. A firing alert ends at ``valid_until_ms`` unless it is sent again."""
-    return msgspec.json.encode([_describe_sent(alert, valid_until_ms, url) for alert in alerts])
+    ordered = (_start_before_end(alert, valid_until_ms) for alert in alerts)
+    return msgspec.json.encode([_describe_sent(alert, valid_until_ms, url) for alert in ordered])
 
 
 def with_plain_names(body: bytes) -> bytes:
@@ -75,6 +76,15 @@ def encode_for_webhook(alerts: Sequence[Alert], *, receiver: str, is_firing: boo
         "alerts": described,
     }
     return msgspec.json.encode(message)
+
+
+def _start_before_end(alert: Alert, valid_until_ms: int) -> Alert:
+    """Return an alert that does not start after its end, for which Alertmanager would fail the request.
+
+    That happens if a clock is set back, or if a node with a slower clock takes over the rule.
+    """
+    end_ms = valid_until_ms if alert.resolved_ms is None else alert.resolved_ms
+    return msgspec.structs.replace(alert, fired_ms=end_ms) if (alert.fired_ms or 0) > end_ms else alert
 
 
 def _describe_sent(alert: Alert, valid_until_ms: int | None, url: str) -> dict[str, Any]:
