@@ -45,7 +45,14 @@ def encode_points(first: int, count: int) -> bytes:
         point = {"attributes": _pairs(attributes), "time_unix_nano": time_ms * 10**6, "as_double": number / 8}
         hosts.setdefault(host, {}).setdefault(name, []).append(point)
     groups = [
-        _group(host, "metrics", [{"name": name, "sum": {"data_points": own}} for name, own in metrics.items()])
+        _group(
+            host,
+            "metrics",
+            [
+                {"name": name, "sum": {"data_points": own, "aggregation_temporality": 2}}
+                for name, own in metrics.items()
+            ],
+        )
         for host, metrics in hosts.items()
     ]
     return gzip.compress(ExportMetricsServiceRequest(resource_metrics=groups).SerializeToString(), 1)

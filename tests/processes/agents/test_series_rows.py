@@ -59,19 +59,20 @@ def encode_lines(points: list[Point], chance: random.Random) -> bytes:
 
 def encode_otlp(points: list[Point], chance: random.Random) -> bytes:
     description, number = chance.choice(["", "first", "second"]), chance.choice([1, 1, 2.5, "text"])
-    metrics = []
+    metrics, buckets = [], {"count": 3, "explicit_bounds": [1], "bucket_counts": [1, 2]}
     for name in sorted({point.metric for point in points}):
         data_points = [
             {
                 "time_unix_nano": point.time_ms * 10**6,
                 "attributes": to_pairs(point.labels | {"number": number if point.value > 2 else 1}),
-                **({"count": 3, "bucket_counts": [1, 2]} if name == "m0" else {"as_double": point.value}),
+                **(buckets if name == "m0" else {"as_double": point.value}),
             }
             for point in points
             if point.metric == name
         ]
         kind = {"m0": "histogram", "m1": "sum"}.get(name, "gauge")
-        metrics.append({"name": name, "description": description, kind: {"data_points": data_points}})
+        data = {"data_points": data_points} | ({} if kind == "gauge" else {"aggregation_temporality": 2})
+        metrics.append({"name": name, "description": description, kind: data})
     resource = {"attributes": to_pairs({"service.name": "shop"})}
     groups = [{"resource": resource, "scope_metrics": [{"scope": {"name": "app"}, "metrics": metrics}]}]
     return bytes(ExportMetricsServiceRequest(resource_metrics=groups).SerializeToString())

@@ -137,7 +137,7 @@ def test_labels_that_many_samples_share_are_not_expanded():
 def test_a_series_id_never_changes():
     ((batch,), _) = decode_write(encode_series({"job": "a", "__name__": "up"}, [(0, 0)]))
     assert expand_rows(batch.rows)["series_id"].to_pylist() == [1028227663209159562]
-    metric = {"name": "m", "gauge": {"dataPoints": [{"timeUnixNano": 1}]}}
+    metric = {"name": "m", "gauge": {"dataPoints": [{"timeUnixNano": 1, "asInt": 0}]}}
     body = json.dumps({"resourceMetrics": [{"scopeMetrics": [{"metrics": [metric]}]}]}).encode()
     ((batch,), _) = decode_otlp(body, signal="metrics", is_json=True)
     assert expand_rows(batch.rows)["series_id"].to_pylist() == [1385018509840768828]

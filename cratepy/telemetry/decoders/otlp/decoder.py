@@ -49,6 +49,16 @@ from cratepy.telemetry.decoders.otlp.log_bodies import UnreadRows, complete_colu
 from cratepy.telemetry.decoders.otlp.log_columns import decode_log_columns
 from cratepy.telemetry.decoders.otlp.point_series import PointSeries
 from cratepy.telemetry.decoders.otlp.tables import LOGS, METRICS, SPANS
+from cratepy.telemetry.decoders.otlp.validity import (
+    EMPTY_EXEMPLAR,
+    NO_RECORDED_VALUE,
+    NO_TEMPORALITY,
+    SPAN_ID_BYTES,
+    TRACE_ID_BYTES,
+    Warnings,
+    check_point,
+    format_id,
+)
 from cratepy.telemetry.decoders.protobuf.message_reader import MessageReader, check_kind, descriptor_of
 from cratepy.telemetry.decoders.series_cache import NO_CACHE, KnownSeries
 from cratepy.types.canonical_strings import spell_non_finite
@@ -113,14 +123,15 @@ def decode_export_request(
         return [replace(batch, sent=found) for batch in records.build_batches({})], records.outcome
     reader = MessageReader(_SIGNALS[signal][0], body, allowance=records.allowance, is_json=is_json)
     scopes = _walk_scopes(reader, signal, records, cache)
-    sent = None
+    sent, warnings = None, Warnings()
     if signal == "logs":
-        times_ns, observed_ns = _add_logs(reader, scopes, records, context)
+        times_ns, observed_ns = _add_logs(reader, scopes, records, context, warnings)
         sent = SentRecords(digest=digest_request(body, "otlp"), times_ns=times_ns, observed_ns=observed_ns)
     elif signal == "traces":
-        _add_spans(reader, scopes, records, is_json=is_json)
+        _add_spans(reader, scopes, records, warnings, is_json=is_json)
     else:
-        _add_metrics(reader, scopes, records, cache)
+        _add_metrics(reader, scopes, records, cache, warnings)
+    records.outcome.warnings += sorted(warnings)
     if records.is_empty:
         _check_signal(body, signal, is_json=is_json)
     if reader.has_repaired:
@@ -184,18 +195,13 @@ def _convert_nested_attributes(message: Any) -> Row:
     }
 
 
-def _encode_objects(messages: Any, convert: Callable[[Any], Row]) -> bytes | None:
-    """Return messages as the JSON text of an array of objects, or None if there are none."""
-    return encode_json([_omit_nulls(convert(message)) for message in messages]) if messages else None
+def _encode_objects(objects: list[Row]) -> bytes | None:
+    """Return the JSON text of an array of objects, or None if there are none."""
+    return encode_json(list(map(_omit_nulls, objects))) if objects else None
 
 
 def _omit_nulls(keys: Row) -> Row:
     return {key: value for key, value in keys.items() if value is not None}
-
-
-def _format_id(id: bytes) -> str | None:
-    """Return a trace id or span id in hexadecimal, or None if it is empty or all zeros."""
-    return id.hex() if any(id) else None
 
 
 def _convert_time(time_ns: int) -> int | None:
@@ -237,14 +243,14 @@ def _add_log_columns(
 
 
 def _add_logs(
-    reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, context: ReadContext
+    reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, context: ReadContext, warnings: Warnings
 ) -> np.ndarray:
     """Add the log records, and return the times and the observed times that the sender has given the valid ones."""
     times_ns, unread = list[int](), UnreadRows(records, context)
     for parts, origin, _ in scopes:
         for part in parts:
             try:
-                row = _convert_log_record(record := reader.parse(part), context.now_us)
+                row = _convert_log_record(record := reader.parse(part), context.now_us, warnings)
             except InvalidRecord as error:
                 records.refuse(error)
                 continue
@@ -257,7 +263,7 @@ def _add_logs(
     return np.array(times_ns, np.uint64).reshape(-1, 2).T
 
 
-def _convert_log_record(record: Any, now_us: int) -> Row:
+def _convert_log_record(record: Any, now_us: int, warnings: Warnings) -> Row:
     """Return the row of a log record. Raises MalformedRecord if it is a span or a metric."""
     observed_ns = record.observed_time_unix_nano
     if not (time_ns := record.time_unix_nano or observed_ns):
@@ -274,8 +280,8 @@ def _convert_log_record(record: Any, now_us: int) -> Row:
         "event_name": record.event_name or None,
         "attributes": encode_json(convert_attributes(record.attributes)),
         "dropped_attributes": record.dropped_attributes_count or None,
-        "trace_id": _format_id(record.trace_id),
-        "span_id": _format_id(record.span_id),
+        "trace_id": format_id(record.trace_id, TRACE_ID_BYTES, warnings),
+        "span_id": format_id(record.span_id, SPAN_ID_BYTES, warnings),
         "flags": record.flags or None,
     }
 
@@ -283,14 +289,16 @@ def _convert_log_record(record: Any, now_us: int) -> Row:
 # --- traces ----------------------------------------------------------------------------------------------------------
 
 
-def _add_spans(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, *, is_json: bool) -> None:
+def _add_spans(
+    reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, warnings: Warnings, *, is_json: bool
+) -> None:
     for parts, origin, _ in scopes:
         for part in parts:
             try:
                 span = reader.parse(part)
                 if not is_json and not span.start_time_unix_nano:
                     _check_is_span(span)
-                row = _convert_span(span)
+                row = _convert_span(span, warnings)
             except InvalidRecord as error:
                 records.refuse(error)
                 continue
@@ -302,15 +310,15 @@ def _check_is_span(span: Any) -> None:
     """Raise MalformedRecord if a span without a start is a log record or a metric."""
     check_kind(span)
     # A gauge has no field of a wrong type. Its name and its description take the places of the ids.
-    if span.trace_id and len(span.trace_id) != 16 and len(span.span_id) != 8:
+    if span.trace_id and len(span.trace_id) != TRACE_ID_BYTES and len(span.span_id) != SPAN_ID_BYTES:
         raise MalformedRecord("Not a valid Span: it has neither ids nor a start. Check the URL")
 
 
-def _convert_span(span: Any) -> Row:
+def _convert_span(span: Any, warnings: Warnings) -> Row:
     """Return the row of a span. Raises InvalidRecord if its ids or times are invalid."""
-    trace_id, span_id = _format_id(span.trace_id), _format_id(span.span_id)
+    trace_id, span_id = span.trace_id, span.span_id
     start_ns, end_ns, status = span.start_time_unix_nano, span.end_time_unix_nano, span.status
-    if len(trace_id or "") != 32 or len(span_id or "") != 16:
+    if len(trace_id) != TRACE_ID_BYTES or len(span_id) != SPAN_ID_BYTES or not (any(trace_id) and any(span_id)):
         raise InvalidRecord("A span needs a trace id of 16 bytes and a span id of 8 bytes, neither of them all zeros")
     if not start_ns or max(start_ns, end_ns) >= 2**63:
         raise InvalidRecord("A span needs a start time, and its times must lie before the year 2262")
@@ -318,18 +326,18 @@ def _convert_span(span: Any) -> Row:
         "time": _convert_time(start_ns),
         "end_time": _convert_time(end_ns),
         "duration_ns": end_ns - start_ns if end_ns else None,
-        "trace_id": trace_id,
-        "span_id": span_id,
-        "parent_span_id": _format_id(span.parent_span_id),
+        "trace_id": trace_id.hex(),
+        "span_id": span_id.hex(),
+        "parent_span_id": format_id(span.parent_span_id, SPAN_ID_BYTES, warnings),
         "name": span.name,
         "kind": name_enum(span.kind, _SPAN_KINDS),
         "status": name_enum(status.code, _STATUSES),
         "status_message": status.message or None,
         "attributes": encode_json(convert_attributes(span.attributes)),
         "dropped_attributes": span.dropped_attributes_count or None,
-        "events": _encode_objects(span.events, _convert_event),
+        "events": _encode_objects(list(map(_convert_event, span.events))) if span.events else None,
         "dropped_events": span.dropped_events_count or None,
-        "links": _encode_objects(span.links, _convert_link),
+        "links": _encode_objects([_convert_link(link, warnings) for link in span.links]) if span.links else None,
         "dropped_links": span.dropped_links_count or None,
         "trace_state": span.trace_state or None,
         "flags": span.flags or None,
@@ -340,10 +348,10 @@ def _convert_event(event: Any) -> Row:
     return {"time": _convert_nested_time(event.time_unix_nano), "name": event.name, **_convert_nested_attributes(event)}
 
 
-def _convert_link(link: Any) -> Row:
+def _convert_link(link: Any, warnings: Warnings) -> Row:
     return {
-        "trace_id": _format_id(link.trace_id),
-        "span_id": _format_id(link.span_id),
+        "trace_id": format_id(link.trace_id, TRACE_ID_BYTES, warnings),
+        "span_id": format_id(link.span_id, SPAN_ID_BYTES, warnings),
         "trace_state": link.trace_state or None,
         "flags": link.flags or None,
         **_convert_nested_attributes(link),
@@ -353,7 +361,9 @@ def _convert_link(link: Any) -> Row:
 # --- metrics ---------------------------------------------------------------------------------------------------------
 
 
-def _add_metrics(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, cache: KnownSeries) -> None:
+def _add_metrics(
+    reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, cache: KnownSeries, warnings: Warnings
+) -> None:
     series = PointSeries(cache, records.allowance)
     for parts, origin, origin_id in scopes:
         for part in parts:
@@ -365,7 +375,7 @@ def _add_metrics(reader: MessageReader, scopes: Iterable[_Scope], records: Recor
                 continue
             has_data = False
             for data_part in data_parts:
-                _add_points(reader, metric, data_part, (origin, origin_id), records, series)
+                _add_points(reader, metric, data_part, (origin, origin_id), records, series, warnings)
                 has_data = True
             if not has_data and not records.outcome.warnings:
                 records.outcome.warnings.append(f"Metric {shorten(metric.name)!r} has no data of a known kind")
@@ -379,6 +389,7 @@ def _add_points(
     origin: tuple[Row, bytes],
     records: RecordCollector,
     series: PointSeries,
+    warnings: Warnings,
 ) -> None:
     """Add the data points of one metric. ``origin`` has the columns for their origin, and its id."""
     kind = _METRIC_KINDS[descriptor_of(data_part).name]
@@ -398,6 +409,8 @@ def _add_points(
     }
     records.allowance.take(JSON_FACTOR * len(shared["metadata"] or b""))
     metric_id = series_id(origin_id + encode_json([shared[name] for name in _METRIC_IDENTITY]))
+    if temporality is not None and shared["temporality"] not in ("delta", "cumulative"):
+        warnings.add(NO_TEMPORALITY)
     is_delta = shared["temporality"] == "delta"
     has_lists = convert is not _convert_number
     # A message that had to be split comes without its points.
@@ -418,11 +431,13 @@ def _add_points(
             point = reader.parse(part)
             if not (time_ns := point.time_unix_nano) or not shared["metric"]:
                 raise InvalidRecord("A data point needs a time, and its metric needs a name")
+            row = convert(point)
+            if (has_lists or not row) and not point.flags & NO_RECORDED_VALUE:
+                check_point(kind, row, warnings)
         except InvalidRecord as error:
             add_rows()  # The points before this one get their positions first.
             records.refuse(error)
             continue
-        row = convert(point)
         if has_lists:
             elements = sum(len(value) for value in row.values() if isinstance(value, list))
             records.allowance.take(ELEMENT_BYTES * elements)
@@ -436,8 +451,8 @@ def _add_points(
         if point.flags:
             row["flags"] = point.flags
         if kind != "summary" and point.exemplars:
-            row["exemplars"] = _encode_objects(point.exemplars, _convert_exemplar)
-            records.allowance.take(JSON_FACTOR * len(row["exemplars"]))
+            row["exemplars"] = _encode_objects(_convert_exemplars(point.exemplars, warnings))
+            records.allowance.take(JSON_FACTOR * len(row["exemplars"] or b""))
         if encoded is None:
             attributes.append(encode_json(convert_attributes(point.attributes)))
             records.allowance.take(JSON_FACTOR * len(attributes[-1]))
@@ -497,11 +512,18 @@ def _convert_summary(point: Any) -> Row:
     }
 
 
-def _convert_exemplar(exemplar: Any) -> Row:
+def _convert_exemplars(exemplars: Any, warnings: Warnings) -> list[Row]:
+    valid = [_convert_exemplar(exemplar, warnings) for exemplar in exemplars if exemplar.WhichOneof("value")]
+    if len(valid) < len(exemplars):
+        warnings.add(EMPTY_EXEMPLAR)
+    return valid
+
+
+def _convert_exemplar(exemplar: Any, warnings: Warnings) -> Row:
     return {
         "time": _convert_nested_time(exemplar.time_unix_nano),
-        "trace_id": _format_id(exemplar.trace_id),
-        "span_id": _format_id(exemplar.span_id),
+        "trace_id": format_id(exemplar.trace_id, TRACE_ID_BYTES, warnings),
+        "span_id": format_id(exemplar.span_id, SPAN_ID_BYTES, warnings),
         "attributes": convert_attributes(exemplar.filtered_attributes) or None,
         **spell_non_finite(_convert_number(exemplar)),
     }

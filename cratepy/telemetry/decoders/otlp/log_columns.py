@@ -28,6 +28,7 @@ from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.fixed_tables import Row, build_arrays, encode_json
 from cratepy.telemetry.decoders.otlp.attributes import convert_value
 from cratepy.telemetry.decoders.otlp.tables import LOGS
+from cratepy.telemetry.decoders.otlp.validity import SPAN_ID_BYTES, TRACE_ID_BYTES
 from cratepy.telemetry.decoders.protobuf.arrays import Fields, WireBytes
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, view_numbers
@@ -147,8 +148,8 @@ def _decode(wire: WireBytes, list_origins: ListOrigins, allowance: Allowance, no
         "event_name": fields.read_texts(_EVENT_NAME),
         "attributes": json_column(attributes.texts, np.arange(count, dtype=np.int32)),
         "dropped_attributes": _wrap("dropped_attributes", dropped := fields.read_varints(_DROPPED), dropped),
-        "trace_id": fields.read_ids(_TRACE_ID),
-        "span_id": fields.read_ids(_SPAN_ID),
+        "trace_id": fields.read_ids(_TRACE_ID, TRACE_ID_BYTES),
+        "span_id": fields.read_ids(_SPAN_ID, SPAN_ID_BYTES),
         "flags": _wrap("flags", flags := fields.read_fixed(_FLAGS, np.uint32), flags),
         **build_arrays(LOGS, origins, of_records),
     }
@@ -277,14 +278,14 @@ class _RecordFields:
             _as_text(self._wire.slice(starts[given], fields.ends[given])), fields.owners[given], self._count
         )
 
-    def read_ids(self, tag: int) -> pa.Array:
-        """Return ids in hexadecimal, with NULL for one that is empty or all zeros."""
+    def read_ids(self, tag: int, size: int) -> pa.Array:
+        """Return ids of ``size`` bytes in hexadecimal, with NULL for one that is empty or all zeros."""
         fields = self._select(tag)
         starts = self._wire.find_contents(fields.starts)
         if not len(given := np.flatnonzero(starts < fields.ends)):
             return pa.nulls(self._count, pa.string())
         starts, sizes = starts[given], (fields.ends - starts)[given]
-        _require((size := int(sizes[0])) in (8, 16) and (sizes == size).all())
+        _require((sizes == size).all())
         words = self._wire.read_words(starts[:, None] + np.arange(0, size, 8))
         is_set = (words[:, 0] | words[:, -1]) != 0
         texts = view_strings(words[is_set].tobytes().hex().encode(), np.arange(is_set.sum() + 1) * 2 * size)

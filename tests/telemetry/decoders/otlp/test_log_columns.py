@@ -164,6 +164,8 @@ def nest(depth):
         (fields((3, "a"), (3, "b")), False),
         (fields((2, -1)), False),
         (fields((9, b"short")), False),
+        (fields((9, b"8 bytes!")), False),
+        (fields((10, b"16 bytes of span")), False),
         (fields((1, "a span has its trace id here")), False),
         (fields((99, 1)), False),
     ],
