@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 from functools import cached_property
-from typing import Final
+from typing import Final, assert_never
 
 import msgspec
 
@@ -25,23 +25,6 @@ RowWrite = InsertPlan | UpdatePlan | DeletePlan
 
 #: The plans that run often enough to keep their description.
 _REPEATED_PLANS: Final = frozenset({QueryPlan, InsertPlan, UpdatePlan, DeletePlan})
-#: The plans that change the cluster without an INSERT, UPDATE or DELETE of their own.
-_OTHER_CHANGES: Final = (
-    plans.KeyUpdatePlan,
-    plans.CommandPlan,
-    plans.CreateMaterializedViewPlan,
-    plans.RefreshViewPlan,
-    plans.ChangeHistoryPlan,
-    plans.ExtendViewPlan,
-    plans.RolePlan,
-    plans.ResizePlan,
-    plans.RewritePlan,
-    plans.RestoreSnapshotPlan,
-    plans.PutRepositoryPlan,
-    plans.ReleaseLostClusterPlan,
-    plans.SubscribePlan,
-    plans.ImportSchemaPlan,
-)
 
 
 class StatementKind(Enum):
@@ -69,7 +52,7 @@ class BoundStatement:
         #: The parts of the plan that write rows.
         self.writes = _list_writes(plan)
         #: True if a read-only session has to refuse the statement.
-        self.is_change = bool(self.writes) or isinstance(plan, _OTHER_CHANGES)
+        self.is_change = not _is_harmless(plan)
         #: True if the statement stores what it reads, so that no later refresh makes up for a row that it misses.
         self.stores_result = bool(self.writes) or isinstance(plan, plans.CopyToPlan) or _sets_sequence(plan)
         setters = _find_nodes_that_set(plan) if type(plan) is QueryPlan else set()
@@ -103,6 +86,77 @@ def _classify(plan: Plan) -> StatementKind:
             return StatementKind.QUERY_WRITE
         case _:
             return StatementKind.OTHER
+
+
+def _is_harmless(plan: Plan) -> bool:
+    """Return True if a plan leaves the stored data and the cluster as they are, so a read-only session may run it.
+
+    The type checker reports a new kind of plan until it is listed here.
+    """
+    match plan:
+        # These read, or change only their session.
+        case (
+            plans.QueryPlan()
+            | plans.DeclarePlan()
+            | plans.FetchPlan()
+            | plans.ClosePlan()
+            | plans.SetPlan()
+            | plans.ResetPlan()
+            | plans.ShowPlan()
+            | plans.TransactionPlan()
+            | plans.PreparePlan()
+            | plans.DeallocatePlan()
+            | plans.ReadPublicationPlan()
+            | plans.NoOperationPlan()
+        ):
+            return True
+        # The statements and the calls that these run are admitted one by one.
+        case (
+            plans.ScriptPlan()
+            | plans.RoutinePlan()
+            | plans.ExecutePlan()
+            | plans.ExplainPlan()
+            | plans.CopyStreamPlan()
+            | plans.SessionCallsPlan()
+        ):
+            return True
+        # These export data, which a user who may only read has to be able to do for a backup.
+        case plans.CopyToPlan() | plans.CreateSnapshotPlan() | plans.VerifySnapshotPlan():
+            return True
+        # PostgreSQL allows such maintenance in a read-only transaction too.
+        case plans.RefreshPlan() | plans.OptimizePlan() | plans.KillPlan() | plans.ReceiverTestPlan():
+            return True
+        case plans.MultiStepPlan():
+            return all(map(_is_harmless, plan.steps))
+        case (
+            plans.InsertPlan()
+            | plans.UpdatePlan()
+            | plans.KeyUpdatePlan()
+            | plans.DeletePlan()
+            | plans.CopyFromPlan()
+            | plans.CommandPlan()
+            | plans.CreateTableAsPlan()
+            | plans.CreateMaterializedViewPlan()
+            | plans.RefreshViewPlan()
+            | plans.ChangeHistoryPlan()
+            | plans.ExtendViewPlan()
+            | plans.ImportSchemaPlan()
+            | plans.RolePlan()
+            | plans.ResizePlan()
+            | plans.RewritePlan()
+            | plans.ConstraintPlan()
+            | plans.UniquePlan()
+            | plans.AddColumnsPlan()
+            | plans.SubscribePlan()
+            | plans.PutRepositoryPlan()
+            | plans.ReleaseLostClusterPlan()
+            | plans.DropSnapshotPlan()
+            | plans.RestoreSnapshotPlan()
+            | plans.ClusterPlan()
+        ):
+            return False
+        case _:
+            assert_never(plan)
 
 
 def _sets_sequence(plan: Plan) -> bool:

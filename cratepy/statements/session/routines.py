@@ -15,7 +15,7 @@ from cratepy.errors import CrateError, Fault, SQLParseError, TooManyRequests, Ty
 from cratepy.execution.bound_statement import bind_statement
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
-from cratepy.model.plan.plans import CompiledStatement, ConstraintPlan, QueryPlan, RoutinePlan, ScriptPlan, UniquePlan
+from cratepy.model.plan.plans import CompiledStatement, QueryPlan, RoutinePlan, ScriptPlan
 from cratepy.model.plan.routines import (
     DIAGNOSTICS,
     Block,
@@ -150,9 +150,7 @@ class _Call:
         except CrateError as error:
             self.changes.record_change(compiled, error, cluster.state)
             raise
-        if bind_statement(compiled.plan).is_change or isinstance(
-            compiled.plan, ScriptPlan | ConstraintPlan | UniquePlan
-        ):
+        if bind_statement(compiled.plan).is_change or isinstance(compiled.plan, ScriptPlan):
             self.changes.record_change(compiled, len(rows) or result.rowcount, cluster.state)
         self.notices += result.notices
         self.warnings += result.warnings
