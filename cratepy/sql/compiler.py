@@ -30,7 +30,15 @@ from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.audit_events import changes_audit_log
 from cratepy.model.plan.authorization import authorize_plan
-from cratepy.model.plan.plans import CompiledStatement, DeletePlan, ExplainedWrite, ExplainPlan, Plan, UpdatePlan
+from cratepy.model.plan.plans import (
+    CompiledStatement,
+    DeletePlan,
+    ExplainedWrite,
+    ExplainPlan,
+    NoOperationPlan,
+    Plan,
+    UpdatePlan,
+)
 from cratepy.model.plan.relations import PartitionColumn
 from cratepy.model.plan.statement_tally import StatementShape
 from cratepy.model.plan.statistics import Statistics, no_statistics
@@ -156,12 +164,21 @@ def compile_text(
                 notices=analysis.notices,
                 sees_blob_parts=session.sees_blob_parts,
                 is_ingest=session.is_ingest,
+                refusal=_find_refusal(planned.plan, analysis.tag, catalog),
                 changes_audit_log=changes_audit_log(planned.plan),
                 path_notes=own_paths.path_notes,
                 shape=_describe_shape(parsed, planned.plan, catalog, has_hidden_rows=analysis.has_hidden_rows),
             )
         )
     return compiled
+
+
+def _find_refusal(plan: Plan, tag: str, catalog: CatalogView) -> str:
+    """Return the reason why a statement skips something for lack of a privilege, or "" if it does not."""
+    skips_hidden = catalog.has_hidden_object and (isinstance(plan, NoOperationPlan) or tag.startswith("DROP"))
+    return catalog.tolerated_refusal or (
+        "An object was skipped, because the user may not see it" if skips_hidden else ""
+    )
 
 
 def _describe_shape(

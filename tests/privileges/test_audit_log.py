@@ -165,16 +165,22 @@ def test_every_statement_that_lacks_a_privilege_is_recorded_as_a_refusal(monkeyp
     async def run():
         async with start_node() as node:
             await node.run("CREATE USER ann; GRANT DQL, DML, DDL ON SCHEMA own TO ann; SET GLOBAL audit.enabled = true")
+            await node.run("CREATE USER reader; GRANT DQL TO reader")
             audit = node.services.for_sessions.audit
 
-            async def is_recorded(script: str) -> bool | None:
+            async def is_recorded(script: str, user: str = "ann") -> bool:
                 audit.end_periods(are_all_over=True)
                 count = len(audit.queue)
-                if "ERROR" not in await node.attempt(script, "ann"):
-                    return None
+                await node.attempt(script, user)
                 return any(entry.event == "refusal" for entry in audit.queue.list_all()[count:])
 
-            assert [script for needs, script in STATEMENTS if needs and await is_recorded(script) is False] == []
+            # A subscriber is told which tables are withheld from it, and asks again and again.
+            needing = [(needs, script) for needs, script in STATEMENTS if needs and "READ PUBLICATION" not in script]
+            assert [script for _, script in needing if not await is_recorded(script)] == []
+            changes = [script for needs, script in needing if not needs.startswith("DQL")]
+            assert [script for script in changes if not await is_recorded(script, "reader")] == []
+            for missing in ("DROP TABLE IF EXISTS vault.none", "DROP INDEX vault.none", "CREATE INDEX ON own.none (a)"):
+                assert not await is_recorded(missing)
             assert await is_recorded("SELECT NULL::vault.motive")
             for missing in ("SELECT nextval('vault.none')", "DROP VIEW vault.none", "SELECT vault.none()"):
                 assert await is_recorded(missing) is False

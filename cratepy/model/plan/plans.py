@@ -1007,6 +1007,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     is_ingest: bool = False
     #: True if the statement writes rows of the audit log, which is then recorded there.
     changes_audit_log: bool = False
+    #: For the audit log, the reason why the statement skips something for lack of a privilege instead of failing.
+    refusal: str = ""
     #: Notices that are sent with every result.
     notices: tuple[str, ...] = ()
     #: The access paths that the compiler took or declined. Each execution starts with a copy.

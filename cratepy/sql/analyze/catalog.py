@@ -184,6 +184,8 @@ class CatalogView:
         self._types_of_views: set[int] = set()
         #: True once a lookup has failed only because the object is hidden from the user.
         self.has_hidden_object = False
+        #: The message of an error for a missing privilege that the statement has turned into a notice.
+        self.tolerated_refusal = ""
         self.search_path = search_path
         self.access = Access(state.roles, user, is_ingest=is_ingest)
 
@@ -269,6 +271,11 @@ class CatalogView:
                 break  # After SET SESSION AUTHORIZATION, a temporary relation still shadows a permanent one.
         self.has_hidden_object |= is_hidden
         return None
+
+    def note_tolerated(self, error: CrateError) -> None:
+        """Record that the statement goes on after an error, which the audit log has to show if it is a refusal."""
+        if error.is_refusal:
+            self.tolerated_refusal = error.message
 
     def candidates(self, parts: tuple[str, ...]) -> list[RelationName]:
         """Return the fully qualified names that a name may refer to, in search path order."""

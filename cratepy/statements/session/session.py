@@ -30,6 +30,7 @@ from cratepy.errors import (
     CLIENT_DISCONNECTED,
     CrateError,
     JobKilled,
+    MissingPrivilege,
     NoTemporarySchema,
     SQLParseError,
     StatementTooComplex,
@@ -734,7 +735,9 @@ class Session:
     async def _execute_audited(
         self, compiled: CompiledStatement, parameters: Sequence[Any], *, is_refreshed: bool, is_export: bool
     ) -> Result:
-        """Run one statement, and record it in the audit log if it is a change."""
+        """Run one statement, and record it in the audit log if it is a change or skips one for lack of a privilege."""
+        if compiled.refusal:
+            self.audit_refusal(compiled.text, MissingPrivilege(compiled.refusal))
         try:
             with self._audit(compiled, parameters) as change:
                 if change is None:

@@ -243,9 +243,10 @@ def _create_snapshot(context: Context, node: statement_tree.CreateSnapshotNode) 
                 entries.update(dict.fromkeys(tables_with_shards(state, table.uuid)))
                 whole_tables.append(table.uuid)
             relations[table.uuid] = None
-        except (RelationUnknown, SchemaUnknown, PartitionUnknown):
+        except (RelationUnknown, SchemaUnknown, PartitionUnknown) as error:
             if options.get("ignore_unavailable") is not True:
                 raise
+            context.catalog.note_tolerated(error)
     return CreateSnapshotPlan(
         repository=repository,
         name=name,

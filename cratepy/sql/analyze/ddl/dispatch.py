@@ -46,7 +46,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.sql.analyze.admin.settings import optimize_option
-from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
+from cratepy.sql.analyze.catalog import CatalogView, SystemTable, list_schemas, split_name
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.ddl import materialized_views, table_definitions, text_analyzers
 from cratepy.sql.analyze.ddl.alter_tables import AlterPlan, alter_table, swap_tables
@@ -306,6 +306,8 @@ def _drop_schema(context: Context, node: statement_tree.DropNode) -> tuple[Analy
             return wrap_plan(NoOperationPlan(), "DROP")
         names = (catalog.temporary_schema,)
     if node.if_exists:
+        existing = list_schemas(catalog.state)
+        catalog.has_hidden_object |= any(name in existing and not catalog.access.sees(name) for name in names)
         names = tuple(filter(catalog.access.sees, names))
     for name in names:
         catalog.access.require("DDL", name)

@@ -35,6 +35,7 @@ def with_foreign_keys(
             context.require("A foreign key")
             table = _add_key(table, _resolve(context, table, written), may_replace=not columns)
         except CrateError as error:
+            context.catalog.note_tolerated(error)
             context.notices.append(WarningText(f"The foreign key is not recorded: {error.message}"))
     return table
 

@@ -35,6 +35,7 @@ def analyze_index_ddl(context: Context, node: CreateIndexNode | ChangeIndexNode)
     except CrateError as error:
         if isinstance(node, ChangeIndexNode) and not context.accepts_unenforced_unique and _drops_unique(context, node):
             raise
+        context.catalog.note_tolerated(error)
         return NoOperationPlan(notice=f"{tag} does nothing: {error.message}"), tag
 
 

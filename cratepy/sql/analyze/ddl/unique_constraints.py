@@ -177,6 +177,7 @@ def _tolerate_errors(context: Context) -> Iterator[None]:
     except CrateError as error:
         if not context.accepts_unenforced_unique:
             raise
+        context.catalog.note_tolerated(error)
         context.notices.append(WarningText(f"UNIQUE is not enforced: {error.message}"))
 
 
