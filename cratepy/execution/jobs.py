@@ -111,8 +111,7 @@ class Job:
         #: True once a query of this statement has produced rows. The statement can then no longer be retried as a
         #: whole.
         self.has_read = False
-        #: True for a bulk request. It resumes at the item that needs a new plan, so earlier queries do not prevent a
-        #: retry.
+        #: True for a bulk request that resumes at an item which needs a new plan, after it may have written others.
         self.is_bulk = False
         #: The rows of WITH queries that several steps of the statement read, keyed by query number.
         self.materialized: dict[int, MaterializedRows] = {}

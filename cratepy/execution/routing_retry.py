@@ -12,10 +12,18 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.errors import RelationUnknown, ShardUnavailable, StaleRouting, ThinnedSamplesOverlap, drop_tracebacks
+from cratepy.errors import (
+    PartitionUnknown,
+    RelationUnknown,
+    ShardUnavailable,
+    StaleRouting,
+    ThinnedSamplesOverlap,
+    drop_tracebacks,
+)
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.jobs import Job
 from cratepy.execution.later_queries import find_counterpart, list_later_queries
+from cratepy.execution.writes.replaced_tables import explain_for_plan
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import (
     CompiledStatement,
@@ -75,10 +83,12 @@ class RoutingRetrier:
                 job.materialized.clear()  # The new plan may produce different columns.
                 with job.scope():
                     compiled = await self._recompile_for_new_routing(compiled, context, stale)
-            except RelationUnknown as unknown:
+            except (RelationUnknown, PartitionUnknown) as unknown:
                 # A rewrite gives a table another uuid. If the table was dropped, compiling fails in the same way.
                 is_outdated = self._cluster.state.version > compiled.state_version and compiled.may_recompile
                 if self.recompile is None or not is_outdated or not isinstance(compiled.plan, _REPEATABLE_PLANS):
+                    if (error := explain_for_plan(unknown, self._cluster.state, compiled.plan)) is not unknown:
+                        raise error from unknown
                     raise
                 drop_tracebacks(unknown)
                 job.materialized.clear()

@@ -13,6 +13,7 @@ import math
 import tempfile
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
+from itertools import chain, repeat
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -22,7 +23,15 @@ from msgspec.structs import replace
 
 from cratepy.cluster.missing_nodes import MissingNodeTracker
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CLIENT_DISCONNECTED, CrateError, JobKilled, StaleRouting, TooManyRequests
+from cratepy.errors import (
+    CLIENT_DISCONNECTED,
+    CrateError,
+    JobKilled,
+    PartitionUnknown,
+    RelationUnknown,
+    StaleRouting,
+    TooManyRequests,
+)
 from cratepy.execution.abandoned_work import STOPPING_S_MAX
 from cratepy.execution.cluster_totals import ClusterTotals
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
@@ -61,6 +70,7 @@ from cratepy.execution.system.load_history import LoadHistory
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.writes.admission import WriteAdmission
 from cratepy.execution.writes.inserts import StaleInBulk
+from cratepy.execution.writes.replaced_tables import explain_for_plan, restart_unwritten_bulk
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.catalog.names import RelationName
@@ -298,9 +308,9 @@ class ExecutionService:
         self._warn_of_doubts(compiled.plan, context)
         rows = await self._fast_path.answer_in_turn(compiled.plan, context)
         if isinstance(rows, list):
-            return Result(columns=compiled.columns, rows=rows)
+            return Result(columns=compiled.columns, rows=rows, warnings=tuple(context.warnings))
         if rows is not None:
-            return Result(columns=compiled.columns, batches=[rows])
+            return Result(columns=compiled.columns, batches=[rows], warnings=tuple(context.warnings))
         await self._check_master(compiled.plan)
         if isinstance(compiled.plan, CopyFromPlan | CopyToPlan) and not compiled.plan.waits:
             return self._copy_in_background(replace(compiled, plan=replace(compiled.plan, waits=True)), context)
@@ -411,7 +421,6 @@ class ExecutionService:
         await self._check_master(compiled.plan)
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
 
-        job.is_bulk = True
         done: list[BulkItem] = []
 
         async def write(current: CompiledStatement) -> list[BulkItem]:
@@ -423,11 +432,18 @@ class ExecutionService:
                     rest = await self._writes.bulk(current.plan, context, rows, stops_at_error=stops_at_error)
                 except StaleInBulk as stale:
                     done.extend(stale.items)
+                    job.is_bulk = True
                     raise
+                if not done:
+                    restart_unwritten_bulk(current.plan, rest)
                 return done + rest if done else rest
 
         items = await self._run_job(job, compiled, context, write)
         runs = list(run_length_encode(items))
+        if any(isinstance(item.error, RelationUnknown | PartitionUnknown) for item, _ in runs):
+            explain = partial(explain_for_plan, state=self._cluster.state, plan=compiled.plan)
+            runs = [(item if item.error is None else BulkItem(0, explain(item.error)), count) for item, count in runs]
+            items = list(chain.from_iterable(repeat(item, count) for item, count in runs))
         rowcount = sum(max(item.rowcount, 0) * count for item, count in runs)
         context.tally.calls = sum(count for item, count in runs if item.error is None)
         self._jobs.finish(job, error=None, rowcount=rowcount)

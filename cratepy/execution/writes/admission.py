@@ -18,6 +18,7 @@ from cratepy import limits
 from cratepy.errors import CrateError, ShardUnavailable, StaleRouting
 from cratepy.execution.bound_statement import RowWrite, bind_statement
 from cratepy.execution.jobs import Job, JobRegistry
+from cratepy.execution.writes.replaced_tables import is_replaced
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.write_delays import get_write_delay_ms
@@ -161,10 +162,10 @@ def _is_held(state: ClusterState, table_uuid: str) -> bool:
 
 
 def _is_outdated(state: ClusterState, write: RowWrite) -> bool:
-    """Return True if the table has been rewritten, or has gained a CHECK constraint, since the write was planned."""
+    """Return True if the table has been replaced, or has gained a CHECK constraint, since the write was planned."""
     table = state.current(write.table_uuid)
     if table is None:
-        return state.find_rewritten(write.table_uuid) is not None
+        return is_replaced(state, write.table_uuid, write.table)
     if isinstance(write, DeletePlan):
         return False
     return not {check.name for check in table.definition.checks} <= {check.name for check in write.checks}

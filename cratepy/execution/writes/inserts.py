@@ -43,6 +43,7 @@ from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_c
 from cratepy.execution.writes.few_rows import FewRowsWriter, StartedRows
 from cratepy.execution.writes.in_order import skip_rows_after_failure
 from cratepy.execution.writes.refused_rows import has_refusing_partition
+from cratepy.execution.writes.replaced_tables import RestartGuard
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.routing.pending import InDoubt, PendingWrite, try_single_row_write
 from cratepy.execution.writes.routing.reserving import RowReserver
@@ -115,9 +116,10 @@ class InsertExecutor:
         written = await try_single_row_write(lambda: self.insert_nowait(plan, context))
         if written is not None:
             return Result(rowcount=written)
-        if plan.query is not None:
-            return await self._insert_query(plan, plan.query, context)
-        return await self._insert_values(plan, context)
+        with RestartGuard(self._cluster, plan) as guard:
+            if plan.query is not None:
+                return await self._insert_query(plan, plan.query, context, guard)
+            return await self._insert_values(plan, context, guard)
 
     def insert_nowait(self, plan: InsertPlan, context: StatementContext) -> PendingWrite | None:
         """Start an INSERT of a few rows without waiting. Return None if nothing was done and `insert` must be used.
@@ -148,11 +150,14 @@ class InsertExecutor:
             return started
         pending: PendingWrite = Future()
 
-        async def finish() -> int | CrateError:
+        async def finish() -> int | CrateError | None:
             outcome = await self._few_rows.finish(started)
             if not outcome.errors:
                 return outcome.written
-            return _error_with_row_count(first_error(outcome.errors), written=outcome.written, count=outcome.count)
+            error = first_error(outcome.errors)
+            if error.fault is Fault.REPLACED_TABLE and not outcome.written:
+                return None
+            return _error_with_row_count(error, written=outcome.written, count=outcome.count)
 
         def on_durable(failure: BaseException | None) -> None:
             pending.complete(len(started.rows) if failure is None else InDoubt(finish))
@@ -163,7 +168,7 @@ class InsertExecutor:
             pending.complete(InDoubt(finish))
         return pending
 
-    async def _insert_values(self, plan: InsertPlan, context: StatementContext) -> Result:
+    async def _insert_values(self, plan: InsertPlan, context: StatementContext, guard: RestartGuard) -> Result:
         """Execute INSERT … VALUES. Write nothing if a row is invalid, and raise the first error if a write fails.
 
         A failed write, such as a duplicate key, does not undo rows that were written, and the error counts them.
@@ -188,10 +193,11 @@ class InsertExecutor:
         if may_send and started is None and (sent := await self._sender.upsert(plan, block, context)):
             outcome = BlockOutcome(1, block.layout, skipped=set() if sent.written else {0}, pieces=sent.pieces)
         else:
-            wants_rows = bool(plan.returning)
+            wants_rows, guard.may_have_written = bool(plan.returning), count > 1
             outcome = await self._blocks.write(program, block, context, wants_rows=wants_rows, started=started)
+        guard.record_outcome(written=outcome.written, errors=outcome.errors.values())
         if outcome.errors:
-            if not outcome.written:
+            if not guard.may_have_written:
                 restart_if_widened(first_error(outcome.errors), plan.table_columns, self._layout(plan))
             raise _error_with_row_count(first_error(outcome.errors), written=outcome.written, count=count)
         if plan.returning:
@@ -212,7 +218,9 @@ class InsertExecutor:
 
     # --- INSERT … SELECT ---------------------------------------------------------------------------------------------
 
-    async def _insert_query(self, plan: InsertPlan, query: QueryPlan, context: StatementContext) -> Result:
+    async def _insert_query(
+        self, plan: InsertPlan, query: QueryPlan, context: StatementContext, guard: RestartGuard
+    ) -> Result:
         """Execute INSERT … SELECT, writing batches of the query while later ones are computed.
 
         An error stops further batches and is raised, but rows already written remain. A query that only unnests arrays
@@ -223,10 +231,12 @@ class InsertExecutor:
         gate = BatchGate(1 if in_order else limits.WRITE_BATCHES_IN_FLIGHT_MAX)
         pieces: list[WrittenRows] = []
         failures: list[CrateError] = []
-        written = 0
+        # The outcomes of the unfinished batches are not known, because they are still running or have raised an error.
+        written = unfinished = 0
 
         async def write(read_columns: ReadColumns, count: int, first_row: int, size_bytes: int) -> None:
-            nonlocal written
+            nonlocal written, unfinished
+            guard.may_have_written = True
             try:
                 block, started = await self._blocks.build_and_start_write(
                     program, read_columns, count, context, is_raw=False
@@ -234,9 +244,11 @@ class InsertExecutor:
                 if invalid := block.invalid:
                     failures.append(first_error(invalid))
                     return
+                unfinished += 1
                 outcome = await self._blocks.write(
                     program, block, context, wants_rows=bool(plan.returning), started=started
                 )
+                unfinished -= 1
                 written += outcome.written
                 pieces.extend(piece.shift_positions(first_row) for piece in outcome.pieces)
                 if outcome.errors:
@@ -278,6 +290,7 @@ class InsertExecutor:
         if arrays is None or not await run_path_async(AccessPath.UNNESTED_ARRAYS, context, write_elements, arrays):
             with gate:
                 await write_batches()
+        guard.record_outcome(written=written + unfinished, errors=failures)
         if failures:
             if not written and not any(isinstance(error, OutcomeUnknown) for error in failures):
                 restart_if_widened(failures[0], plan.table_columns, self._layout(plan))

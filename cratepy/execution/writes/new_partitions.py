@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import BadRequest, CrateError, NoMaster, Obstacle, PublicationTimeout
+from cratepy.execution.writes.replaced_tables import submit_for_table
 from cratepy.execution.writes.routing.write_group import SharedStep
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
@@ -37,7 +38,7 @@ async def create_partitions(
     if await creation.is_applied.wait():
         return
     try:
-        await cluster.submit(creation.command)
+        await submit_for_table(cluster, creation.command, definition.uuid)
     except BadRequest as error:
         error.obstacle = Obstacle.SHARD_LIMIT
         raise

@@ -26,6 +26,7 @@ from cratepy.errors import (
     StaleRouting,
 )
 from cratepy.execution.writes.planned_keys import list_planned_keys
+from cratepy.execution.writes.replaced_tables import submit_for_table
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.inferred_changes import Author, InferredChange
 from cratepy.model.catalog.inferred_types import find_widened
@@ -184,7 +185,7 @@ async def submit_inferred_columns(
             listener(InferredChange(author=author, before=definition, wanted=grown, is_confirmed=is_confirmed))
 
     try:
-        state = await cluster.submit(command)
+        state = await submit_for_table(cluster, command, definition.uuid)
     except (trio.Cancelled, PublicationTimeout):
         report(is_confirmed=False)
         raise

@@ -45,6 +45,7 @@ from cratepy.execution.writes.found_rows import (
     returning_rows_from_search,
 )
 from cratepy.execution.writes.inserts import execute_one_by_one
+from cratepy.execution.writes.replaced_tables import RestartGuard, submit_for_table
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.routing.pending import try_single_row_write
 from cratepy.execution.writes.routing.reserving import RowReserver
@@ -126,12 +127,17 @@ class UpdateDeleteExecutor:
 
         If a row fails, its error is raised, and the rows already changed stay changed.
         """
+        with RestartGuard(self._cluster, plan) as guard:
+            return await self._update_rows(plan, context, guard)
+
+    async def _update_rows(self, plan: UpdatePlan, context: StatementContext, guard: RestartGuard) -> Result:
         single = await try_single_row_write(lambda: self._singles.begin(plan, context))
         if single is not None:
             return Result(rowcount=single)
         if has_widened(plan.table_columns, self._layout(plan)):  # An earlier row of a bulk request can cause that.
             raise StaleRouting("A column has been widened since the statement was compiled")
         if (sent := await self._sender.update(plan, self._layout(plan), context)) is not None:
+            guard.may_have_written = sent.written > 0
             return await self._make_result(plan, sent.written, sent.pieces, context)
         changes = update_changes(plan)
         pieces: list[WrittenRows] = []
@@ -152,15 +158,18 @@ class UpdateDeleteExecutor:
                 )
                 if await try_single_row_write(begin):
                     changed = read = 1
+                    guard.may_have_written = True
                     return UpdateOutcome(written={0})
+            guard.may_have_written |= len(found.ids) > 1
             outcome = await self._updater.update(
                 candidates, changes, context, wants_rows=bool(plan.returning), sizer=sizer, scope="all"
             )
             changed += len(outcome.written)
+            guard.record_outcome(written=changed, errors=outcome.errors.values())
             pieces.extend(piece.keep_columns_of(plan.returning).shift_positions(read) for piece in outcome.pieces)
             read += len(found.ids)
             if outcome.errors:
-                if not changed:
+                if not guard.may_have_written:
                     restart_if_widened(first_error(outcome.errors), plan.table_columns, self._layout(plan))
                 raise _error_with_row_count(outcome.errors, changed=changed)
             return outcome
@@ -169,7 +178,7 @@ class UpdateDeleteExecutor:
             for found in block.split(sizer):
                 await self._write_until_decided(plan, found, context, change, lambda: changed)
         if not changed and self._lost_version_to_resize(plan, before):
-            return await self.update(plan, context)
+            return await self._update_rows(plan, context, guard)
         return await self._make_result(plan, changed, pieces, context)
 
     async def _make_result(
@@ -190,6 +199,10 @@ class UpdateDeleteExecutor:
 
         If a row fails, its error is raised, and the rows already deleted stay deleted.
         """
+        with RestartGuard(self._cluster, plan) as guard:
+            return await self._delete_rows(plan, context, guard)
+
+    async def _delete_rows(self, plan: DeletePlan, context: StatementContext, guard: RestartGuard) -> Result:
         single = await try_single_row_write(lambda: self._singles.begin(plan, context))
         if single is not None:
             return Result(rowcount=single)
@@ -211,10 +224,12 @@ class UpdateDeleteExecutor:
             candidates = await self._candidates(plan, found)
             # A delete by key removes whichever row has the key now. A search or RETURNING refers to the version seen.
             is_by_key = read_by_key is not None and read_by_key.filter is None and not plan.returning
+            guard.may_have_written |= len(found.ids) > 1
             outcome = await self._delete(
                 candidates, context, is_by_key=is_by_key and not plan.expects_version, returning=plan.returning
             )
             deleted += len(outcome.written)
+            guard.record_outcome(written=deleted, errors=outcome.errors.values())
             if plan.returning and outcome.written:
                 again = {position for piece in outcome.pieces for position in piece.positions}
                 as_found = returning_rows_from_search(found, sorted(outcome.written - again), self._layout(plan))
@@ -227,7 +242,7 @@ class UpdateDeleteExecutor:
         async for found in self._find_rows(plan.find, context):
             await self._write_until_decided(plan, found, context, remove, lambda: deleted)
         if not deleted and self._lost_version_to_resize(plan, before):
-            return await self.delete(plan, context)
+            return await self._delete_rows(plan, context, guard)
         if plan.returning:
             return await compute_inline_or_in_thread(
                 context, returning_result, plan.returning, pieces, self._layout(plan), self._engine, context
@@ -296,7 +311,8 @@ class UpdateDeleteExecutor:
                 raise StaleRouting("A partition has been replaced or dropped since the statement was compiled")
             check_blocks(state.tables[uuid].definition, "DROP")
         if found:
-            await self._cluster.submit(DropPartitions(table_uuid=plan.table_uuid, partitions=tuple(found)))
+            command = DropPartitions(table_uuid=plan.table_uuid, partitions=tuple(found))
+            await submit_for_table(self._cluster, command, plan.table_uuid)
         return Result(rowcount=rowcount)
 
     async def _query_partitions(self, find: QueryPlan, context: StatementContext) -> list[str]:

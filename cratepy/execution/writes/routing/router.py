@@ -24,6 +24,7 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, RelationUnknown, StaleRouting
+from cratepy.execution.writes.replaced_tables import explain_for_table
 from cratepy.execution.writes.routing.attempts import (
     Deliver,
     FailedAttempt,
@@ -520,9 +521,11 @@ class WriteRouter:
                 write = self._make_retrying_write(shard_batch, op_id if failed is None else failed.op_id, sent_at)
                 done = await write.run(failed)
         except (RelationUnknown, PartitionUnknown) as error:
-            resized = find_resize_successor(self._cluster.state, shard_batch.writes.definition.uuid)
+            state, definition = self._cluster.state, shard_batch.writes.definition
+            resized = find_resize_successor(state, definition.uuid)
             if resized is None:
-                _record_error(report, shard_batch, error)
+                table_uuid = definition.uuid if definition.partition is None else definition.partition.table_uuid
+                _record_error(report, shard_batch, explain_for_table(error, state, table_uuid, definition.name))
             else:
                 await self._write_resized(shard_batch, resized, report)
         except CrateError as error:

@@ -1,0 +1,103 @@
+"""Handles writes whose table has been replaced since they were compiled, as by a rewrite or a swap.
+
+A rewrite waits for the running writes of the cluster's members, but not for those of a node that was paused or cut off.
+When that node is back, the shards that its statements know are gone, although the table exists. A statement that has
+written nothing is compiled again. Any other fails, because its rows may not fit the new table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Self
+
+from cratepy import limits
+from cratepy.errors import (
+    CrateError,
+    Fault,
+    OutcomeUnknown,
+    PartitionUnknown,
+    RelationUnknown,
+    ShardUnavailable,
+    StaleRouting,
+)
+from cratepy.execution.bound_statement import RowWrite, bind_statement
+from cratepy.execution.results import BulkItem
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.commands import Command
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import InsertPlan, Plan
+from cratepy.model.plan.scanned_tables import list_queries
+from cratepy.shards.primary.primary_routing import wait_for_routing
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+
+class RestartGuard:
+    """A context manager that raises StaleRouting if its write finds a table replaced before it has written a row.
+
+    The write has to set ``may_have_written`` before any step that can fail after writing some of its rows.
+    """
+
+    def __init__(self, cluster: ClusterService, plan: RowWrite) -> None:
+        self._cluster = cluster
+        self._plan = plan
+        self.may_have_written = False
+
+    def record_outcome(self, *, written: int, errors: Iterable[CrateError]) -> None:
+        """Record how many rows the write has written so far, and the errors of the others."""
+        self.may_have_written = written > 0 or any(isinstance(error, OutcomeUnknown) for error in errors)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if self.may_have_written or not isinstance(error, CrateError):
+            return
+        state = self._cluster.state
+        read = (uuid for query in list_queries(self._plan) for uuid in query.tables if uuid != self._plan.table_uuid)
+        has_lost_source = isinstance(error, RelationUnknown) and not all(map(state.current, read))
+        if has_lost_source or explain_for_plan(error, state, self._plan).fault is Fault.REPLACED_TABLE:
+            raise StaleRouting(error.message) from error
+
+
+def restart_unwritten_bulk(plan: Plan, items: Sequence[BulkItem]) -> None:
+    """Raise StaleRouting if a bulk INSERT has found its table replaced, and has certainly written no row."""
+    # An item of several rows has only the first of their errors.
+    is_by_row = isinstance(plan, InsertPlan) and len(plan.rows or ()) == 1
+    if is_by_row and items and all(item.error and item.error.fault is Fault.REPLACED_TABLE for item in items):
+        raise StaleRouting("The table has been replaced since the statement was compiled")
+
+
+async def submit_for_table(cluster: ClusterService, command: Command, table_uuid: str) -> ClusterState:
+    """Submit a command that a write needs for its table, and return the new state. Raises CrateError.
+
+    If the master no longer knows the table, this first waits for the state that says what has become of it.
+    """
+    try:
+        return await cluster.submit(command)
+    except RelationUnknown:
+        await wait_for_routing(cluster, lambda state: table_uuid not in state.tables, timeout_s=limits.ROUTING_WAIT_S)
+        raise
+
+
+def is_replaced(state: ClusterState, table_uuid: str, name: RelationName) -> bool:
+    """Return True if a table is gone, and another has taken its rows or its name. A resize replaces no table."""
+    return state.current(table_uuid) is None and (state.find_rewritten(table_uuid) or state.table(name)) is not None
+
+
+def explain_for_table(error: CrateError, state: ClusterState, table_uuid: str, name: RelationName) -> CrateError:
+    """Return the error for the client, which must not say that a replaced table or its partition does not exist."""
+    if not isinstance(error, RelationUnknown | PartitionUnknown) or not is_replaced(state, table_uuid, name):
+        return error
+    return ShardUnavailable(
+        f"[{name}] was rewritten or replaced while the statement ran, so the remaining rows were not written",
+        fault=Fault.REPLACED_TABLE,
+    )
+
+
+def explain_for_plan(error: CrateError, state: ClusterState, plan: Plan) -> CrateError:
+    """Do what :func:`explain_for_table` does for the tables that a plan writes."""
+    for write in bind_statement(plan).writes:
+        error = explain_for_table(error, state, write.table_uuid, write.table)
+    return error
