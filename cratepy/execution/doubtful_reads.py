@@ -1,7 +1,7 @@
 """Warns a client if the state of the cluster may make the result of its query wrong.
 
-For example, a node that is cut off answers from its own copies, while the others may have newer rows. In a healthy
-cluster, no plan is examined.
+For example, a node that is cut off answers from its own copies, while the others may have newer rows. It warns from the
+moment that its lease ends, because the others may then go on without it. In a healthy cluster, no plan is examined.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from cratepy.model.plan.walk import operators
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
-CUT_OFF: Final = "This node is cut off from the cluster, so its rows may be out of date. Use another node"
+CUT_OFF: Final = "This node is cut off from the cluster or its master, so its rows may be out of date. Use another node"
 OLD_COPY: Final = (
     "The rows may be out of date, because a shard was opened while all its other in-sync copies were away. "
     "sys.allocations shows which"
@@ -50,12 +50,13 @@ class DoubtfulReads:
                 state.tables[uuid].definition.name for uuid in self._uncompared.update(state.tables)
             }
             self._is_moving = bool(self._moving.update(state.tables))
-        if not (self._uncompared_names or self._is_moving or self._cluster.is_cut_off):
+        is_cut_off = not self._cluster.has_lease or self._cluster.is_cut_off
+        if not (self._uncompared_names or self._is_moving or is_cut_off):
             return []
-        return [warning for query in list_queries(plan) for warning in self._check(query, state)]
+        return [warning for query in list_queries(plan) for warning in self._check(query, state, is_cut_off=is_cut_off)]
 
-    def _check(self, query: QueryPlan, state: ClusterState) -> Iterator[str]:
-        if query.tables and self._cluster.is_cut_off:
+    def _check(self, query: QueryPlan, state: ClusterState, *, is_cut_off: bool) -> Iterator[str]:
+        if query.tables and is_cut_off:
             yield CUT_OFF
         tables = filter(None, map(state.tables.get, query.tables))
         if any(table.definition.name in self._uncompared_names for table in tables):
@@ -63,7 +64,7 @@ class DoubtfulReads:
         if self._is_moving and derive(query, _reads_primaries):
             yield MOVING_PRIMARY
         for subplan in query.subplans:
-            yield from self._check(subplan.plan, state)
+            yield from self._check(subplan.plan, state, is_cut_off=is_cut_off)
 
 
 def _has_uncompared_primary(table: TableState) -> bool:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from unittest import mock
 
+import pytest
 import trio
 
 from cratepy.execution.doubtful_reads import CUT_OFF, MOVING_PRIMARY, OLD_COPY
+from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.pending_jobs import Unanswered
 from cratepy.shards.replication.replicator import Replicator
 from tests.crash.disk import KILLED
@@ -58,6 +60,41 @@ def test_a_node_that_is_cut_off_warns_until_it_is_back() -> None:
         await wait_members(world, 3)
         await wait_all_started(world)
         await _expect(node, _SCANS[0])
+
+    run_scenario(script)
+
+
+@pytest.mark.parametrize("is_master", [False, True])
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_no_old_rows_come_without_a_warning_before_the_node_has_noticed_the_cut(
+    is_master: bool, is_paused: bool
+) -> None:
+    scripts = (
+        *_SCANS,
+        "SELECT id, pg_cancel_backend(0) FROM t",
+        "DECLARE c CURSOR WITH HOLD FOR SELECT id FROM t; FETCH ALL FROM c",
+        "PREPARE p AS SELECT id FROM t; EXECUTE p",
+    )
+
+    async def script(world: World) -> None:
+        await _create_table(world, 2)
+        node = next(node for node in world.living if node.cluster.is_master == is_master)
+        other = next(other for other in world.living if other is not node)
+        isolate(world, node.name)
+        if is_paused:
+            world.freezer.freeze(node.name)
+        # From here on, the others can acknowledge writes that the node lacks.
+        await wait_until(lambda: len(other.cluster.state.nodes) == 2)
+        world.freezer.resume(node.name)
+        assert not node.cluster.is_cut_off
+        session = open_session(node)
+        for text in (*_SCANS, _BY_KEY):
+            assert session.start(await session.compile(text), (), print, lambda: 100) is Unanswered.NEEDS_TASK
+        for text in scripts:
+            for statement in text.split("; "):
+                result = await session.execute(await session.compile(statement))
+                await collect_rows(result)
+            assert [*result.notices, *result.warnings] == [CUT_OFF], text
 
     run_scenario(script)
 

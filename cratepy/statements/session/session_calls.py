@@ -39,7 +39,8 @@ async def run_session_calls(session: Session, compiled: CompiledStatement, param
     context = session.make_context(compiled, parameters)
     query = msgspec.structs.replace(compiled, plan=plan.query, columns=plan.query.columns)
     rows = []
-    for given in await collect_rows(await session.execute(query, parameters)):
+    result = await session.execute(query, parameters)
+    for given in await collect_rows(result):
         row = list(given)
         for index, name in plan.calls:
             arguments = msgspec.json.decode(row[index])
@@ -49,7 +50,7 @@ async def run_session_calls(session: Session, compiled: CompiledStatement, param
                 row[index] = None if None in arguments else await _call(session, context, name, arguments)
         rows.append(tuple(row))
         await trio.lowlevel.checkpoint()
-    return Result(columns=compiled.columns, rows=rows, warnings=tuple(context.warnings))
+    return Result(columns=compiled.columns, rows=rows, warnings=(*result.early_warnings, *context.warnings))
 
 
 def _set_config(
