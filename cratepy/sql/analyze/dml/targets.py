@@ -280,7 +280,7 @@ def analyze_assignment(
     if column is not None:
         if not (may_change_key and name == column.name and name in table.primary_key):
             _check_stays_on_shard(table, column.name, name)
-        _check_stays_in_partition(table, column.name, name)
+        _check_stays_in_partition(table, column.name, name, _keys_of(target))
         if column.identity is not None and column.identity.kind == "always":
             raise GeneratedAlways(f'Column "{name}" is GENERATED ALWAYS, and cannot be updated')
         if column.identity is not None and isinstance(node, tree.DefaultKeyword):
@@ -340,17 +340,20 @@ def _check_stays_on_shard(table: TableDefinition, name: str, shown: str) -> None
         raise ColumnValidation(f"Validation failed for {name}: Updating a clustered-by column is not supported")
 
 
-def _check_stays_in_partition(table: TableDefinition, name: str, shown: str) -> None:
-    """Raise ColumnValidation if the assignment would change a partition column, or one that it is generated from."""
+def _check_stays_in_partition(table: TableDefinition, name: str, shown: str, keys: Keys) -> None:
+    """Raise ColumnValidation if the assignment would change a partition column, or a value that it is generated from.
+
+    Other ``keys`` of the same object may change. The writer then computes the partition again, and compares it.
+    """
     if any(_assignment_changes_key(name, shown, key) for key in table.partitioned_by):
         raise ColumnValidation(f"Validation failed for {name}: Updating a partitioned-by column is not supported")
+    assigned = (name, *keys)
     for key in table.partitioned_by:
         column = table.column(key)
-        if (
-            column is not None
-            and column.generated_sql is not None
-            and name in stored_expressions.referenced_column_names(column.generated_sql)
-        ):
+        if column is None or column.generated_sql is None:
+            continue
+        sources = stored_expressions.referenced_paths(column.generated_sql)
+        if any(source[: len(assigned)] == assigned[: len(source)] for source in sources):
             raise ColumnValidation(
                 f"Validation failed for {name}: Updating a column which is referenced in a partitioned by "
                 "generated column "
