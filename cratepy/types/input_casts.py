@@ -85,6 +85,8 @@ def read_argument(value: Any, data_type: DataType) -> Any:
             _convert_item([min(value), max(value)], data_type)  # This checks the range of all.
             return value
         return [read_argument(item, element) for item in value]
+    if kind == TypeKind.GEO_POINT and type(value) is list and None in value:
+        return convert_raw(value, data_type)
     if kind in _NESTED_KINDS.get(type(value), ()):
         return value
     if type(value) in _NESTED_KINDS:

@@ -31,7 +31,7 @@ from cratepy.types.temporal import (
 from cratepy.types.time_zones import OFFSET_MAX_S, TimeZone, find_zone_or_abbreviation, offset_text
 from cratepy.types.written_times import split_written_time, to_iso_timestamp
 
-_decode_point: Final = make_json_decoder(tuple[float, float]).decode
+_decode_point: Final = make_json_decoder(tuple[float | None, float | None]).decode
 _decode_list: Final = make_json_decoder(list[Any]).decode
 
 
@@ -391,31 +391,38 @@ _PAIR: Final = re.compile(r"\(\s*([^\s,]+)\s*,\s*([^\s,]+)\s*\)")
 _POINT: Final = re.compile(r"(?:POINT\s*+)?(\(\s*+)?([^\s()]++)\s++([^\s()]++)(?(1)\s*+\))", re.IGNORECASE)
 
 
-def parse_point(text: str) -> list[float]:
+def parse_point(text: str) -> list[float] | None:
     """Parse a point like :func:`parse_coordinates`, and check that it is a longitude and a latitude."""
-    return validate_point(parse_coordinates(text), text)
+    point = parse_coordinates(text)
+    return point and validate_point(point, text)
 
 
-def parse_coordinates(text: str) -> list[float]:
-    """Parse ``POINT (x y)``, ``[x, y]`` or PostgreSQL's ``(x,y)`` into two numbers."""
+def parse_coordinates(text: str) -> list[float] | None:
+    """Parse ``POINT (x y)``, ``[x, y]`` or PostgreSQL's ``(x,y)`` into two numbers. ``[x, null]`` gives None."""
     text = text.strip()
     if text.startswith("["):
         try:
-            return list(_decode_point(text))
+            longitude, latitude = _decode_point(text)
         except msgspec.DecodeError as error:
             raise Unparsable(text) from error
+        return None if longitude is None or latitude is None else [longitude, latitude]
     match = _PAIR.fullmatch(text) or _POINT.fullmatch(text)
     if match is None:
         raise Unparsable(text)
     return [parse_float(number) for number in match.groups()[-2:]]
 
 
-def validate_point(value: Any, shown: object) -> list[float]:
-    """Return a value as ``[longitude, latitude]``, or raise Unparsable with ``shown`` if it is not a valid point."""
+def validate_point(value: Any, shown: object) -> list[float] | None:
+    """Return a value as ``[longitude, latitude]``, or raise Unparsable with ``shown`` if it is not a valid point.
+
+    As in CrateDB, a pair with a NULL is no point, so the result is None.
+    """
     if not isinstance(value, list) or len(value) != 2:
         raise Unparsable(str(shown))
-    if not all(isinstance(part, int | float) and not isinstance(part, bool) for part in value):
+    if not all(isinstance(part, int | float | None) and not isinstance(part, bool) for part in value):
         raise Unparsable(str(shown))
+    if None in value:
+        return None
     longitude, latitude = float(value[0]), float(value[1])
     if not -180 <= longitude <= 180 or not -90 <= latitude <= 90:
         raise Unparsable(str(shown))

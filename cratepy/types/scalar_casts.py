@@ -225,8 +225,8 @@ def to_bit(value: Any, source: DataType, target: DataType) -> str:
     return text if target.length is None else text[: target.length].ljust(target.length, "0")
 
 
-def to_point(value: Any, source: DataType, _target: DataType) -> list[float]:
-    """Cast a string or a pair of coordinates to a geo point."""
+def to_point(value: Any, source: DataType, _target: DataType) -> list[float] | None:
+    """Cast a string or a pair of coordinates to a geo point, which is NULL if a coordinate is."""
     if source.kind in CHARACTER_KINDS:
         return parsing.parse_point(value)
     return parsing.validate_point(value, value)

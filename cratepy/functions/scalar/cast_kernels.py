@@ -82,7 +82,13 @@ def cast_elements(cast: Kernel, lists: pa.Array) -> pa.Array:
 
 
 def cast_to_points(lists: pa.Array) -> pa.Array:
-    """Cast lists of doubles, such as ``[lon, lat]``, to points. If one is invalid, leave all to the row function."""
+    """Cast lists of doubles, such as ``[lon, lat]``, to points. If one is invalid, leave all to the row function.
+
+    A list with a NULL is left to it alone.
+    """
+    if lists.flatten().null_count:
+        elements = Elements(lists)
+        lists = null_rows(lists, elements.rows[to_mask(elements.values.is_null())])
     numbers = lists.flatten()
     are_pairs = not numbers.null_count and (to_numbers(lists.value_lengths().drop_null()) == 2).all()
     if are_pairs and (abs(to_numbers(numbers).reshape(-1, 2)) <= (180, 90)).all():
