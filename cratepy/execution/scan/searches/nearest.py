@@ -44,15 +44,32 @@ class NearestSearch:
 
     def _check_target(self, target: np.ndarray) -> None:
         is_usable = 0 < len(target) <= VECTOR_DIMENSIONS_MAX and np.isfinite(target).all()
-        if self._length and (len(target) != self._length or not is_usable):
-            raise BadRequest(f"knn_match needs a vector of {self._length} finite numbers, as its column has")
+        if self._length and not is_usable:
+            raise self._make_length_error()
         if not is_usable:
             raise BadRequest(f"knn_match needs a vector of 1 to {VECTOR_DIMENSIONS_MAX} finite numbers")
         if self._measure is Measure.COSINE and not target.any():
             raise BadRequest("knn_match cannot search by the cosine for a vector of zeros, which has no direction")
 
+    def _make_length_error(self) -> BadRequest:
+        return BadRequest(f"knn_match needs a vector of {self._length} finite numbers, as its column has")
+
+    def _has_vectors(self, numbering: RowNumbering) -> bool:
+        """Return True if any row of the shard has a vector in the column, whose length is fixed."""
+        assert self._length is not None
+        blocks, masks = [rows.block for rows in numbering.blocks], list(map(_to_mask, numbering.blocks))
+        probe, measure = np.ones(self._length, np.float32), self._measure
+        return bool(blocks and find_nearest(blocks, masks, self._source, probe, 1, measure=measure, uses_index=True))
+
     def find(self, numbering: RowNumbering, allowed: list[BlockRows]) -> ScoredRows:
-        """Return the nearest of the allowed rows, with their similarities."""
+        """Return the nearest of the allowed rows, with their similarities.
+
+        As in CrateDB, a vector of another length than the column's is refused only if there is one to compare it with.
+        """
+        if self._target is not None and self._length and len(self._target) != self._length:
+            if self._has_vectors(numbering):
+                raise self._make_length_error()
+            return NO_SCORED_ROWS
         if self._target is None or not allowed:
             return NO_SCORED_ROWS
         blocks, masks = [rows.block for rows in allowed], list(map(_to_mask, allowed))
