@@ -121,6 +121,20 @@ def test_a_stemmed_word_is_found_while_it_is_typed_and_with_a_slip_in_its_ending
     run_local_script(script, tmp_path)
 
 
+@pytest.mark.parametrize("edits", [1, 2])
+def test_a_slip_that_changes_how_much_the_stemmer_cuts_off_still_finds_the_word(tmp_path: Path, edits: int) -> None:
+    words = ["community", "generous", "university", "organization", "international", "emergency", "arsenal"]
+    words += ["logged", "weekly", "exceeds"] if edits == 1 else []
+    shard = open_shard(tmp_path / "s", definition=fulltext("english"))
+    shard.write(insert({word: (0, word) for word in words}))
+    shard.refresh()
+    for word in words:
+        for at in range(len(word) if edits == 1 else 4):
+            for slip in ("", "q" * edits):
+                typed = word[:at] + slip + word[at + edits :]
+                assert word in found(shard, match(typed, ("fuzziness", str(edits)))), typed
+
+
 def test_a_fuzzy_word_finds_an_empty_keyword_with_and_without_scores(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=fulltext("keyword"))
     shard.write(insert({"a": (0, "ab"), "b": (0, ""), "c": (0, None)}))

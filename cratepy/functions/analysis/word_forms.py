@@ -21,10 +21,13 @@ from cratepy.functions.analysis.match_options import MatchOptions
 from cratepy.functions.analysis.tokenizers import Token
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 
-#: The letters of which most endings consist, in the Latin and in the Cyrillic script.
-_ENDING_LETTERS: Final = ("adegilmnorstuxy", "авгеийлмостухыьюя")
-#: A letter is added or replaced only this near to the end. An earlier error rarely hides the ending.
+#: The letters that a correction adds or puts in the place of another, in the Latin and in the Cyrillic script.
+_ALPHABETS: Final = ("abcdefghijklmnopqrstuvwxyz", "абвгдежзийклмнопрстуфхцчшщыьэюя")
+#: For a stemmer that runs in Python, that is done only this near to the end, where most errors that matter are.
 _ENDING_CHARS: Final = 4
+#: Snowball's English stemmer cuts less off a word that begins so. ``community`` has the stem ``communiti``, but
+#: ``comunity`` has ``comun``. Such a beginning is therefore restored even if that takes two edits.
+_SPECIAL_BEGINNINGS: Final = ("arsen", "commun", "emerg", "gener", "inter", "later", "organ", "past", "univers")
 #: Words of other lengths are taken as they are.
 _WORD_LENGTHS: Final = range(4, 40)
 #: The words whose stems are remembered, because each shard of a search asks for them.
@@ -84,18 +87,22 @@ def _split_at_stemmer(definition: AnalyzerDefinition) -> _Stemming | None:
 @functools.lru_cache(_WORDS_CACHED_MAX)
 def _correct(steps: _Stemming, word: str, stem: str, options: MatchOptions) -> set[str]:
     """Return the stems of the word's corrections, except those that edits of its own stem find anyway."""
-    stems = steps.find_stems(_list_corrections(word, options))
+    changed_chars = _ENDING_CHARS if steps.stemming.native_filters is None else len(word)
+    stems = steps.find_stems(_list_corrections(word, options, changed_chars))
     return stems.difference(options.select_similar(stem, list(stems)))
 
 
-def _list_corrections(word: str, options: MatchOptions) -> list[str]:
+def _list_corrections(word: str, options: MatchOptions, changed_chars: int) -> list[str]:
+    """Return the words that one slip turns into this one. Letters are added or replaced in the last characters."""
     cuts = [(word[:at], word[at:]) for at in range(options.prefix_length, len(word) + 1)]
     words = [start + rest[1:] for start, rest in cuts]
     if options.has_transpositions or options.edits(word) > 1:
         words += [start + rest[:2][::-1] + rest[2:] for start, rest in cuts]
-    gaps = [(start, end) for start, rest in cuts[-_ENDING_CHARS - 1 :] for end in {rest, rest[1:]}]
-    return words + [start + letter + end for letter in _choose_letters(word) for start, end in gaps]
+    gaps = [(start, end) for start, rest in cuts[-changed_chars - 1 :] for end in {rest, rest[1:]}]
+    words += [start + letter + end for letter in _choose_letters(word) for start, end in gaps]
+    restored = [beginning + word[at:] for beginning in _SPECIAL_BEGINNINGS for at in range(len(beginning) + 3)]
+    return words + options.select_similar(word, restored)
 
 
 def _choose_letters(word: str) -> str:
-    return next((letters for letters in _ENDING_LETTERS if not set(letters).isdisjoint(word)), "")
+    return next((letters for letters in _ALPHABETS if not set(letters).isdisjoint(word)), "")
