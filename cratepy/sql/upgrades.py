@@ -117,6 +117,7 @@ _USER_SETTINGS: Final = {
     **dict.fromkeys(session_settings.USER_SQL_SETTINGS, Capability.USER_SQL_SETTINGS),
     session_settings.COMPATIBILITY: Capability.POSTGRES_COMPATIBILITY,
     session_settings.CATALOG_SPELLING: Capability.DECLARED_SCHEMAS,
+    session_settings.VERSION_STYLE: Capability.VERSION_STYLE,
     session_settings.ROLE: Capability.SESSION_ROLES,
     session_settings.ROLLBACK_AFTER_WRITES: Capability.SESSION_ROLES,
 }

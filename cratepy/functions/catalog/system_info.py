@@ -20,11 +20,13 @@ from cratepy.model.catalog.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER
 from cratepy.model.catalog.oids import schema_oid
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.settings.session_settings import (
+    CRATEDB,
     DEFINITIONS,
     DUMP_SNAPSHOT,
     IS_SUPERUSER,
     SESSION_AUTHORIZATION,
     SILENT_SETTINGS,
+    VERSION_STYLE,
 )
 from cratepy.runtime.clock import SystemClock
 from cratepy.types.data_types import DataType
@@ -41,13 +43,17 @@ _SIZE_STEP: Final = 10 * 1024
 _CLOCK: Final = SystemClock()
 #: Drivers look for "PostgreSQL <number>" to decide which catalog queries to use.
 _VERSION: Final = f"CratePy {__version__} (CrateDB {CRATEDB_VERSION}, PostgreSQL {POSTGRES_VERSION} compatible)"
+_CRATEDB_STYLE: Final = f"CrateDB {CRATEDB_VERSION} (CratePy {__version__}, PostgreSQL {POSTGRES_VERSION} compatible)"
 
 
 def _version(context: Any) -> str:
     """Return the version string.
 
-    For PostgreSQL clients it starts with "PostgreSQL", because some read only the start.
+    For PostgreSQL clients it starts with "PostgreSQL", because some read only the start. Some of CrateDB's tools
+    do the same, and need ``version_style``.
     """
+    if context.settings.get(VERSION_STYLE) == CRATEDB:
+        return _CRATEDB_STYLE
     return f"PostgreSQL {POSTGRES_VERSION} on {_VERSION}" if context.backend_pid > 0 else _VERSION
 
 

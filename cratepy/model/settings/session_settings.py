@@ -152,6 +152,7 @@ UNENFORCED: Final = "unenforced"
 APPLICATION_SETTINGS: Final = (
     "compatibility = 'postgres', catalog_spelling = 'postgres', unenforced = 'except_unique', search_path = 'public'"
 )
+VERSION_STYLE: Final = "version_style"
 VIEW_READS: Final = "materialized_view_reads"
 TIMESTAMP_PRECISION: Final = "default_timestamp_precision"
 CATALOG_SPELLING: Final = "catalog_spelling"
@@ -255,6 +256,10 @@ _SILENT: Final = (
     _declare(
         TRANSACTION_READ_ONLY, "text", "off",
         "Whether the session refuses writes.",
+    ),
+    _declare(
+        VERSION_STYLE, ("cratepy", CRATEDB), "cratepy",
+        "Whether version() begins with CrateDB and its version, which some of CrateDB's tools require.",
     ),
     _declare(
         VIEW_READS, ("fresh", "stored"), "fresh",

@@ -122,6 +122,7 @@ class Capability(IntEnum):
     ANALYZER_VERSION_2 = 28  # Keeps the version of the analyzer of an index, and has the second one.
     SHAPE_HEIGHTS = 28  # Takes shapes whose positions have heights.
     VECTOR_MEASURES = 28  # Searches vectors by the cosine and the dot product, and takes 4,096 dimensions.
+    VERSION_STYLE = 29  # Obeys the setting ``version_style`` of a user.
     FOURTH_REVISION = 29  # Obeys the comment ``revised rules 4`` in stored SQL, and has the functions of those rules.
 
 
