@@ -154,6 +154,7 @@ def compile_text(
                 lossy_parameters=analysis.lossy_parameters,
                 may_overflow=analysis.may_overflow,
                 search_parameters=analysis.search_parameters,
+                parameter_places=parsed.parameter_places,
                 search_texts=session.search_texts,
                 cuts_intervals=lacks_micros and INTERVAL in analysis.parameter_types,
                 tag=analysis.tag,

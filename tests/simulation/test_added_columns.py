@@ -292,21 +292,25 @@ def test_restored_tables_and_older_partitions_have_the_value(tmp_path: Path) -> 
     run_local_script(script, tmp_path)
 
 
-def test_an_expression_that_the_table_keeps_cannot_have_parameters(tmp_path: Path) -> None:
+def test_an_expression_that_the_table_keeps_gets_the_values_of_its_parameters(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await node.sql("CREATE TABLE t (k INT) CLUSTERED INTO 1 SHARDS")
+        await node.sql("INSERT INTO t VALUES (9)")
         session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
         for statement in (
             "ALTER TABLE t ADD x INT DEFAULT $1",
-            "ALTER TABLE t ADD x DOUBLE DEFAULT random() * $1",
-            "ALTER TABLE t ADD x INT CHECK (x > $1)",
-            "ALTER TABLE t ADD CHECK (k > $1)",
-            "ALTER TABLE t ALTER k SET DEFAULT $1",
-            "CREATE TABLE u (k INT DEFAULT $1)",
-            "CREATE TABLE u (k INT, g INT GENERATED ALWAYS AS k + $1)",
+            "ALTER TABLE t ADD y DOUBLE DEFAULT floor(random()) + $1",
+            "ALTER TABLE t ADD z INT CHECK (z > $1)",
+            "ALTER TABLE t ADD CHECK (k >= $1), ALTER k SET DEFAULT $1",
+            "ALTER TABLE t ALTER x TYPE BIGINT USING x + $1",
         ):
-            with pytest.raises(SQLParseError, match="Parameters cannot be used"):
-                await session.compile(statement)
+            await session.execute(await session.compile(statement), ["3"])
+        await node.sql("INSERT INTO t (z) VALUES (4)")
+        for column, value in (("z", 3), ("k", 2)):
+            with pytest.raises(SQLParseError, match="Failed CONSTRAINT"):
+                await node.sql(f"INSERT INTO t ({column}) VALUES ({value})")
+        await node.sql("REFRESH TABLE t")
+        assert await fetch(node, "SELECT k, x, y, z FROM t ORDER BY k") == [(3, 3, 3.0, 4), (9, 6, 3.0, None)]
 
     run_local_script(script, tmp_path)
 

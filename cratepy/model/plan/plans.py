@@ -987,6 +987,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     #: The parameters that are texts of ``search``. If there are any, the plan only describes the statement, which has
     #: to be compiled again with their values.
     search_parameters: tuple[int, ...] = ()
+    #: The start and end in ``text``, and the index, of each parameter of a table definition that needs constants.
+    parameter_places: tuple[tuple[int, int, int], ...] = ()
     #: See :class:`SessionView`.
     search_texts: tuple[tuple[int, str | None], ...] = ()
     #: True if intervals among the parameters must lose their microseconds, because the cluster has older nodes.

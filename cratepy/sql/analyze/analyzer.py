@@ -159,6 +159,8 @@ def _analyze_statement(
     ):
         node = msgspec.structs.replace(node, name=meant, alias=None)
     check_statement_privileges(context, node)
+    if parsed.parameter_places:
+        raise ValuesWanted
     context.require(node)
     statement, tag = _analyze_by_kind(context, node, parsed)
     if isinstance(statement, AnalyzedDirect):

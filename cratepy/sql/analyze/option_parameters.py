@@ -1,7 +1,8 @@
 """Describes a statement that has parameters in its options, such as ``ALTER TABLE t SET (refresh_interval = $1)``.
 
 Options decide the plan, so the session compiles such a statement again with the values, as it does for the text of a
-search. Until then, a client needs only its parameters, its result columns and its command tag.
+search. Until then, a client needs only its parameters, its result columns and its command tag. The same holds for
+parameters in the expressions of a table definition.
 """
 
 from __future__ import annotations

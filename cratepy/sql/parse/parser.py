@@ -85,6 +85,13 @@ def _parse_one_statement(cursor: Cursor) -> ParsedStatement:
     except ParsingError as error:
         raise explain_syntax_error(cursor) or name_unsupported_syntax(cursor) or error from None
     text = cursor.snippet(start, cursor.index)
+    places = sorted(cursor.parameter_places.items()) if cursor.needs_constants else []
     return ParsedStatement(
-        text, tree, cursor.parameters, tuple(cursor.unenforced), tuple(cursor.new_syntax), tuple(cursor.collations)
+        text,
+        tree,
+        cursor.parameters,
+        tuple(cursor.unenforced),
+        tuple(cursor.new_syntax),
+        tuple(cursor.collations),
+        tuple((first - start, end - start, index) for first, (end, index) in places),
     )

@@ -918,3 +918,5 @@ class ParsedStatement(msgspec.Struct, frozen=True):
     new_syntax: tuple[str, ...] = ()
     #: See :attr:`Cursor.collations`.
     collations: tuple[str, ...] = ()
+    #: See :attr:`CompiledStatement.parameter_places`.
+    parameter_places: tuple[tuple[int, int, int], ...] = ()

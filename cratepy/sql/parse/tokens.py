@@ -101,7 +101,9 @@ class Cursor:
         "function_names",
         "index",
         "key",
+        "needs_constants",
         "new_syntax",
+        "parameter_places",
         "parameters",
         "positional",
         "selects_into",
@@ -123,6 +125,10 @@ class Cursor:
         #: The highest parameter number so far, and the number of ``?`` placeholders so far.
         self.parameters = 0
         self.positional = 0
+        #: By the offset at which each parameter starts, the offset of its end and its index.
+        self.parameter_places: dict[int, tuple[int, int]] = {}
+        #: True if a parameter is in a piece of the text that is stored, or compiled as a statement of its own.
+        self.needs_constants = False
         #: A message for each constraint or lock that was skipped, saying why it cannot be enforced.
         self.unenforced: list[str] = []
         #: The names in the COLLATE clauses of expressions, which the syntax tree leaves out.

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.errors import InvalidSearch, UnsupportedFeature
 from cratepy.model.plan.plans import CompiledStatement
+from cratepy.statements.session.definition_parameters import write_constants
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.input_casts import convert_parameter
 
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 
 async def bind_searches(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> CompiledStatement:
     """Return the statement as it is compiled for the texts of its searches. Raises the compiler's errors."""
+    if compiled.parameter_places:
+        return await session.compile(write_constants(compiled, parameters))
     texts = tuple((at, _to_text(parameters[at], compiled.parameter_types[at])) for at in compiled.search_parameters)
     # The texts of searches become a key of the plan cache.
     if compiled.is_cacheable and any(len(text or "") > limits.SEARCH_CHARS_MAX for _, text in texts):

@@ -1,10 +1,14 @@
-"""Tests parameters in the options of statements, over both protocols."""
+"""Tests parameters in the options of statements and in table definitions, over both protocols."""
 
 from __future__ import annotations
 
+import datetime
+import decimal
+import uuid
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 
 from harness.processes import Cluster, SqlError
@@ -60,3 +64,87 @@ def test_a_parameter_names_a_partition(cluster: Cluster) -> None:
     )
     assert replicas["rows"] == [["0-1"], ["0"]]
     node.sql("DROP TABLE tuned_days")
+
+
+@pytest.mark.parametrize("compatibility", ["cratedb", "postgres"])
+def test_a_string_in_a_table_definition_stays_a_string(cluster: Cluster, compatibility: str) -> None:
+    texts = ["", "it's", "'); DROP TABLE kept; --", "\\'", "a\nb -- c", "? $1 $$", "nextval('s')", "é😀", '"n"', "(1)"]
+    texts += ["/* revised rules 4 */", "/* compatibility=postgres */ \\", "*/ /*"]
+
+    async def create(connection: Any) -> None:
+        await connection.execute(f"SET compatibility = {compatibility}")
+        for text in texts:
+            await connection.execute(
+                "CREATE TABLE kept (n TEXT CHECK (n <> $1), d TEXT DEFAULT $1, g AS n||$1) CLUSTERED INTO $2 SHARDS",
+                text,
+                1,
+            )
+            shown = await connection.fetchval("SHOW CREATE TABLE kept")
+            assert "/* revised rules 4 */" not in shown
+            for again in ("SELECT 1", f"DROP TABLE kept; {shown}"):
+                await connection.execute(again)
+                row = await connection.fetchrow("INSERT INTO kept (n) VALUES ('x') RETURNING d, g")
+                assert tuple(row) == (text, f"x{text}")
+            with pytest.raises(Exception, match=r"Failed CONSTRAINT|violates check"):
+                await connection.execute("INSERT INTO kept (n) VALUES ($1)", text)
+            await connection.execute("DROP TABLE kept")
+
+    with_asyncpg(cluster.nodes[0], create)
+
+
+def test_json_arguments_become_the_constants_of_a_table(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    defaults = {
+        "BIGINT": -(2**63),
+        "NUMERIC(38, 0)": 10**30,
+        "DOUBLE": -1e-7,
+        "BOOLEAN": False,
+        "INT": None,
+        "INT[]": [1, None],
+        "TEXT[]": [],
+        "ARRAY(OBJECT)": [{"it's": "/*"}],
+        "GEO_POINT": [9.5, 47.0],
+    }
+    columns = ", ".join(f"c{at} {name} DEFAULT?" for at, name in enumerate(defaults))
+    node.sql(
+        f"/* first */ CREATE TABLE constants (n INT, m AS n-?, {columns}) CLUSTERED INTO ? SHARDS",
+        [-5, *defaults.values(), 1],
+    )
+    assert node.sql("INSERT INTO constants (n) VALUES (1) RETURNING *")["rows"] == [[1, 6, *defaults.values()]]
+    with pytest.raises(SqlError, match="Cannot cast"):
+        node.sql("ALTER TABLE constants ADD x INT DEFAULT ?", ["1 + 1"])
+    with pytest.raises(SqlError, match="length"):
+        node.sql(f"ALTER TABLE constants ADD x TEXT DEFAULT concat({', '.join(['$1'] * 100)})", ["x" * 10_000])
+    node.sql("DROP TABLE constants")
+
+
+def test_a_parameter_of_a_declared_type_keeps_its_value_as_a_default(cluster: Cluster) -> None:
+    moment = datetime.datetime(2024, 3, 4, 5, 6, 7, 123456)
+    defaults = {
+        "SMALLINT": -3,
+        "NUMERIC(10, 2)": decimal.Decimal("-1.50"),
+        "DOUBLE PRECISION": float("inf"),
+        "TIMESTAMP": moment,
+        "TIMESTAMPTZ": moment.replace(tzinfo=datetime.UTC),
+        "DATE": moment.date(),
+        "TIME": moment.time(),
+        "UUID": uuid.UUID(int=7),
+        "BYTEA": b"\0'\\",
+    }
+    columns = ", ".join(f"c{at} {name} DEFAULT %s" for at, name in enumerate(defaults))
+    options = "-c compatibility=postgres -c timezone=Asia/Tokyo"
+    with psycopg.connect(cluster.nodes[0].dsn, autocommit=True, options=options) as connection:
+        connection.execute(f"CREATE TABLE typed (n INT, {columns})", list(defaults.values()))
+        assert connection.execute("INSERT INTO typed (n) VALUES (1) RETURNING *").fetchone() == (1, *defaults.values())
+        connection.execute("DROP TABLE typed")
+
+
+def test_version_begins_with_cratedb_only_by_its_setting(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    assert node.sql("SELECT version()")["rows"][0][0].startswith("CratePy ")
+    node.sql("CREATE USER styled WITH (password = 'secret', version_style = 'cratedb')")
+    with psycopg.connect(node.dsn, user="styled", password="secret", autocommit=True) as connection:
+        assert connection.execute("SELECT left(version(), 14)").fetchone() == ("CrateDB 6.4.3 ",)
+        connection.execute("SET version_style = cratepy")
+        assert connection.execute("SELECT left(version(), 14)").fetchone() == ("PostgreSQL 14.",)
+    node.sql("DROP USER styled")

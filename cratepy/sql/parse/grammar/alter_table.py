@@ -7,8 +7,7 @@ from typing import Final
 
 import msgspec
 
-from cratepy.errors import UnsupportedFeature
-from cratepy.sql.parse.grammar.expressions import parse_expression, parse_list
+from cratepy.sql.parse.grammar.expressions import parse_list
 from cratepy.sql.parse.grammar.indexes import is_at_unique, parse_unique
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.sequences import parse_identity_options
@@ -51,8 +50,7 @@ def parse_alter_table(cursor: Cursor) -> Statement:
         node = _parse_action(cursor, name)
         texts.append(head + cursor.snippet(start, cursor.index))
     if len(texts) > 1:
-        if cursor.parameters:
-            raise UnsupportedFeature("An ALTER TABLE with several actions cannot have parameters")
+        cursor.needs_constants |= cursor.parameters > 0
         return ScriptNode("ALTER", tuple(texts), are_independent=False)
     options = parse_settings(cursor) if node.action in ("set", "reset") and cursor.take("with") else ()
     return msgspec.structs.replace(
@@ -245,7 +243,7 @@ def _parse_alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode
             return AlterTableNode(name=name, action=f"{verb}_not_null", paths=(path,))
     if cursor.take("type") or cursor.take_words("set", "data", "type"):
         written = parse_type(cursor)
-        using = parse_expression(cursor) if cursor.take("using") else None
+        using = parse_with_text(cursor)[0] if cursor.take("using") else None
         return AlterTableNode(name=name, action="set_type", paths=(path,), type=written, using=using)
     if cursor.take_words("set", "index"):
         cursor.expect("using")

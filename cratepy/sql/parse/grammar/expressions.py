@@ -437,6 +437,7 @@ def _parse_number(cursor: Cursor) -> str:
 
 def _parse_parameter(cursor: Cursor) -> Node:
     """Parse ``?`` or ``$n`` into a parameter with a 0-based index, and update the parameter count."""
+    start, length = cursor.start, len(cursor.text)
     if cursor.key == "?":
         cursor.advance()
         index = cursor.positional
@@ -448,6 +449,7 @@ def _parse_parameter(cursor: Cursor) -> Node:
         cursor.advance()
         index = int(digits[:9]) - 1
     cursor.parameters = max(cursor.parameters, index + 1)
+    cursor.parameter_places[start] = start + length, index
     return tree.ParameterNode(index)
 
 

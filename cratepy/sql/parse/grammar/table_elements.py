@@ -219,8 +219,9 @@ def parse_identity(cursor: Cursor) -> str | None:
 
 def parse_with_text(cursor: Cursor) -> tuple[Node, str]:
     """Parse an expression, and return it with its source text."""
-    start = cursor.start
+    start, places_before = cursor.start, len(cursor.parameter_places)
     node = parse_expression(cursor)
+    cursor.needs_constants |= len(cursor.parameter_places) > places_before
     text = cursor.snippet(start, cursor.index)
     return node, text
 
