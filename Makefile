@@ -180,7 +180,7 @@ drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdb
 .drivers/pgx: $(wildcard tests/processes/drivers/pgx/*)
 	@cd tests/processes/drivers/pgx && go build -o $(CURDIR)/.drivers/pgx .
 
-client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/gorm .drivers/prometheus .drivers/promtool .drivers/vmalert .drivers/telegraf .drivers/collector .drivers/jaeger .drivers/jaeger-ui .drivers/rsyslog .drivers/syslog-ng .drivers/nginx .drivers/odbc .drivers/migrations .drivers/seaweedfs/bin/weed .drivers/clients/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
+client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/gorm .drivers/prometheus .drivers/promtool .drivers/vmalert .drivers/telegraf .drivers/collector .drivers/jaeger .drivers/jaeger-ui .drivers/rsyslog .drivers/syslog-ng .drivers/nginx .drivers/odbc .drivers/migrations .drivers/seaweedfs/bin/weed .drivers/clients/.installed .drivers/cratedb-django/.installed .drivers/cratedb-meltano/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
 
 clients: $(COMPILED) client-tools  ## drivers, ORMs, migration tools, data frames, dbt, agents and log shippers against three nodes, a real S3 server and nginx
 	@$(BIN)/python -m pytest tests/clients tests/processes/clients/test_proxies.py --long $(ARGS)
@@ -253,6 +253,11 @@ JAEGER := github.com/jaegertracing/jaeger@v1.75.0
 	@$(PYTHON) -m venv $(@D)
 	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check -r $<
 	@npm install --silent --no-package-lock --prefix $(@D) pg@8 postgres@3 knex@3 sequelize@6 typeorm@0.3 drizzle-orm@0.45 drizzle-kit@0.31
+	@touch $@
+
+.drivers/cratedb-%/.installed: tests/clients/cratedb_tools/%.txt
+	@$(PYTHON) -m venv $(@D)
+	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check -r $<
 	@touch $@
 
 lint: $(STAMP)  ## ruff: rules and format
