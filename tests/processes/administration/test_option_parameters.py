@@ -139,6 +139,11 @@ def test_a_parameter_of_a_declared_type_keeps_its_value_as_a_default(cluster: Cl
         connection.execute("DROP TABLE typed")
 
 
+def test_a_json_argument_with_null_coordinates_is_a_null_point(cluster: Cluster) -> None:
+    rows = cluster.nodes[0].sql("SELECT ?::geo_point, latitude(?)", [[None, None], [1.5, None]])["rows"]
+    assert rows == [[None, None]]
+
+
 def test_version_begins_with_cratedb_only_by_its_setting(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     assert node.sql("SELECT version()")["rows"][0][0].startswith("CratePy ")
