@@ -81,6 +81,7 @@ def test_random_tables_arrive_with_every_value_although_the_import_is_interrupte
     names = ["orders", "orders_archive", "t"]
     for number, name in enumerate(names):
         move.fill(random, name, has_key=number != 1)
+    move.source.execute(f"CREATE VIEW drawn.shown AS SELECT * FROM drawn.{Random(seed).choice(names)}")
     stops = {random.randint(1, 2), 4, random.randint(5, 7)}
 
     def interrupt(table):
@@ -91,10 +92,12 @@ def test_random_tables_arrive_with_every_value_although_the_import_is_interrupte
 
     counts = _after_inserts(monkeypatch, interrupt)
     assert [move.run() for _ in range(4)] == [130, 130, 130, 0]
-    assert " of drawn." not in capsys.readouterr().out  # No type, default or expression was given up.
+    output = capsys.readouterr().out
+    assert " of drawn." not in output  # No type, default or expression was given up.
+    assert "view drawn." not in output  # No value makes equal views look different.
     assert sum(counts) <= (len(names) + 1) * ROWS
-    assert move.list_tables() == set(names)
-    for name in names:
+    assert move.list_tables() - {"shown"} == set(names)
+    for name in (*names, "shown"):
         move.assert_equal(name)
 
 
