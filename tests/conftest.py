@@ -20,6 +20,7 @@ from hypothesis import HealthCheck, given, settings, strategies
 from hypothesis.internal.conjecture import providers
 
 from cratepy.runtime import portability
+from cratepy.sql.plan.verification import VERIFY_PLANS
 from harness.fork_server import USUAL_MODULES, ForkServers
 from harness.processes import Node
 from tests import effort
@@ -50,6 +51,7 @@ def pytest_configure(config: pytest.Config) -> None:
         # Hypothesis would parse every module of ours that is loaded, and draw from their constants. That takes twenty
         # seconds, and makes a test's examples depend on the other tests of its process.
         providers.is_local_module_file = lambda _path: False
+    os.environ.setdefault(VERIFY_PLANS, "1")  # The nodes inherit it.
     _keep_temporary_files_in_memory()
     _use_the_systems_time_zones()
 

@@ -83,11 +83,13 @@ from cratepy.model.plan.walk import (
     outer_columns,
     reference,
     with_items,
+    with_type,
 )
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.row_order import ARRIVAL
 from cratepy.plan_analysis.subquery_effects import split_outer_equality
 from cratepy.support.records import dataclass
+from cratepy.types.cast_rules import is_wider
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, FLOAT_KINDS, OBJECT, TEXT, DataType, Field, TypeKind
 
 #: The kinds of values that the engine cannot compare itself.
@@ -214,7 +216,7 @@ class DependentJoinPushdown:
             if equal_columns is not None:
                 # With "WHERE o.customer = c.id", the column o.customer already holds the outer value of each row.
                 predicate = bind_outer_columns(relation.predicate, equal_columns)
-                return Decorrelated(Filter(relation.child, predicate), equal_columns)
+                return self._with_outer_types(Filter(relation.child, predicate), equal_columns)
         # "WHERE o.customer < c.id" becomes "WHERE o.customer < d.id".
         child = self.push(relation.child)
         predicate = bind_outer_columns(relation.predicate, child.outer_values)
@@ -251,11 +253,21 @@ class DependentJoinPushdown:
             inner, outer = conjunct.arguments
             if isinstance(inner, OuterColumn):
                 inner, outer = outer, inner
-            if isinstance(inner, Column) and isinstance(outer, OuterColumn) and inner.type == outer.type:
-                equal_columns.setdefault(outer.id, inner)
+            if isinstance(inner, Column) and isinstance(outer, OuterColumn):
+                if inner.type == outer.type or is_wider(outer.type, inner.type):
+                    equal_columns.setdefault(outer.id, inner)
         if not self._outer_ids <= equal_columns.keys():
             return None
         return {outer_id: equal_columns[outer_id] for outer_id in self._outer_ids}
+
+    def _with_outer_types(self, rows: Relation, columns: OuterValues) -> Decorrelated:
+        """Widen the columns that hold the outer values, if a ``varchar(3)`` stands for a ``text``, for example."""
+        widened = {
+            outer.id: Item(next(self._ids), outer.name, with_type(columns[outer.id], outer.type))
+            for outer in self._wanted
+            if columns[outer.id].type != outer.type
+        }
+        return Decorrelated(with_items(rows, list(widened.values())), columns | _refer_to_items(widened))
 
     def _project_with_outer_values(self, child: Decorrelated, items: tuple[Item, ...]) -> Decorrelated:
         """Project the items, followed by the columns that hold the outer values."""

@@ -86,6 +86,23 @@ def keeps_ticks(source: DataType, target: DataType) -> bool:
     return source.unit is target.unit and (source.precision or 0) <= (target.precision or 0)
 
 
+def is_wider(target: DataType, source: DataType) -> bool:
+    """Return True if ``source`` needs no conversion to ``target``, as ``varchar(3)`` needs none to ``text``.
+
+    That holds only if both are of kind ``integer``, if both are text and the target has no length limit, or for
+    ``timestamp(4)`` to ``timestamp(6)``. It does not hold for ``integer`` and ``bigint``.
+    """
+    if source.kind == target.kind and (source.kind == TypeKind.INTEGER or keeps_ticks(source, target)):
+        return True
+    return source.kind == target.kind == TypeKind.TEXT and target.length is None
+
+
+def are_interchangeable(first: DataType, second: DataType) -> bool:
+    """Return True if values of two types are compared as they are, such as those of ``text`` and ``varchar(3)``."""
+    are_texts = first.kind == second.kind == TypeKind.TEXT
+    return first == second or are_texts or is_wider(first, second) or is_wider(second, first)
+
+
 def common_type(left: DataType, right: DataType) -> DataType:
     """Return the type to which both operands of an operation are cast: the one with the higher precedence.
 

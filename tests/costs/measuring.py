@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import cProfile
+import os
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest import mock
 
 import msgspec
 
@@ -23,6 +25,7 @@ from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import CLOSED_PATHS
 from cratepy.resources.work_budget import budget_for_compiling
 from cratepy.sql.compiler import compile_text
+from cratepy.sql.plan.verification import VERIFY_PLANS
 from cratepy.sql.session_view import SessionView
 from tests.sql.plan.building import state
 
@@ -31,6 +34,7 @@ CONTEXT = StatementContext(
 )
 
 
+@mock.patch.dict(os.environ, {VERIFY_PLANS: "0"})  # Users do not pay for that walk.
 def compile_query(text: str, *, nodes: int = 1, closed_paths: str = "") -> QueryPlan:
     """Compile the query within the budget that a worker thread has."""
     (compiled,) = budget_for_compiling().run(

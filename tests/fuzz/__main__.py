@@ -19,6 +19,7 @@ from pathlib import Path
 
 from cratepy.model.settings.access_paths import AccessPath
 from cratepy.model.settings.session_settings import CRATEDB, POSTGRES
+from cratepy.sql.plan.verification import VERIFY_PLANS
 from tests.fuzz import closed_indexes
 from tests.fuzz.comparing import Failure
 from tests.fuzz.fuzzer import DASHBOARDS, GRAMMARS, OPERANDS, Fuzzer, choose_grammar
@@ -32,6 +33,7 @@ PROGRESS_EVERY = 5_000
 
 
 def main() -> int:
+    os.environ.setdefault(VERIFY_PLANS, "1")
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="of the first statement; each has its own")
     parser.add_argument("--queries", type=int, default=10_000)

@@ -18,6 +18,7 @@ from tests.fuzz.path_counts import PathCounts
 from tests.fuzz.sampling import SamplingChecker
 from tests.fuzz.scalars import ScalarChecker
 from tests.fuzz.servers import Servers
+from tests.fuzz.spellings import SpellingChecker
 from tests.fuzz.tables import SEEDS_PER_TABLES
 from tests.fuzz.typed.checking import TypedChecker
 
@@ -27,6 +28,7 @@ OPERANDS: Final = "operands"
 SAMPLES: Final = "samples"
 LARGE: Final = "large"
 TYPED: Final = "typed"
+SPELLINGS: Final = "spellings"
 GRAMMARS: Final = (
     "all",
     "time",
@@ -41,12 +43,13 @@ GRAMMARS: Final = (
     LOOKUPS,
     JOIN_RULES,
     RANGES,
+    SPELLINGS,
 )
 #: The turns of the grammar "all", each for one set of tables. In its own turns, the seeds rotate through the grammars
 #: that share the three small tables.
 _TURNS: Final = (
     *("all", DASHBOARDS, OPERANDS, "all", "time", DASHBOARDS, OPERANDS, "all", DASHBOARDS, OPERANDS, "all", SAMPLES),
-    *(OPERANDS, LARGE, "all", DASHBOARDS, TYPED, LOOKUPS, JOIN_RULES, RANGES),
+    *(OPERANDS, LARGE, "all", DASHBOARDS, TYPED, LOOKUPS, JOIN_RULES, RANGES, SPELLINGS),
 )
 _CHECKERS: Final = {
     DASHBOARDS: DashboardChecker,
@@ -54,6 +57,7 @@ _CHECKERS: Final = {
     OPERANDS: OperandChecker,
     SAMPLES: SamplingChecker,
     SCALARS: ScalarChecker,
+    SPELLINGS: SpellingChecker,
     TYPED: TypedChecker,
 }
 

@@ -12,10 +12,10 @@ import pytest
 from cratepy.model.settings.access_paths import AccessPath
 from cratepy.sql.plan.join_rules.rewriting import JOIN_RULES
 from tests import effort
-from tests.fuzz import scalars, small_blocks
+from tests.fuzz import scalars, small_blocks, spellings
 from tests.fuzz.checking import Checker
 from tests.fuzz.dashboards.checking import DashboardChecker
-from tests.fuzz.fuzzer import DASHBOARDS, OPERANDS, SAMPLES, SCALARS, TYPED, Fuzzer
+from tests.fuzz.fuzzer import DASHBOARDS, OPERANDS, SAMPLES, SCALARS, SPELLINGS, TYPED, Fuzzer
 from tests.fuzz.report import COLD_STATEMENTS, STATEMENTS
 from tests.fuzz.sampling import find_problem
 from tests.fuzz.servers import SMALL_BATCHES, postgres_dsn
@@ -132,6 +132,13 @@ def test_every_type_is_found_in_old_and_fresh_rows(fuzzer: Fuzzer) -> None:
     count = effort.choose(short=200, long=4_000)
     assert_no_failures(fuzzer, TYPED, range(count))
     assert fuzzer.counts["answers compared"] > count // 2
+
+
+def test_every_spelling_of_a_type_joins_every_other(fuzzer: Fuzzer) -> None:
+    before, count = fuzzer.count_paths().copy(), len(spellings.PAIRS) * effort.choose(short=2, long=20)
+    assert_no_failures(fuzzer, SPELLINGS, range(count))
+    assert fuzzer.counts["answers compared"] > count * 0.9
+    assert {AccessPath.JOIN_FILTERS, AccessPath.LOOKUP_JOINS} <= (fuzzer.count_paths() - before).keys()
 
 
 def test_volatile_filters_draw_once_for_each_row(fuzzer: Fuzzer) -> None:

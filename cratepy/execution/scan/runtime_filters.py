@@ -47,7 +47,7 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, note_path,
 from cratepy.plan_analysis.can_raise import strip_widening
 from cratepy.storage.operations import ColumnRange
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import TEXT, TypeKind
+from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import view_numbers
 
 #: A runtime filter is a byte table if its keys span at most this range, and a sorted list otherwise.
@@ -198,7 +198,7 @@ def _key_column(expression: Expression) -> int | None:
     expression = strip_widening(expression)
     return (
         expression.id
-        if isinstance(expression, Column) and (expression.type.is_integer or expression.type == TEXT)
+        if isinstance(expression, Column) and (expression.type.is_integer or expression.type.kind is TypeKind.TEXT)
         else None
     )
 
@@ -207,7 +207,7 @@ def _build_key_test(
     keys: Sequence[pa.Array], blocks: list[BlockRows], column: ScanColumn, context: StatementContext
 ) -> tuple[list[BlockRows], RowTest | None]:
     """Return the blocks that may have one of the join keys, and a test of their rows unless there is no fast one."""
-    if column.type != TEXT:
+    if column.type.is_integer:
         numbers = _IntegerKeys(keys)
         blocks = [block for block in blocks if numbers.may_be_in(block, column.source)]
         return blocks, partial(numbers.mask_block, blocks, column.source)

@@ -66,7 +66,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.resources.work_budget import spend_steps
-from cratepy.types.data_types import BOOLEAN
+from cratepy.types.data_types import BOOLEAN, UNDEFINED, DataType
 
 ExpressionMap = Callable[[Expression], Expression]
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
@@ -292,6 +292,12 @@ def has_columns(expression: Expression) -> bool:
 def expression_key(expression: Expression) -> bytes:
     """Return a hashable key that is equal for equal expressions, which may contain lists and so are not hashable."""
     return msgspec.msgpack.encode(expression)
+
+
+def with_type(expression: Expression, data_type: DataType) -> Expression:
+    """Return the expression with exactly this type, which holds all its values, such as ``text`` for ``varchar(3)``."""
+    is_same = data_type in (expression.type, UNDEFINED)
+    return expression if is_same else Cast(expression, data_type, is_implicit=True)
 
 
 def not_distinct_from(left: Expression, right: Expression) -> Call:

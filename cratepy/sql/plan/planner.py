@@ -98,6 +98,7 @@ from cratepy.sql.plan.repeated_sums import share_repeated_sums
 from cratepy.sql.plan.rollups.reading import RollupCatalog, attach_reads, describe_reads, read_rollups
 from cratepy.sql.plan.rules.constants import Fold
 from cratepy.sql.plan.unique_columns import with_unique_columns
+from cratepy.sql.plan.verification import verify_types
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import JSON, TEXT
 from cratepy.types.display_scales import with_display_scales
@@ -322,6 +323,7 @@ def _plan_phases(
         first_slot=first_slot,
     )
     optimized = replace(optimized, steps=tuple(changes))
+    verify_types((query.relation, optimized.relation), plan)
     if query.scales:
         pairs = zip(columns, query.scales, strict=True)
         columns = tuple(

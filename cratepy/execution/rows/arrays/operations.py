@@ -34,7 +34,7 @@ from cratepy.functions.scalar.time.datetime_kernels import TICKS_MAX, interval_f
 from cratepy.model.plan.expressions import Call, Cast
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import DOUBLE, FLOAT_KINDS, TEXT, DataType, TypeKind
+from cratepy.types.data_types import DOUBLE, FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.sortable_numbers import encode_sortable
 
 Operation = Callable[..., Vector | None]
@@ -92,7 +92,7 @@ def find_operation(call: Call) -> Operation | None:
             return lambda value: Vector(value.true_mask())
         case "op_is_false":
             return lambda value: Vector(~value.values & value.valid_mask())
-        case "op_like" if len(types) == 2 and first == TEXT:
+        case "op_like" if len(types) == 2 and first.kind is TypeKind.TEXT:
             return _match_like
         case _ if first.kind == TypeKind.CHARACTER:
             return None

@@ -18,14 +18,14 @@ import msgspec
 from cratepy.errors import ConversionError, CrateError, Fault, FunctionUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.functions.scalar.operators import array_depth
-from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter
+from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.scales import keep_scales
 from cratepy.sql.analyze.expression.session_zone import build_cast, prepare_cast_operand, zone_of_cast
 from cratepy.sql.analyze.expression.timestamp_precision import keep_micros, operand_type, resolve_precision
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tree import TypeName
-from cratepy.types.cast_rules import common_type, keeps_ticks
+from cratepy.types.cast_rules import common_type, is_wider
 from cratepy.types.casts import convert, format_for_message
 from cratepy.types.data_types import (
     ANY_JSON,
@@ -160,7 +160,8 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
     """Implicitly cast the expression to ``target``. Raise ConversionError or SQLParseError if that is impossible.
 
     A literal is converted at once. An untyped parameter takes the type, which is recorded in ``context``. An undefined
-    ``target`` adds no cast.
+    ``target`` adds no cast, and neither does one that only lifts a limit: a ``varchar(3)`` serves as a ``text``, and
+    keeps its type. Where the result becomes a column of the type ``target``, apply ``with_type`` to it.
     """
     if target.fields or target.element is not None:
         expression = keep_key_digits(context, expression, target)
@@ -197,8 +198,8 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
         raise SQLParseError(
             f"Cannot cast expressions from type `{source.name}` to type `{target.name}`", fault=Fault.NO_CAST
         )
-    if _is_wider(source, target):
-        return _relabel_column(expression, target)
+    if is_wider(target, source):
+        return expression
     return build_cast(context, expression, target, is_implicit=True)
 
 
@@ -361,22 +362,6 @@ def to_exact_numeric(literal: Literal) -> Literal:
     except CrateError:
         return literal
     return literal if text is None else Literal(text, numeric_of(text))
-
-
-def _is_wider(source: DataType, target: DataType) -> bool:
-    """Return True if ``source`` needs no conversion to ``target``, as ``varchar(3)`` needs none to ``text``.
-
-    That holds only if both are of kind ``integer``, if both are text and the target has no length limit, or for
-    ``timestamp(4)`` to ``timestamp(6)``. It does not hold for ``integer`` and ``bigint``.
-    """
-    if source.kind == target.kind and (source.kind == TypeKind.INTEGER or keeps_ticks(source, target)):
-        return True
-    return source.kind == target.kind == TypeKind.TEXT and target.length is None
-
-
-def _relabel_column(expression: Expression, target: DataType) -> Expression:
-    """Return a column with its type changed to ``target`` without a cast. Return other expressions unchanged."""
-    return msgspec.structs.replace(expression, type=target) if isinstance(expression, Column) else expression
 
 
 def _cast_literal(context: Context, literal: Literal, target: DataType) -> Expression:

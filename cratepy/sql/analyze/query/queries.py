@@ -36,7 +36,7 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
-from cratepy.model.plan.walk import column_ids, expressions_of, item_reference, outer_column_ids, with_output
+from cratepy.model.plan.walk import column_ids, expressions_of, item_reference, outer_column_ids, with_output, with_type
 from cratepy.plan_analysis.dependent_join import within_limit
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
@@ -138,7 +138,10 @@ def build_values(context: Context, rows: Sequence[Sequence[Expression]], applies
     """Return the relation with these rows, whose values have the subqueries ``applies``."""
     width = len(rows[0])
     types = [choose_operand_type(context, [row[index] for row in rows]) for index in range(width)]
-    cast = tuple(tuple(cast_to(context, value, kind) for value, kind in zip(row, types, strict=True)) for row in rows)
+    cast = tuple(
+        tuple(with_type(cast_to(context, value, kind), kind) for value, kind in zip(row, types, strict=True))
+        for row in rows
+    )
     prefix = "column" if context.is_postgres else "col"
     columns = tuple(OutputColumn(context.next_id(), f"{prefix}{index + 1}", kind) for index, kind in enumerate(types))
     if not applies:
@@ -263,7 +266,7 @@ def cast_output(context: Context, relation: Relation, column: Column, kind: Data
                 context.note_parameter_type(item.expression, operand_type(context, kind))
     if kind.kind in CHARACTER_KINDS and has_derived_scale(column.type):
         note_scales(context, relation)
-    return cast_to(context, column, kind)
+    return with_type(cast_to(context, column, kind), kind)
 
 
 # --- ORDER BY, LIMIT -------------------------------------------------------------------------------------------------

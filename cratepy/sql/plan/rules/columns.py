@@ -281,10 +281,6 @@ def _inline_items(items: tuple[Item, ...], inner: tuple[Item, ...]) -> tuple[Ite
 
 def _may_inline(inner: tuple[Item, ...], outer: Sequence[Item]) -> bool:
     """Return True if the ``inner`` items can be substituted into ``outer`` safely and without repeating work."""
-    types = {item.id: item.expression.type for item in inner}
-    columns = (item.expression for item in outer if isinstance(item.expression, Column))
-    if any(types.get(column.id, column.type) != column.type for column in columns):
-        return False  # The column is read as a wider type (varchar as text), which its expression does not have.
     uses = Counter(n.id for item in outer for n in subexpressions(item.expression) if isinstance(n, Column))
     computed = [item for item in inner if not isinstance(item.expression, Column | Literal | Parameter | SubqueryValue)]
     if any(uses[item.id] > 1 or is_volatile(item.expression) for item in computed):

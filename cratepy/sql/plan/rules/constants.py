@@ -42,6 +42,7 @@ from cratepy.model.plan.walk import (
     map_expressions,
     map_relations,
     subexpressions,
+    with_type,
 )
 from cratepy.plan_analysis.volatility import is_foldable_function, is_volatile
 from cratepy.sql.plan.predicates import merge_predicates
@@ -300,7 +301,7 @@ def _simplify_coalesce(call: Call) -> Expression:
     if not kept:
         return Literal(None, call.type)
     if len(kept) == 1:
-        return kept[0]
+        return with_type(kept[0], call.type)
     is_same = len(kept) == len(call.arguments) and all(map(is_, kept, call.arguments))
     return call if is_same else msgspec.structs.replace(call, arguments=tuple(kept))
 
@@ -317,7 +318,7 @@ def _simplify_case(case: Case) -> Expression:
             break
         kept.append(branch)
     if not kept:
-        return default
+        return with_type(default, case.type)
     if len(kept) == len(case.branches):
         return case
     return msgspec.structs.replace(case, branches=tuple(kept), default=default)

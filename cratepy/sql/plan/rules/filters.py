@@ -54,6 +54,7 @@ from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.decorrelation import needs_outer_match
 from cratepy.sql.plan.predicates import is_false, merge_predicates
 from cratepy.sql.plan.rules.barriers import add_barrier, filters_only_in_scans, with_preconditions, without_barriers
+from cratepy.types.cast_rules import are_interchangeable
 
 Predicates = Sequence[Expression]
 
@@ -276,7 +277,9 @@ def _derive_transitive_predicates(predicates: Predicates, on: Predicates, ids: f
     equal: dict[int, list[Column]] = {}
     for predicate in on:
         match predicate:
-            case Call(function="op_=", arguments=(Column() as first, Column() as second)) if first.type == second.type:
+            case Call(function="op_=", arguments=(Column() as first, Column() as second)) if are_interchangeable(
+                first.type, second.type
+            ):
                 for named, meant in ((first, second), (second, first)):
                     if meant.id in ids:
                         equal.setdefault(named.id, []).append(meant)
