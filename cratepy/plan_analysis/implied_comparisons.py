@@ -175,7 +175,7 @@ def _restate_band(value: Expression, function: str, limit: Expression, left: Set
         match difference:
             case Call("abs", (inner,)) if "<" in function:
                 is_absolute = True
-            case Call("op_/" | "_postgres_divide", (inner, Literal(number) as divisor)) if (
+            case Call("op_/" | "_postgres_divide", (inner, Literal(number) as divisor, *_)) if (
                 _is_number(inner) and _is_number(divisor) and 1 <= float(number or 0) < math.inf and inner.type != REAL
             ):
                 scale *= float(number)

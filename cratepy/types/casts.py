@@ -23,6 +23,7 @@ from cratepy.types.data_types import (
     ANY_JSON,
     BIGINT,
     BOOLEAN,
+    BPCHAR,
     CATALOG_ID_KINDS,
     CHARACTER_KINDS,
     DATETIME_KINDS,
@@ -137,7 +138,7 @@ def _convert(value: Any, source: DataType, target: DataType, is_implicit: bool) 
     if kind in CHARACTER_KINDS:
         text = cast_to_text(value, source)
         # The padding of a character(n) is not part of its text.
-        text = text.rstrip(" ") if source.kind == TypeKind.CHARACTER else text
+        text = text.rstrip(" ") if source.kind == TypeKind.CHARACTER and target != BPCHAR else text
         return fit_text(text, target, is_implicit=is_implicit)
     if target.named is not None:
         from cratepy.types.user_type_values import cast_to_user_type  # a circular import: it casts its components here

@@ -233,6 +233,8 @@ TEXT: Final = DataType(TypeKind.TEXT)
 #: How the catalogs describe a column that was declared as ``varchar`` without a length. No value has this type.
 VARCHAR: Final = DataType(TypeKind.TEXT, policy=_VARCHAR_VARIANT)
 CHARACTER: Final = DataType(TypeKind.CHARACTER, length=1)
+#: PostgreSQL's ``character`` without a length, whose values keep their trailing spaces. No column of a table has it.
+BPCHAR: Final = DataType(TypeKind.CHARACTER)
 #: Types of PostgreSQL's catalog. They differ from ``character``, ``text`` and ``smallint[]`` in the OID that clients
 #: see. A vector is indexed from 0.
 CATALOG_CHAR: Final = DataType(TypeKind.CHARACTER, length=1, policy=_CATALOG_VARIANT)

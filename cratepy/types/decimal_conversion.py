@@ -245,7 +245,7 @@ def format_numbers(numbers: DecimalArray, places_min: int = 0) -> pa.Array:
 
 def _spell_limbs(limbs: Any) -> Any:
     """Return the digits of each number as a row of bytes, with eight spare bytes before them and four after them."""
-    groups, spellings = np.zeros((limbs.shape[1], 2 * len(limbs) + 3), np.uint32), _spell_groups()
+    groups, spellings = np.zeros((limbs.shape[1], 2 * len(limbs) + 3), np.uint32), spell_groups()
     for index, limb in enumerate(limbs[::-1], 1):
         upper = limb // 10_000
         groups[:, 2 * index], groups[:, 2 * index + 1] = spellings.take(upper), spellings.take(limb - upper * 10_000)
@@ -253,7 +253,7 @@ def _spell_limbs(limbs: Any) -> Any:
 
 
 @functools.cache
-def _spell_groups() -> Any:
+def spell_groups() -> Any:
     """Return the texts from 0000 to 9999, each as one 32-bit word."""
     return (np.arange(10_000)[:, None] // [1000, 100, 10, 1] % 10 + ord("0")).astype(np.uint8).view(np.uint32).ravel()
 

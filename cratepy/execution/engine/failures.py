@@ -29,9 +29,14 @@ _log = logging.getLogger(__name__)
 
 _PATTERNS: Final[tuple[tuple[re.Pattern[str], type[CrateError], str], ...]] = (
     (re.compile("Divide by zero"), RowDivisionByZero, "/ by zero"),
-    (re.compile("to type Int32"), RowOverflow, "integer overflow"),
+    # A division does not name its type, but these operands overflow only in 32 bits.
     (
-        re.compile("Arithmetic ?[oO]verflow|Overflow happened|out of range Int64|to type Int64"),
+        re.compile(r"to type Int32|Int32Array overflow|Overflow happened on: -2147483648 / -1\b"),
+        RowOverflow,
+        "integer overflow",
+    ),
+    (
+        re.compile("Arithmetic ?[oO]verflow|Overflow happened|out of range Int64|Timestamp out of range|to type Int64"),
         RowOverflow,
         "long overflow",
     ),

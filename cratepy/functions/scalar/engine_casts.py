@@ -12,7 +12,15 @@ import pyarrow as pa
 
 from cratepy.types.arrow import TEXT_KINDS, arrow_type, decimal_name
 from cratepy.types.cast_rules import common_type, keeps_ticks
-from cratepy.types.data_types import DATETIME_KINDS, FLOAT_KINDS, DataType, TypeKind, decimal_digits
+from cratepy.types.data_types import (
+    BPCHAR,
+    CHARACTER_KINDS,
+    DATETIME_KINDS,
+    FLOAT_KINDS,
+    DataType,
+    TypeKind,
+    decimal_digits,
+)
 from cratepy.types.temporal import MICROS, MILLIS
 
 _NAMES: Final[dict[Any, str]] = {
@@ -68,6 +76,8 @@ def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
     if source.kind == TypeKind.BOOLEAN and target.kind == TypeKind.TEXT and target.length is None:
         return arrow_cast(f"CASE WHEN {sql} THEN 't' WHEN NOT {sql} THEN 'f' END", target)
     if source.kind == target.kind and target.kind in (TypeKind.BIT, TypeKind.IP) and target.length is None:
+        return sql
+    if source.kind in CHARACTER_KINDS and target == BPCHAR:
         return sql
     if source.kind in TEXT_KINDS and target.kind in (TypeKind.TEXT, TypeKind.JSON) and target.length is None:
         if source.kind == TypeKind.CHARACTER:

@@ -192,12 +192,18 @@ class Context:
         self.copied_keys: dict[int, tuple[Expression, tuple[Expression, ...]]] = {}
         #: By their identity, the SELECTs that take no aggregates from their subqueries, because they cannot be grouped.
         self.ungrouped_selects: dict[int, Select] = {}
-        #: The display scales of columns by their ids, and of converted constants by the identity of the expression,
-        #: which is kept with them (``expression.scales``).
+        #: The display scales of columns by their ids, and by the identity of the expression, which is kept with
+        #: them, those of converted constants and of columns whose ids are oids (``expression.scales``).
         self.column_scales: dict[int, Scales] = {}
         #: The columns of the tables and views that the statement itself names, by id.
         self.column_origins: dict[int, ColumnOrigin] = {}
         self.constant_scales: dict[int, tuple[Expression, Scales]] = {}
+        #: What tells a ``varchar`` from a ``text`` (``expression.padded_strings``): by their identity, the references
+        #: and casts that were written as one, and by its id, the expressions that a column of strings is made of.
+        self.varchars: dict[int, Expression] = {}
+        self.column_sources: dict[int, Sequence[Expression]] = {}
+        #: True once an expression has the type ``bpchar``.
+        self.has_bpchar = False
         #: The tables of the statement whose objects may hold values of other types than their keys, by uuid.
         self.tables_with_conflicts: dict[str, TableDefinition] = {}
         #: The types of the statement's objects in which any key is text, such as the labels of PromQL's series.

@@ -87,6 +87,31 @@ def test_a_quotient_is_right_next_to_an_exact_one(name: str, chance: Random) -> 
     assert not check_call(name, (NUMERIC, NUMERIC), NUMERIC, [dividends, list(map(str, divisors))])
 
 
+@pytest.mark.parametrize("name", ["op_/", "_postgres_divide"])
+def test_short_decimals_are_divided_without_limbs(name: str, chance: Random, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The operands lie at and beside the powers of two and ten, so that their quotients have long runs of 0 and 9."""
+    bounds = [base**power + step for base in (2, 10) for power in range(60) for step in (-1, 0, 1)]
+    units = [number for number in bounds if number < 10**18] + [chance.randrange(10**18) for _ in range(100)]
+
+    def draw_units(scale: int) -> list[Any]:
+        numbers = (Decimal(chance.choice((1, -1)) * chance.choice(units)).scaleb(-scale) for _ in range(2_000))
+        return [None, *map(numeric_text, numbers)]
+
+    for scales in ((0, 0), (2, 4), (0, 17), (17, 0)):
+        types = tuple(bounded_numeric(chance.choice((18, 38, 76)), scale) for scale in scales)
+        assert len(check_call(name, types, NUMERIC, list(map(draw_units, scales)))) < 100
+    monkeypatch.setattr(decimal_kernels, "read_numerics", None)
+    prices = [[numeric_text(Decimal(chance.randint(-(10**n), 10**n)) / 100) for n in [1, 3, 7] * 300] for _ in "ab"]
+    assert not check_call(name, (MONEY, MONEY), NUMERIC, prices)
+
+
+@pytest.mark.parametrize("name", ["_postgres_divide", "_postgres_root_of_quotient"])
+def test_a_quotient_has_the_scale_that_it_is_given(name: str, chance: Random) -> None:
+    for types, scale in itertools.product(itertools.product(TYPES[:4], repeat=2), (0, 18, 40)):
+        columns = [*(draw(chance, kind) for kind in types), [scale] * ROWS]
+        assert len(check_call(name, (*types, INTEGER), NUMERIC, columns)) < ROWS // 10
+
+
 @pytest.mark.parametrize(
     "name", ["abs", "sign", "op_negate", "ceil", "floor", "round", "trunc", "trim_scale", "scale", "min_scale"]
 )

@@ -63,14 +63,16 @@ def _rewrite_numeric(expression: Expression) -> Expression:
             return Case(tuple(map(Branch, (branch.condition for branch in branches), casts)), last, last.type)
         case Call("op_+" | "op_-" | "op_*" | "op_negate" | "abs" as name, arguments):
             return _build_call(name, *map(_rewrite, arguments))
-        case Call(name, (dividend, Literal(str(divisor)))) if name in _EXACT_DIGITS:
+        case Call(name, (dividend, Literal(str(divisor)), *_)) if name in _EXACT_DIGITS:
             product = _build_call("op_*", _rewrite(dividend), _find_reciprocal(decimal.Decimal(divisor)))
             return product if sum(_digits(product)) <= _EXACT_DIGITS[name] else expression
         case Call("round", (Call(name, operands), Literal(int(places)))) if name in _EXACT_DIGITS and places >= 0:
             # A kernel rounds its results half up to the scale of their type, just as round does.
-            dividend, by = map(_rewrite, operands)
+            dividend, by = map(_rewrite, operands[:2])
             return Call(
-                name, (dividend, by), bounded_numeric(_digits(dividend)[0] + _digits(by)[1] + 1 + places, places)
+                name,
+                (dividend, by, *operands[2:]),
+                bounded_numeric(_digits(dividend)[0] + _digits(by)[1] + 1 + places, places),
             )
         case Call("round" | "trunc" as name, (argument, Literal(int(places)) as given)) if places >= 0:
             inner = _rewrite(argument)

@@ -22,7 +22,11 @@ import pyarrow as pa
 
 from cratepy.errors import RowDivisionByZero, RowOverflow
 from cratepy.functions.kernel_utils import PartialResult, null_mask, to_numbers
-from cratepy.functions.scalar.numbers.decimal_kernels import numeric_kernel, raise_to_small_powers
+from cratepy.functions.scalar.numbers.decimal_kernels import (
+    divide_short_to_digits,
+    numeric_kernel,
+    raise_to_small_powers,
+)
 from cratepy.functions.scalar.numbers.decimal_math import raise_to_power
 from cratepy.functions.scalar.numbers.numeric_kernels import checked_arithmetic, float_power
 from cratepy.functions.scalar.time.datetime_kernels import kernel_in_microseconds, subtract_timestamps
@@ -274,7 +278,8 @@ def _arithmetic_arrow(symbol: str) -> ArrowMaker:
             return partial(_scale_timestamps, symbol, result.unit)
         return checked_arithmetic(symbol)(arguments, result)
 
-    return numeric_kernel(_DECIMAL_ARRAYS[symbol], choose)
+    short = partial(divide_short_to_digits, digits=QUOTIENT_DIGITS) if symbol == "/" else None
+    return numeric_kernel(_DECIMAL_ARRAYS[symbol], choose, short=short)
 
 
 def _move_times(sign: int, micros: Any, steps: Any) -> Any:

@@ -12,7 +12,7 @@ from cratepy.functions.kernel_utils import PartialResult, leave_nulls, null_mask
 from cratepy.functions.signatures import ArrowMaker
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import DataType, TypeKind, decimal_digits
 from cratepy.types.decimal_arrays import (
     DecimalArray,
     add,
@@ -33,18 +33,24 @@ from cratepy.types.decimal_conversion import (
     write_integers,
     write_numerics,
 )
+from cratepy.types.short_quotients import divide_short_numbers, read_short_numbers
 from cratepy.types.string_arrays import take_string_views
 
 _GUARD_DIGITS: Final = 9
+#: The digits of a square root that are certainly right in a double.
+_ESTIMATED_DIGITS: Final = 14
 #: A shorter array is computed in less time than it takes to look for runs of equal rows.
 _RUN_SEARCH_ROWS_MIN: Final = 512
 
 
-def numeric_kernel(compute: Callable[..., Any], otherwise: ArrowMaker | None = None) -> ArrowMaker:
+def numeric_kernel(
+    compute: Callable[..., Any], otherwise: ArrowMaker | None = None, *, short: Callable[..., Any] | None = None
+) -> ArrowMaker:
     """Return a kernel factory that uses ``compute`` if the first argument is a numeric, and else ``otherwise``.
 
     ``compute`` gets a DecimalArray for each numeric, and a NumPy array for each integer. It returns a DecimalArray,
-    whose unknown rows are left to the row function.
+    whose unknown rows are left to the row function. A division can have a faster form for ``short`` operands,
+    which gets the Arrow arrays and returns sortable strings, or None.
     """
 
     def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
@@ -52,6 +58,11 @@ def numeric_kernel(compute: Callable[..., Any], otherwise: ArrowMaker | None = N
             return None if otherwise is None else otherwise(arguments, result)
 
         def compute_slice(*arrays: pa.Array) -> pa.Array:
+            if short is None or decimal_digits(result) is not None:
+                return compute_limbs(*arrays)
+            return compute_limbs(*arrays).cast(pa.string_view()) if (found := short(*arrays)) is None else found
+
+        def compute_limbs(*arrays: pa.Array) -> pa.Array:
             operands: Iterator[Any] = (
                 _read_runs(array) if kind.kind == TypeKind.NUMERIC else to_numbers(array).astype(np.int64)
                 for array, kind in zip(arrays, arguments, strict=True)
@@ -106,6 +117,13 @@ def _take(array: pa.Array, rows: np.ndarray) -> pa.Array:
     return take_string_views(array, rows) if array.type == pa.string_view() else array.take(rows)
 
 
+def divide_short_to_digits(left: pa.Array, right: pa.Array, digits: int) -> pa.Array | None:
+    """Divide decimals, and round half up to a number of significant digits. Return None unless all are short."""
+    if (dividends := read_short_numbers(left)) is None or (divisors := read_short_numbers(right)) is None:
+        return None
+    return divide_short_numbers(dividends, divisors, digits)
+
+
 def raise_to_small_powers(bases: DecimalArray, exponents: DecimalArray, digits: int) -> DecimalArray:
     """Raise to positive whole powers by repeated squaring. A result that may have more than ``digits`` is unknown."""
     counts = to_numbers(write_integers(exponents)).clip(0, digits + 1)
@@ -121,14 +139,30 @@ def raise_to_small_powers(bases: DecimalArray, exponents: DecimalArray, digits: 
 
 
 def find_square_roots(numbers: DecimalArray, digits: int) -> DecimalArray:
-    """Return square roots that are rounded half up to at most 34 digits. That of a negative number is unknown."""
+    """Return square roots that are rounded half up to a number of digits. That of a negative number is unknown."""
+    roots = _estimate_roots(numbers, digits)
+    return _round_roots(roots, digits - 1 - find_exponents(roots))
+
+
+def find_square_roots_to_places(numbers: DecimalArray, places: Any) -> DecimalArray:
+    """Return square roots that are rounded half up to a number of places for each row."""
+    return _round_roots(_estimate_roots(numbers, int((places + find_exponents(numbers) // 2).max()) + 1), places)
+
+
+def _estimate_roots(numbers: DecimalArray, digits: int) -> DecimalArray:
+    """Return square roots in which so many digits and the guard digits after them are right."""
     is_positive, is_known = numbers.signs > 0, numbers.is_known & (numbers.signs >= 0)
     roots = read_floats(pa.array(np.where(is_positive, np.sqrt(estimate(numbers)), 1)))
     half, least = shift(from_integers(np.full(len(is_known), 5), is_known), -1), find_exponents(roots).min()
-    # Each step of Newton's method doubles the 14 digits of the estimate that are certainly right.
-    for right_digits in (24, 46):
+    # Each step of Newton's method nearly doubles the digits that are right.
+    steps = [digits + _GUARD_DIGITS + 3]
+    while (fewer := steps[-1] // 2 + 1) > _ESTIMATED_DIGITS:
+        steps.append(fewer)
+    for right_digits in reversed(steps):
         roots = multiply(add(roots, divide(numbers, roots, right_digits - least)), half)
-    roots = roots.with_limbs(roots.limbs * is_positive, roots.point)
-    places = digits - 1 - find_exponents(roots)
+    return roots.with_limbs(roots.limbs * is_positive, roots.point)
+
+
+def _round_roots(roots: DecimalArray, places: Any) -> DecimalArray:
     # Near a tie, the remaining error could decide. Such a root ends one digit later once that error is rounded off.
     return round_to(roots, places).only_where(count_places(round_to(roots, places + _GUARD_DIGITS)) != places + 1)

@@ -72,6 +72,13 @@ def pad_kernel(
     return PartialResult(concatenate(padding, kept) if is_left else concatenate(kept, padding), is_long)
 
 
+def character_kernel(texts: pa.Array, lengths: pa.Array) -> pa.Array | None:
+    """Give a slice of strings just the trailing spaces that they need for a constant length."""
+    if (length := constant_value_of(lengths)) is None or length > _GROWN_CHARS_MAX:
+        return None
+    return pc.utf8_rpad(pc.ascii_rtrim(texts, " "), length)
+
+
 def repeat_kernel(texts: pa.Array, counts: pa.Array) -> PartialResult:
     """Compute ``repeat`` for a slice."""
     times = np.maximum(to_numbers(counts), 0).astype(np.int64)

@@ -10,6 +10,7 @@ from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.text.declaring import as_view, declare_string_function
 from cratepy.functions.scalar.text.string_kernels import (
+    character_kernel,
     initcap_kernel,
     pad_kernel,
     repeat_kernel,
@@ -179,6 +180,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="_filled_up",
         signatures=signatures("text,integer -> char", "text[],integer -> char[]"),
         row=_pad_to_char_length,
+        arrow=lambda arguments, _result: None if arguments[0].element else in_slices(character_kernel),
     ),
     Declaration(name="_with_blanks", signatures=signatures("char -> text"), row=lambda text: text, sql="{0}"),
 )

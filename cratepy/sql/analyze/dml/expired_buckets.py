@@ -224,7 +224,7 @@ def _list_sums_of_means(
     aggregates, sums = {item.id: item.expression for item in rollup.groups.aggregates}, []
     for position, mean in given.items():
         match rollup.outputs[position]:
-            case Call("_postgres_divide", (Column(total) | Cast(Column(total)), Cast(Column(count)))):
+            case Call("_postgres_divide", (Column(total) | Cast(Column(total)), Cast(Column(count)), *_)):
                 rows = next(
                     (value for known_aggregate, value in known if known_aggregate == aggregates.get(count)), None
                 )

@@ -46,6 +46,7 @@ from cratepy.sql.analyze.expression.compound import build_row
 from cratepy.sql.analyze.expression.key_numbers import is_key_number
 from cratepy.sql.analyze.expression.key_types import write_objects_as_json
 from cratepy.sql.analyze.expression.outputs import as_output, writes_as_postgres
+from cratepy.sql.analyze.expression.padded_strings import adopts_bpchar
 from cratepy.sql.analyze.expression.postgres_casts import round_seconds
 from cratepy.sql.analyze.expression.scales import keep_scales
 from cratepy.sql.analyze.expression.session_zone import build_cast
@@ -56,6 +57,7 @@ from cratepy.sql.parse import tree
 from cratepy.types.data_types import (
     ANY_JSON,
     BOOLEAN,
+    BPCHAR,
     CHARACTER_KINDS,
     DOUBLE,
     GEO_POINT,
@@ -92,6 +94,8 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     if node.type == tree.TypeName("jsonpath") and a.context.catalog.user_type(("jsonpath",)) is None:
         return cast_to(a.context, a.analyze(node.operand), TEXT)  # The functions take a JSON path as text.
     target = resolve_type_name(a.context, node.type)
+    if node.type.name == "bpchar" and not node.type.arguments and adopts_bpchar(a.context):
+        target = with_element(target, BPCHAR)
     operand = a.analyze(node.operand)
     if operand == Cast(_NOW, TEXT) and not node.is_try:
         operand = _NOW  # TypeORM writes CURRENT_DATE as ('now'::text)::date, as PostgreSQL once printed it.
@@ -107,6 +111,8 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     if target == NUMERIC and is_key_number(a.context, operand):
         return Cast(operand, NUMERIC)  # The result is an ordinary numeric, whose quotients keep their fractions.
     cast = _build_cast(a, node, operand, target)
+    if a.context.is_postgres and node.type.name in ("varchar", "character varying"):
+        a.context.varchars[id(cast)] = cast
     if node.type.arguments and target in (TIME, INTERVAL) and follows_postgres(a.context):
         return round_seconds(a.context, cast, node.type.arguments[0])
     if node.type.arguments and target in (TIME, INTERVAL) and node.type.arguments[0] < MICROS.digits:

@@ -12,13 +12,16 @@ from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final
 
 from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
-from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal
+from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal, Parameter
+from cratepy.model.plan.walk import has_columns
 from cratepy.resources.work_budget import spend_steps
+from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, find_common_type, is_untyped_string
 from cratepy.sql.analyze.expression.kept_objects import align_compared_objects
 from cratepy.sql.analyze.expression.key_numbers import note_key_number, restore_key_value
 from cratepy.sql.analyze.expression.key_values import note_copied_keys
 from cratepy.sql.analyze.expression.operand_types import cast_list_operands, cast_to_common_type
+from cratepy.sql.analyze.expression.padded_strings import follows_postgres_padding, is_padded, pad
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
 from cratepy.sql.analyze.expression.scales import keep_scales
 from cratepy.sql.analyze.expression.shared_operands import share_operands
@@ -32,6 +35,7 @@ from cratepy.types.casts import convert, to_json_value
 from cratepy.types.data_types import (
     ANY_JSON,
     BOOLEAN,
+    CHARACTER_KINDS,
     NUMERIC,
     TEXT,
     UNDEFINED,
@@ -73,7 +77,14 @@ def _build_case(a: ExpressionAnalyzer, node: tree.CaseNode, operand: Expression 
         values.append(a.analyze(value))
     values.append(Literal(None, UNDEFINED) if node.default is None else a.analyze(node.default))
     check_common_type(a, values, node, valid="(boolean, T)")
-    *results, default = cast_to_common_type(a.context, values)
+    if (
+        any(map(is_padded, values))
+        and len({value.type for value in values} - {UNDEFINED}) > 1
+        and follows_postgres_padding(a.context)
+    ):
+        default, *results = cast_to_common_type(a.context, [values[-1], *values[:-1]])  # ELSE has the first say.
+    else:
+        *results, default = cast_to_common_type(a.context, values)
     branches = tuple(Branch(c, v) for c, v in zip(conditions, results, strict=True))
     case = Case(branches, default, find_common_type([*(v.type for v in results), default.type]))
     return note_key_number(a.context, "case", values, note_copied_keys(a.context, values, case))
@@ -108,13 +119,37 @@ def build_row(a: ExpressionAnalyzer, analyzed: Sequence[Expression]) -> Expressi
     return Call("_row", parts, kind) if parts else Literal("()", kind)
 
 
-def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> InList:
+def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
     """Analyze an IN list, casting the operand and the items to one type. Constants that fit take the column's type."""
     operand, *items = align_compared_objects(a.context, a.analyze(node.operand), *map(a.analyze, node.items))
     expressions = align_list_with_time(a.context, operand, items)
     check_common_type(a, expressions, node, valid="(E, array(E))")
+    if _mixes_paddings(a.context, expressions):
+        return _compare_with_each(a, node, expressions[0], expressions[1:])
     operand, *items = cast_list_operands(a.context, expressions[0], expressions[1:])
     return InList(operand, tuple(items))
+
+
+def _mixes_paddings(context: Context, operands: Sequence[Expression]) -> bool:
+    """Return True if trailing spaces may count for some items of an IN list, and not for others."""
+    others = [
+        operand for operand in operands if not is_padded(operand) and not isinstance(operand, Literal | Parameter)
+    ]
+    are_strings = all(operand.type.kind in CHARACTER_KINDS for operand in others)
+    return bool(others) and are_strings and any(map(is_padded, operands)) and follows_postgres_padding(context)
+
+
+def _compare_with_each(
+    a: ExpressionAnalyzer, node: tree.InItems, operand: Expression, items: Sequence[Expression]
+) -> Expression:
+    """Return an IN list as PostgreSQL's comparisons, in which several constants have the operand's type."""
+    if is_padded(operand) and sum(not has_columns(item) for item in items) > 1:
+        items = [item if has_columns(item) else pad(a.context, item, operand.type) for item in items]
+
+    def build(shared: Sequence[Expression]) -> Expression:
+        return build_balanced_tree("op_or", [a.build_comparison("=", shared[0], item, node) for item in items])
+
+    return share_operands([operand], build, uses=len(items))
 
 
 def build_balanced_tree(function: str, operands: list[Expression]) -> Expression:

@@ -63,9 +63,9 @@ from cratepy.sql.analyze.expression.operand_types import (
     cast_to_compared_array,
     coerce_for_comparison,
     fit_operands,
-    pad_constant,
 )
 from cratepy.sql.analyze.expression.ordered_types import can_order
+from cratepy.sql.analyze.expression.padded_strings import follows_postgres_padding, is_padded, keep_padding, pad
 from cratepy.sql.analyze.expression.periods import analyze_overlaps
 from cratepy.sql.analyze.expression.plain_indexes import list_indexed_columns
 from cratepy.sql.analyze.expression.postgres_calls import build_postgres_call, numerics_to_doubles
@@ -107,6 +107,7 @@ from cratepy.support.records import dataclass
 from cratepy.types.data_types import (
     ANY_JSON,
     BOOLEAN,
+    BPCHAR,
     GEO_SHAPE,
     INTEGER,
     INTERVAL,
@@ -264,9 +265,9 @@ class ExpressionAnalyzer:
             chosen, arguments = registry.resolve(name, [argument.type for argument in fitted]), fitted
         self.context.require(chosen, lambda: self.format_node(node))
         if chosen.function in _KEEPS_PADDING:
-            arguments = [
-                Call("_with_blanks", (e,), TEXT) if e.type.kind == TypeKind.CHARACTER else e for e in arguments
-            ]
+            text, *patterns = arguments
+            trims_patterns = any(map(is_padded, patterns)) and follows_postgres_padding(self.context)
+            arguments = [keep_padding(text), *(patterns if trims_patterns else map(keep_padding, patterns))]
         cast = tuple(
             argument if argument.type == wanted else cast_to(self.context, argument, wanted)
             for argument, wanted in zip(arguments, chosen.argument_types, strict=True)
@@ -452,7 +453,7 @@ def _infer_operand_types(
 def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression, node: Node) -> Expression:
     """Build a comparison, casting both sides to a common type."""
     left, right = as_comparable(left), as_comparable(right)
-    if left.type != right.type:
+    if left.type != right.type or innermost(left.type) == BPCHAR:
         if operator in _ORDERINGS and (left.type == TEXT) != (right.type == TEXT):
             _refuse_unordered(a, operator, left, right, node)
         left, right = align_compared_objects(a.context, left, right)
@@ -602,15 +603,8 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
     function = f"op_{node.quantifier}_{node.operator.replace(' ', '_')}"
     if orders_or_adds_keys(a.context, function, [left, right]):
         return a.call(function, [left, right], node)
-    if (
-        left.type.kind == TypeKind.CHARACTER
-        and node.operator in _COMPARISONS
-        and isinstance(right, Literal | Parameter)
-    ):
-        if right.type.kind == TypeKind.UNDEFINED:
-            right = cast_to(a.context, right, array_of(TEXT))
-        if right.type.element == TEXT:
-            right = pad_constant(a.context, right, left.type)
+    if left.type.kind == TypeKind.CHARACTER:
+        left, right = _align_padding(a.context, node, left, right)
     if right.type.kind in (TypeKind.UNDEFINED, TypeKind.TEXT):
         right = cast_to_compared_array(a.context, left, right)
     if left.type.kind == TypeKind.UNDEFINED and right.type.element is not None:
@@ -620,6 +614,25 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
         function += "_either"
     warn_of_shapes(a.context, left, node.quantifier.upper())
     return a.call(function, [left, right], node)
+
+
+def _align_padding(
+    context: Context, node: tree.Quantified, left: Expression, right: Expression
+) -> tuple[Expression, Expression]:
+    """Return a ``character`` and the array of its ANY or ALL with the trailing spaces that count."""
+    if node.operator not in _COMPARISONS:
+        return keep_padding(left) if is_padded(left) and follows_postgres_padding(context) else left, right
+    if not isinstance(right, Literal | Parameter):
+        return left, right
+    if right.type.kind == TypeKind.UNDEFINED or (right.type == TEXT and follows_postgres_padding(context)):
+        right = cast_to(context, right, array_of(TEXT))
+    if right.type.element != TEXT or left.type == BPCHAR:
+        return left, right
+    if isinstance(node.right, tree.ArrayNode) and isinstance(right, Literal):
+        # In PostgreSQL, ARRAY['a '] has texts, whereas '{"a "}' takes the type of the other side.
+        if any(text and text.endswith(" ") for text in right.value) and follows_postgres_padding(context):
+            return cast_to(context, left, TEXT), right
+    return left, pad(context, right, left.type)
 
 
 # --- expressions that other modules analyze ---------------------------------------------------------------------------

@@ -34,6 +34,7 @@ from cratepy.model.plan.expressions import (
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import cast_to, find_common_type, floats_to_numerics, is_untyped_string
+from cratepy.sql.analyze.expression.padded_strings import is_bpchar_result, is_padded, pad_compared, pad_like_postgres
 from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.session_zone import adjust_common_type
 from cratepy.sql.analyze.expression.timestamp_precision import widen_for_operands
@@ -44,11 +45,11 @@ from cratepy.types.data_types import (
     ANY_JSON,
     BIGINT,
     BOOLEAN,
+    BPCHAR,
     BYTEA,
     CHARACTER_KINDS,
     DOUBLE,
     FLOAT_KINDS,
-    INTEGER,
     INTERVAL,
     NUMERIC,
     REAL,
@@ -68,6 +69,11 @@ from cratepy.types.values import EXACT_INTEGER_LIMITS, INTEGER_RANGES
 
 #: The functions that only compare the arguments which share a type, and return none of them.
 _COMPARING_FUNCTIONS: Final = ("op_any_", "op_all_", "_array_op_", "array_overlap", "array_position", "width_bucket")
+#: The other functions that look for equal strings, and those whose result is one of their strings or consists of them.
+_SEARCHING_FUNCTIONS: Final = frozenset({"op_=", "op_<>", "array_remove"})
+_CHOOSING_FUNCTIONS: Final = frozenset(
+    {"coalesce", "greatest", "least", "lag", "lead", "op_||", "array_cat", "array_append", "array_prepend"}
+)
 
 
 # --- the rule --------------------------------------------------------------------------------------------------------
@@ -305,6 +311,8 @@ def choose_operand_type(context: Context, operands: Sequence[Expression], *, is_
     """Return the type to cast the operands to. Incompatible types raise no error here; the later cast reports it."""
     types = [operand.type for operand in operands]
     common = adjust_common_type(context, find_common_type(types), types)
+    if not is_comparison and is_bpchar_result(context, operands):
+        return with_element(common, BPCHAR)
     return fit_operands(context, common, operands, is_comparison=is_comparison)
 
 
@@ -315,7 +323,7 @@ def cast_to_common_type(
     operands = floats_to_numerics(
         list(map(as_comparable, operands)) if is_comparison else read_decimals_as_reals(context, operands)
     )
-    if is_comparison and (padded := _pad_character_operands(context, operands)) is not None:
+    if is_comparison and (padded := pad_compared(context, operands)) is not None:
         return padded
     target = choose_operand_type(context, operands, is_comparison=is_comparison)
     if is_comparison:
@@ -443,11 +451,16 @@ def cast_shared_arguments(
 
     Return None if the overload is right as it is.
     """
-    if not chosen.shared or all(arguments[at].type == chosen.argument_types[at] for at in chosen.shared):
-        return None
-    common = innermost(chosen.argument_types[chosen.shared[0]])
     operands = [arguments[at] for at in chosen.shared]
     is_comparison = chosen.function.startswith(_COMPARING_FUNCTIONS)
+    if any(map(is_padded, operands)) and (
+        padded := _fit_padding(context, chosen, operands, is_comparison=is_comparison)
+    ):
+        by_place = dict(zip(chosen.shared, padded, strict=True))
+        return [by_place.get(at, argument) for at, argument in enumerate(arguments)]
+    if all(arguments[at].type == chosen.argument_types[at] for at in chosen.shared):
+        return None
+    common = innermost(chosen.argument_types[chosen.shared[0]])
     element = fit_operands(context, common, operands, is_comparison=is_comparison)
     compared: Sequence[int] = ()
     if is_comparison:
@@ -470,6 +483,24 @@ def cast_shared_arguments(
     return cast
 
 
+def _fit_padding(
+    context: Context, chosen: Resolution, operands: Sequence[Expression], *, is_comparison: bool
+) -> Sequence[Expression] | None:
+    """Return the shared arguments of a call with PostgreSQL's trailing spaces, or None if those make no difference."""
+    wanted = [chosen.argument_types[at] for at in chosen.shared]
+    if chosen.function in _CHOOSING_FUNCTIONS and is_bpchar_result(context, operands):
+        return [cast_to(context, e, with_element(kind, BPCHAR)) for e, kind in zip(operands, wanted, strict=True)]
+    if not context.is_postgres or not (is_comparison or chosen.function in _SEARCHING_FUNCTIONS):
+        return None
+    # A constant may be the text of an array.
+    typed = [
+        cast_to(context, e, with_element(kind, TEXT)) if isinstance(e, Literal) and e.type == TEXT else e
+        for e, kind in zip(operands, wanted, strict=True)
+    ]
+    are_alike = all(array_depth(e.type) == array_depth(kind) for e, kind in zip(typed, wanted, strict=True))
+    return pad_like_postgres(context, typed) if are_alike else None
+
+
 def widen_shared_parameters(context: Context, declared: Sequence[DataType | None]) -> None:
     """Give the type numeric to each untyped parameter that has several uses, if its first use would round it for all.
 
@@ -486,12 +517,12 @@ def widen_shared_parameters(context: Context, declared: Sequence[DataType | None
 def coerce_for_comparison(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
     """Return both sides of a comparison, cast to a common type if there is one."""
     left, right = as_comparable(left), as_comparable(right)
-    if left.type == right.type:
+    if left.type == right.type and innermost(left.type) != BPCHAR:
         return left, right
     if isinstance(right, Parameter) and right.type == BYTEA and _is_text_column(left):
         return coerce_for_comparison(context, left, context.override_parameter_type(right, TEXT))
     left, right = floats_to_numerics(narrow_beside_reals(context, left, right))
-    if (padded := _pad_character_operands(context, (left, right))) is not None:
+    if (padded := pad_compared(context, (left, right))) is not None:
         return padded[0], padded[1]
     pairs = ((left, right), (right, left))
     if any(
@@ -511,37 +542,3 @@ def coerce_for_comparison(context: Context, left: Expression, right: Expression)
 
 def _is_text_column(expression: Expression) -> bool:
     return isinstance(expression, Column) and expression.type.kind == TypeKind.TEXT
-
-
-def _pad_character_operands(context: Context, expressions: Sequence[Expression]) -> tuple[Expression, ...] | None:
-    """Pad the operands of a comparison with a ``character(n)`` to one length, so that trailing spaces do not matter.
-
-    Return None if there is no ``character(n)``, or if another operand is neither one nor a string constant. All
-    operands are then compared as text, without the padding.
-    """
-    lengths = [e.type.length or 1 for e in expressions if e.type.kind == TypeKind.CHARACTER]
-    if not lengths:
-        return None
-    target = DataType(TypeKind.CHARACTER, length=max(lengths))
-    filled: list[Expression] = []
-    for expression in expressions:
-        if expression.type.kind == TypeKind.CHARACTER:
-            filled.append(cast_to(context, expression, target))
-        elif isinstance(expression, Literal | Parameter) and expression.type.kind in (
-            TypeKind.TEXT,
-            TypeKind.UNDEFINED,
-        ):
-            filled.append(pad_constant(context, expression, target))
-        else:
-            return None
-    return tuple(filled)
-
-
-def pad_constant(context: Context, constant: Expression, target: DataType) -> Expression:
-    """Pad a string constant, or an array of them, to a ``character(n)`` type. A longer string equals no such value."""
-    wanted, given = target, TEXT
-    if constant.type.element is not None:
-        wanted, given = array_of(target), array_of(TEXT)
-    if is_null_literal(constant):
-        return Literal(None, wanted)
-    return Call("_filled_up", (cast_to(context, constant, given), Literal(target.length, INTEGER)), wanted)

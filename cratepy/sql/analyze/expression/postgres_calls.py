@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from cratepy.functions import registry
+from cratepy.functions.aggregate.moments import DISPERSIONS
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.scalar.text.regex_translation import FLAGS, PREFER_LONGEST, prefer_longest
 from cratepy.model.plan.expressions import (
@@ -32,13 +32,23 @@ from cratepy.model.plan.expressions import (
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.inexact_values import warn_of_case_classes, warn_of_overflow
-from cratepy.sql.analyze.expression.operand_types import read_decimals_as_reals
+from cratepy.sql.analyze.expression.operand_types import coerce_for_comparison, read_decimals_as_reals
 from cratepy.sql.analyze.expression.outputs import adapt_format, as_json, as_output
+from cratepy.sql.analyze.expression.padded_strings import (
+    follows_postgres_padding,
+    is_padded,
+    keep_padding,
+    pad_compared,
+)
+from cratepy.sql.analyze.expression.quotients import build_average, build_dispersion, sum_exactly, with_operand_scale
+from cratepy.sql.analyze.expression.scales import find_scales
 from cratepy.sql.analyze.expression.session_zone import build_cast, with_timestamp_kind
+from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.time_calls import Bind, build_time_call, is_interval_string
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
+    BPCHAR,
     BYTEA,
     DATE,
     DATETIME_KINDS,
@@ -51,12 +61,12 @@ from cratepy.types.data_types import (
     REAL,
     TEXT,
     TIME,
+    UNDEFINED,
     DataType,
     TypeKind,
     innermost,
     with_element,
 )
-from cratepy.types.numeric_bounds import bounded_argument
 from cratepy.types.pg_names import format_type
 from cratepy.types.registry import postgres_type_oid
 from cratepy.types.temporal import MICROS, TICKS_PER_DAY
@@ -66,6 +76,8 @@ _Call = TypeVar("_Call", Aggregate, Window)
 _FLAGS_AT: Final = {"regexp_replace": 3, "regexp_count": 3, "regexp_instr": 5, "regexp_match": 2, "regexp_matches": 2}
 #: The same for the functions that CrateDB lacks, which read PostgreSQL's patterns with either compatibility.
 _OWN_FLAGS_AT: Final = {"regexp_substr": 4, "regexp_split_to_array": 2, "regexp_split_to_table": 2}
+#: A logarithm to a base has this many digits after the point, unless an operand has more.
+_LOG_PLACES: Final = 16
 #: The functions that PostgreSQL has only for doubles.
 _OF_DOUBLES: Final = ("sin", "cos", "tan", "cot", "asin", "acos", "atan", "atan2", "degrees", "radians")
 #: The functions that build JSON from their arguments, and from the elements of an array.
@@ -135,15 +147,15 @@ def numerics_to_doubles(
 def adapt_aggregate(context: Context, name: str, call: _Call) -> Expression:
     """Return the value that an aggregate has in PostgreSQL. ``name`` is its name as written."""
     argument = call.arguments[0].type if call.arguments else None
+    if call.function == name == "variance":
+        call = replace(call, function="var_samp")
     match call.function:
-        case "variance" if name == "variance":
-            return replace(call, function="var_samp")
+        case function if function in DISPERSIONS and argument is not None and argument.kind == TypeKind.NUMERIC:
+            return build_dispersion(context, call) or call
         case "sum" if argument == BIGINT:
-            return _sum_exactly(context, call)
+            return sum_exactly(context, call)
         case "avg" if argument is not None and (argument.is_integer or argument.kind == TypeKind.NUMERIC):
-            context.require("PostgreSQL's meaning of this expression")
-            count = Cast(replace(call, function="count", type=BIGINT), bounded_argument(NUMERIC, BIGINT))
-            return Call("_postgres_divide", (_sum_exactly(context, call), count), NUMERIC)
+            return build_average(context, call)
         case "array_agg":
             # Without rows, PostgreSQL returns NULL and not an empty array.
             rows = replace(call, function="count", arguments=(), type=BIGINT)
@@ -152,18 +164,6 @@ def adapt_aggregate(context: Context, name: str, call: _Call) -> Expression:
             has_rows = Call("op_>", (rows, Literal(0, BIGINT)), BOOLEAN)
             return Case((Branch(has_rows, call),), Literal(None, call.type), call.type)
     return call
-
-
-def _sum_exactly(context: Context, call: _Call) -> Expression:
-    """Return the sum of the integers or numerics that an aggregate reads, as a numeric."""
-    (value,) = call.arguments
-    if value.type == BIGINT:
-        value = cast_to(context, value, bounded_argument(NUMERIC, BIGINT))
-    kind = registry.resolve_aggregate("sum", [value.type]).result_type
-    total = replace(call, function="sum", arguments=(value,), type=kind)
-    if isinstance(total, Aggregate):
-        total = replace(total, order_by=())
-    return cast_to(context, total, bounded_argument(NUMERIC, kind))
 
 
 # --- numbers ---------------------------------------------------------------------------------------------------------
@@ -198,7 +198,10 @@ def _adapt_arithmetic(calls: _Calls, name: str, arguments: list[Expression]) -> 
     divisor = found.arguments[1]
     if found.type.kind in FLOAT_KINDS and isinstance(divisor, Literal) and divisor.value != 0:
         return found
-    return calls.cast(calls.call("_postgres_divide", *found.arguments), found.type)
+    quotient = calls.call("_postgres_divide", *found.arguments)
+    if isinstance(quotient, Call) and quotient.type.kind == TypeKind.NUMERIC:
+        quotient = with_operand_scale(calls.context, quotient)
+    return calls.cast(quotient, found.type)
 
 
 def _adapt_choice(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
@@ -207,7 +210,17 @@ def _adapt_choice(calls: _Calls, name: str, arguments: list[Expression]) -> Expr
 
 
 def _adapt_nullif(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
-    """Adapt ``nullif`` of a real, which stays a real although it is compared as a double."""
+    """Adapt ``nullif``, whose first argument stays a real or keeps its spaces, however it is compared."""
+    is_mixed = len(arguments) == 2 and (arguments[0].type != arguments[1].type or arguments[0].type == BPCHAR)
+    if is_mixed and pad_compared(calls.context, arguments) and follows_postgres_padding(calls.context):
+        value, other = arguments
+
+        def build(shared: Sequence[Expression]) -> Expression:
+            is_equal = calls.call("op_=", *coerce_for_comparison(calls.context, shared[0], other))
+            return Case((Branch(is_equal, Literal(None, value.type)),), shared[0], value.type)
+
+        value = calls.cast(value, TEXT) if value.type == UNDEFINED else value
+        return share_operands([value], build, uses=2)
     if not arguments or arguments[0].type != REAL or calls.context.has_stored_results:
         return None
     return calls.cast(calls.call(name, *arguments), REAL)
@@ -228,7 +241,9 @@ def _adapt_log(calls: _Calls, name: str, arguments: list[Expression]) -> Express
         return calls.call(name, value, base)
     # The quotient of these exact logarithms is a whole number where it should be. It is rounded like a short one.
     exact = calls.call("op_/", *(calls.call("ln", calls.cast(operand, NUMERIC)) for operand in (value, base)))
-    return calls.call("round", exact, Literal(16, INTEGER))
+    places = max(scale for operand in arguments for scale, _ in (*find_scales(calls.context, operand), (0, 0)))
+    places = places if places > _LOG_PLACES and calls.context.adopts_revision(4) else _LOG_PLACES
+    return calls.call("round", exact, Literal(places, INTEGER))
 
 
 def _adapt_to_doubles(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
@@ -348,7 +363,12 @@ def _adapt_concat_operator(calls: _Calls, name: str, arguments: list[Expression]
 
 
 def _adapt_concat(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
-    """Adapt ``concat`` and ``concat_ws``, which write a boolean as a client receives it and not as a cast does."""
+    """Adapt ``concat`` and ``concat_ws``, which write values as a client receives them and not as a cast does."""
+    first = int(name == "concat_ws")  # The separator is a text.
+    if any(is_padded(e) and e.type.element is None for e in arguments[first:]) and follows_postgres_padding(
+        calls.context
+    ):
+        arguments = [*arguments[:first], *map(keep_padding, arguments[first:])]
     if any(argument.type.element is None for argument in arguments):  # CrateDB's concat of arrays is an array.
         arguments = [_as_text(calls.context, argument) for argument in arguments]
     return calls.call(name, *(Cast(argument, TEXT) if argument.type == BOOLEAN else argument for argument in arguments))

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec.structs import replace
 
+from cratepy.functions.scalar.numbers.division import ROOT_OF_QUOTIENT
 from cratepy.model.plan.expressions import (
     BIND,
     BOUND_OPERAND,
@@ -166,6 +167,8 @@ def _derive(context: Context, expression: Expression, bound: Sequence[Scales]) -
     match expression:
         case Literal():
             return _constant_scales(context, expression)
+        case Column() if id(expression) in context.constant_scales:
+            return context.constant_scales[id(expression)][1]
         case Column() | OuterColumn():
             return context.column_scales.get(expression.id, ())
         case Cast(Literal() as constant):
@@ -187,6 +190,8 @@ def _derive_from_call(context: Context, name: str, arguments: Sequence[Expressio
             return bound[index]
         case [_, Literal(int(digits))] if name in ("round", "trunc"):
             return (_limit(digits, digits),)
+        case [_, _, Literal(int(digits))] if name in ("_postgres_divide", ROOT_OF_QUOTIENT):
+            return (_limit(digits, digits if name == "_postgres_divide" else 0),)
         case [row, Literal(int(index))] if name == "_attribute":
             *before, count = (len(list_numerics(attribute.type)) for attribute in row.type.attributes[: index + 1])
             return find_scales(context, row, bound)[sum(before) :][:count]

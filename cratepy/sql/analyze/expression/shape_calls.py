@@ -50,9 +50,9 @@ def build_shape_equality(left: Expression, right: Expression) -> Expression:
     return share_operands([left, right], build, uses=2)
 
 
-def expand_shape_list(context: Context, test: InList) -> Expression:
-    """Rewrite IN with a list of shapes to equalities. Return any other list unchanged."""
-    if test.operand.type != GEO_SHAPE:
+def expand_shape_list(context: Context, test: Expression) -> Expression:
+    """Rewrite IN with a list of shapes to equalities. Return any other test unchanged."""
+    if not isinstance(test, InList) or test.operand.type != GEO_SHAPE:
         return test
     if not _is_revised(context):
         # The earlier rule compares documents, and earlier versions stored WKT without an orientation.

@@ -8,14 +8,17 @@ from cratepy.errors import UnsupportedFeature
 from cratepy.limits import ARRAY_DEPTH_MAX
 from cratepy.types.data_types import (
     ANY_JSON,
+    BPCHAR,
     CONSTRUCTED_KINDS,
     JSON_TEXT_KINDS,
+    TEXT,
     DataType,
     TypeKind,
     innermost,
     is_anonymous,
     numeric,
     unbounded,
+    with_element,
 )
 from cratepy.types.registry import definition_of
 
@@ -28,7 +31,7 @@ EARLIER_NUMERIC: Final = numeric(38, 18)
 
 def to_column_type(kind: DataType) -> DataType:
     """Return the type of a column that stores a query's values of this type unchanged. Raise an error if none can."""
-    stored = unbounded(kind)
+    stored = with_element(kind, TEXT) if innermost(kind) == BPCHAR else unbounded(kind)
     check_storable(stored)
     return stored
 

@@ -6,16 +6,19 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from cratepy.errors import ColumnUnknown, FunctionUnknown, TypeMismatch, UnsupportedFeature
+from cratepy.functions.scalar.arrays.elements import INDEX_MAX
 from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys, undeclared_key_type
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn
+from cratepy.model.plan.expressions import Branch, Call, Case, Column, Expression, Literal, OuterColumn, case_when
 from cratepy.model.plan.relations import TableFunction, Values, children
 from cratepy.model.plan.walk import column_ids, operators, output_ids
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.inexact_values import warn_of_inner_array
+from cratepy.sql.analyze.expression.key_values import note_copied_keys
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.whole_rows import find_whole_row
 from cratepy.sql.analyze.query.scope import DerivedSource
 from cratepy.sql.analyze.similar_names import unknown_column
@@ -289,4 +292,24 @@ def analyze_slice(a: ExpressionAnalyzer, node: tree.Slice) -> Expression:
     base = a.analyze(node.base)
     low = Literal(None, INTEGER) if node.low is None else a.analyze(node.low)
     high = Literal(None, INTEGER) if node.high is None else a.analyze(node.high)
-    return a.call("array_slice", [base, low, high], node)
+    found = a.call("array_slice", [base, low, high], node)
+    if not a.context.is_postgres or not isinstance(found, Call):
+        return found
+    array, low, high = found.arguments
+    low = Literal(1, INTEGER) if node.low is None else low
+    high = Literal(INDEX_MAX, INTEGER) if node.high is None else high
+    if all(isinstance(bound, Literal) and (bound.value or 0) >= 1 for bound in (low, high)):
+        return found
+    if not a.context.adopts_revision(4):
+        return found
+    sliced = share_operands([array, low, high], lambda shared: _slice_like_postgres(found, *shared), uses=3)
+    return note_copied_keys(a.context, [found], sliced)
+
+
+def _slice_like_postgres(call: Call, array: Expression, low: Expression, high: Expression) -> Expression:
+    """Return a slice that is NULL if one of its bounds is, and that ignores the positions before the first element."""
+    one = Literal(1, INTEGER)
+    has_bounds = Call("op_not", (Call("op_isnull", (Call("op_<", (low, high), BOOLEAN),), BOOLEAN),), BOOLEAN)
+    start, end = (Call("greatest", (bound, one), INTEGER) for bound in (low, high))
+    start_or_none = Case((Branch(Call("op_<", (high, one), BOOLEAN), Literal(2, INTEGER)),), start, INTEGER)
+    return case_when(has_bounds, Call(call.function, (array, start_or_none, end), call.type))

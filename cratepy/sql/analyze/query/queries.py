@@ -36,7 +36,15 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
-from cratepy.model.plan.walk import column_ids, expressions_of, item_reference, outer_column_ids, with_output, with_type
+from cratepy.model.plan.walk import (
+    column_ids,
+    expressions_of,
+    item_reference,
+    outer_column_ids,
+    reference,
+    with_output,
+    with_type,
+)
 from cratepy.plan_analysis.dependent_join import within_limit
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
@@ -44,6 +52,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, Pendi
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.operand_types import choose_operand_type
 from cratepy.sql.analyze.expression.ordered_types import can_order
+from cratepy.sql.analyze.expression.padded_strings import ignore_padding, note_sources
 from cratepy.sql.analyze.expression.scales import has_derived_scale, note_scales
 from cratepy.sql.analyze.expression.timestamp_precision import operand_type
 from cratepy.sql.analyze.query.applies import empty_row, with_applies
@@ -82,9 +91,9 @@ def analyze_query(
         result = analyze_body(context, body, parent=parent, with_names=names)
         if query.order_by:
             result = apply_order_by(context, result, query.order_by)
-    if query.limit is None and query.offset is None:
-        return result
-    return apply_limit(context, result, query, Scope(parent=parent, with_names=names))
+    if query.limit is not None or query.offset is not None:
+        result = apply_limit(context, result, query, Scope(parent=parent, with_names=names))
+    return QueryRelation(ignore_padding(context, result.relation), result.columns)
 
 
 def bind_with(
@@ -223,6 +232,8 @@ def build_set_operation(context: Context, kind: str, results: list[QueryRelation
     ]
     first = results[0].columns
     columns = tuple(OutputColumn(context.next_id(), c.name, kind_) for c, kind_ in zip(first, types, strict=True))
+    for index, column in enumerate(columns):
+        note_sources(context, column.id, *(reference(result.columns[index]) for result in results))
     children = tuple(cast_columns(context, result, types) for result in results)
     return QueryRelation(SetOperation(kind=kind, children=children, columns=columns), columns)
 

@@ -19,7 +19,13 @@ from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.kept_conflicts import may_hold_conflicts
 from cratepy.model.catalog.names import DEFAULT_SCHEMA
 from cratepy.model.catalog.oids import system_relation_oids
-from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, SYSTEM_COLUMNS, TableDefinition, exact_indexes
+from cratepy.model.catalog.schema import (
+    SYSTEM_COLUMN_IDS,
+    SYSTEM_COLUMNS,
+    ColumnDefinition,
+    TableDefinition,
+    exact_indexes,
+)
 from cratepy.model.catalog.system_tables import XMIN
 from cratepy.model.plan.expressions import Column, Expression, Literal, OuterColumn, Parameter
 from cratepy.model.plan.relations import (
@@ -142,7 +148,20 @@ class TableSource:
         found = self.used.get(name)
         if found is None:
             found = self._add_scan_column(name, *self._types[name])
-        return [Column(found.id, found.name, found.type)]
+        column = Column(found.id, found.name, found.type)
+        if self.context.is_postgres and isinstance(self.definition, TableDefinition):
+            if (stored := self.definition.column(name)) is not None:
+                self._note_declaration(column, stored)
+        return [column]
+
+    def _note_declaration(self, column: Column, stored: ColumnDefinition) -> None:
+        """Record what PostgreSQL would know from the type of a column. An oid may equal the id of another column."""
+        if stored.is_varchar:
+            self.context.varchars[id(column)] = column
+            if not self.by_oid:
+                self.context.column_sources[column.id] = (column,)
+        if self.by_oid and has_derived_scale(column.type):
+            self.context.constant_scales[id(column)] = column, stored.display_scales
 
     def _add_scan_column(self, name: str, data_type: DataType, oid: int) -> ScanColumn:
         """Assign an id to a column and add it to the columns that the scan reads."""

@@ -67,6 +67,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, Pendi
 from cratepy.sql.analyze.expression.key_numbers import is_key_number
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name, output_name
 from cratepy.sql.analyze.expression.ordered_types import UNORDERED_KINDS
+from cratepy.sql.analyze.expression.padded_strings import note_sources
 from cratepy.sql.analyze.expression.stored_expressions import column_references
 from cratepy.sql.analyze.expression.subscripts import expand_fields
 from cratepy.sql.analyze.expression.time_comparisons import note_milliseconds
@@ -503,6 +504,7 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
             continue
         key_id = expression.id if isinstance(expression, Column) else clauses.context.next_id()
         keys.append(Item(key_id, name, expression))
+        note_sources(clauses.context, key_id, expression)
         key_columns[encoded] = Column(key_id, name, expression.type)
     aggregates: list[Item] = []
     aggregate_columns: dict[bytes, Column] = {}
@@ -682,6 +684,7 @@ def _add_projection(clauses: Clauses, relation: Relation, *, is_distinct: bool) 
         taken.add(item_id)
         items.append(Item(item_id, output.name, expression))
         note_milliseconds(context, item_id, expression)
+        note_sources(context, item_id, expression)
         by_key[id(expression)] = Column(item_id, output.name, expression.type)
         by_key.setdefault(expression_key(expression), by_key[id(expression)])
     columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)

@@ -13,6 +13,7 @@ from cratepy.sql.analyze.expression.kept_objects import align_compared_objects
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.operand_types import cast_to_common_type
 from cratepy.sql.analyze.expression.outer_values import add_outer_value
+from cratepy.sql.analyze.expression.padded_strings import note_sources
 from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.scales import find_scales, has_derived_scale, note_scales
 from cratepy.sql.analyze.expression.shape_calls import warn_of_shapes
@@ -186,6 +187,8 @@ def _add_pending_apply(
     if has_derived_scale(result):
         note_scales(a.context, relation)
         a.context.column_scales[column_id] = find_scales(a.context, reference(output_columns(relation)[0]))
+    if kind in ("scalar", "array"):
+        note_sources(a.context, column_id, *map(reference, output_columns(relation)[:1]))
     origin, origins = 0, a.context.subquery_origins
     if syntax is not None and a.context.may_repeat_queries and not outer_references(relation):
         origin, _ = origins.setdefault(id(syntax), (len(origins) + 1, syntax))

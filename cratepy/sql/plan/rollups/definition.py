@@ -47,6 +47,7 @@ from cratepy.sql.plan.rollups.not_incremental import NotIncremental
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import (
     BIGINT,
+    BPCHAR,
     DOUBLE,
     INTEGER,
     JSON_TEXT_KINDS,
@@ -91,7 +92,8 @@ class StoredValue:
         So is an object, whose column then need not follow the keys that it gains, or their types.
         """
         kind = self.expression.type
-        return with_element(kind, TEXT) if is_document(kind) or _has_open_numerics(kind) else kind
+        is_text = is_document(kind) or _has_open_numerics(kind) or innermost(kind) == BPCHAR
+        return with_element(kind, TEXT) if is_text else kind
 
     @property
     def column_name(self) -> str:
@@ -215,6 +217,8 @@ def _has_open_numerics(kind: DataType) -> bool:
 def cast_stored(expression: Expression, kind: DataType) -> Expression:
     """Convert a key or an aggregate to the type of its hidden column, or the value of that column back."""
     is_json, becomes_json = (innermost(data_type).kind in _DOCUMENT_KINDS for data_type in (expression.type, kind))
+    if (expression.type, kind) == (BPCHAR, TEXT):
+        return Call("_with_blanks", (expression,), kind)
     if is_json == becomes_json:
         return cast_if_needed(expression, kind)
     if expression.type.kind == TypeKind.CHARACTER:

@@ -1,0 +1,158 @@
+"""Divides decimals of up to 18 digits, such as prices and rates, without converting them to limbs.
+
+Each operand fits one 64-bit integer. Both are scaled to 18 digits, so that every quotient starts with its first
+significant digit. That is also how a sortable string starts (:mod:`cratepy.types.sortable_numbers`), so the digits go
+straight to their place in the result::
+
+    12.5 / 0.3  →  125000000000000000 / 300000000000000000  →  header(1) "4" "1666" "6666" "6666" "667"
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.types.decimal_conversion import spell_groups
+from cratepy.types.fixed_width import unpack_validity
+from cratepy.types.sortable_numbers import HEADER_CHARS, NEGATIVE_END, encode_headers
+
+_DIGITS: Final = 18
+_POWERS: Final[Any] = 10 ** np.arange(_DIGITS + 1)
+#: One step of the division finds this many digits, which a double estimates to within one.
+_STEP_DIGITS: Final = 12
+_STEP_BASE: Final[int] = 10**_STEP_DIGITS
+#: Arrow keeps a string of up to this length in its view.
+_INLINE_BYTES_MAX: Final = 12
+_INLINE_MASKS: Final[Any] = (np.tri(_INLINE_BYTES_MAX + 1, _INLINE_BYTES_MAX, -1, np.uint8) * 255).view(np.uint32)
+
+
+class ShortNumbers(NamedTuple):
+    """Decimals of up to 18 digits. The digits and the exponent of a zero or a NULL are those of some other number."""
+
+    #: The significant digits, with zeros appended until there are 18.
+    digits: Any
+    #: The power of ten of the first digit.
+    exponents: Any
+    signs: Any
+    is_valid: Any
+
+    def find_leading_groups(self) -> tuple[Any, Any]:
+        """Return the position and the value of each number's first group of four digits that is not zero."""
+        four_digits = self.digits // 10 ** (_DIGITS - 4)
+        return self.exponents >> 2, np.floor(four_digits / _POWERS.take(~self.exponents & 3))
+
+
+def read_short_numbers(array: pa.Array) -> ShortNumbers | None:
+    """Read an array of decimals. Return None for another type, or if a value has more than 18 digits."""
+    if not pa.types.is_decimal(array.type):
+        return None
+    size = array.type.byte_width // 8
+    words = np.frombuffer(array.buffers()[1], np.int64, size * len(array), 8 * size * array.offset).reshape(-1, size)
+    is_valid = unpack_validity(array)
+    units = words[:, 0].copy() if is_valid is None else words[:, 0] * is_valid
+    if array.type.precision > _DIGITS:
+        is_long = (words[:, 1:] != (units >> 63)[:, None]).any(axis=1)
+        if (is_long if is_valid is None else is_long & is_valid).any():
+            return None
+    if not -_POWERS[-1] < units.min() <= units.max() < _POWERS[-1]:
+        return None
+    magnitudes = np.maximum(np.abs(units), 1)
+    # The exponent of a double gives the number of bits, and that leaves two choices for the number of digits.
+    powers = ((magnitudes.astype(np.float64).view(np.int64) >> 52) - 1022) * 1233 >> 12
+    powers -= magnitudes < _POWERS.take(powers)
+    digits = magnitudes * _POWERS.take(_DIGITS - 1 - powers)
+    return ShortNumbers(digits, powers - array.type.scale, np.sign(units), True if is_valid is None else is_valid)
+
+
+def find_quotient_exponents(left: ShortNumbers, right: ShortNumbers) -> Any:
+    """Return the power of ten of each quotient's first digit."""
+    return left.exponents - right.exponents - (left.digits < right.digits)
+
+
+def divide_short_numbers(left: ShortNumbers, right: ShortNumbers, digits: Any) -> pa.Array:
+    """Return sortable quotients that are rounded half up to 13 or more significant digits, or so many for each row.
+
+    The result is NULL for a division by zero, and where rounding gives the next power of ten.
+    """
+    steps = _divide(left.digits, right.digits, digits)
+    is_known = left.is_valid & (right.signs != 0) & (steps[0] < 10 * _STEP_BASE)
+    return _write_sortable(steps, left.signs * right.signs, find_quotient_exponents(left, right), is_known)
+
+
+def _divide(dividends: Any, divisors: Any, digits: Any) -> list[Any]:
+    """Return the first 13 digits of the quotients, and then twelve at a time, with zeros after the last one."""
+    reciprocals, rests = 1 / divisors, dividends
+    steps, units = [], []
+    for done in range(1, int(np.max(digits)), _STEP_DIGITS):
+        wanted = np.clip(digits - done, 0, _STEP_DIGITS)
+        factors = _POWERS.take(wanted + (dividends < divisors) if done == 1 else wanted)
+        # The products overflow, but their difference is less than two divisors and therefore exact.
+        found = (rests * reciprocals * factors - 0.01).astype(np.int64)
+        rests = rests * factors - found * divisors
+        is_short = rests >= divisors
+        rests -= divisors * is_short
+        units.append(_POWERS.take(_STEP_DIGITS - wanted))
+        steps.append((found + is_short) * units[-1])
+    # A step without any digit has the unit 10¹², and so carries the rounding over to the one before it.
+    carried = 2 * rests >= divisors
+    for step, unit in zip(steps[:0:-1], units[:0:-1], strict=True):
+        step += carried * unit
+        carried = step >= _STEP_BASE
+        step -= carried * _STEP_BASE
+    steps[0] += carried
+    return steps
+
+
+def _write_sortable(steps: list[Any], signs: Any, exponents: Any, is_known: Any) -> pa.Array:
+    """Write each number into a row of 4-byte words, and return views of those rows."""
+    count, is_negative = len(signs), signs < 0
+    has_negatives = is_negative.any()
+    words = np.empty((count, 3 * len(steps) + 2), np.uint32)
+    first = steps[0] // _STEP_BASE
+    steps[0] -= first * _STEP_BASE
+    least = int(exponents.min())
+    span = int(exponents.max()) - least + 1
+    first_words = _spell_headers(least, span).take((signs + 1) * span + exponents - least)
+    words[:, 0] = first_words | (ord("0") + (np.where(is_negative, 9 - first, first) if has_negatives else first)) << 24
+    lengths, column = np.full(count, HEADER_CHARS + 1, np.int16), 1
+    for step in steps:
+        high, upper = step // 10**8, step // 10**4
+        for group in (high, upper - high * 10**4, step - upper * 10**4):
+            np.maximum(lengths, _count_group_digits().take(group) + np.int16(4 * column), out=lengths)
+            words[:, column] = spell_groups().take(
+                np.where(is_negative, 9999 - group, group) if has_negatives else group
+            )
+            column += 1
+    words[:, column] = 0
+    lengths[signs == 0] = HEADER_CHARS
+    if has_negatives:
+        rows = np.flatnonzero(is_negative)
+        words.view(np.uint8)[rows, lengths[rows]] = ord(NEGATIVE_END)
+        lengths += is_negative
+    return _view_rows(words, lengths, is_known)
+
+
+def _spell_headers(least: int, span: int) -> Any:
+    """Return the headers of ``span`` exponents as words: for negative numbers, for zero, and for positive ones."""
+    codes = encode_headers(np.repeat((-1, 0, 1), span), np.tile(np.arange(least, least + span), 3))
+    return codes[0] | codes[1] << 8 | codes[2] << 16
+
+
+@functools.cache
+def _count_group_digits() -> Any:
+    """Return the length of each text from 0000 to 9999 without its trailing zeros. That of 0000 is far below zero."""
+    groups = np.arange(10_000)
+    return np.where(groups, (groups[:, None] % _POWERS[1:5] != 0).sum(axis=1), -(2**14)).astype(np.int16)
+
+
+def _view_rows(words: Any, lengths: Any, is_valid: Any) -> pa.Array:
+    """Return the first bytes of each row as an array of the type ``string_view``."""
+    views = np.zeros((len(words), 4), np.uint32)
+    views[:, 0], views[:, 1], views[:, 3] = lengths, words[:, 0], np.arange(0, words.nbytes, words.strides[0])
+    inline = np.flatnonzero(lengths <= _INLINE_BYTES_MAX)
+    views[inline, 1:] = words[inline, :3] & _INLINE_MASKS.take(lengths[inline], axis=0)
+    validity = None if is_valid.all() else pa.py_buffer(np.packbits(is_valid, bitorder="little"))
+    return pa.Array.from_buffers(pa.string_view(), len(words), [validity, pa.py_buffer(views), pa.py_buffer(words)])
