@@ -58,6 +58,12 @@ def test_a_rollup_has_the_same_digits(session, postgres_database):
         assert session.execute(ours).fetchall() == postgres_database.execute(theirs).fetchall()
 
 
+def test_a_statement_that_returns_with_another_constant_gets_its_scale(session):
+    for zeros in (1, 1, 1, 1, 24, 24, 24, 1):
+        (found,) = session.execute(f"SELECT id / 3.{'0' * zeros} FROM amounts WHERE id = 1").fetchone()
+        assert found == Decimal("0." + "3" * max(zeros, 20))
+
+
 def test_a_copied_column_keeps_its_scale_in_an_update(session):
     session.execute("CREATE TEMP TABLE copied AS SELECT w + 0 AS x FROM amounts WHERE id = 3")
     assert session.execute("UPDATE copied SET x = x / 3 RETURNING x::text").fetchone() == ("333333." + "3" * 18,)
@@ -66,7 +72,7 @@ def test_a_copied_column_keeps_its_scale_in_an_update(session):
 def test_an_earlier_generated_column_keeps_its_digits(session, connect):
     restoring = connect(options=f"{POSTGRES} -c dump_mode=restore")
     for creator, digits in ((restoring, 12), (session, 18)):
-        creator.execute("CREATE TABLE thirds (w numeric(38, 18), x numeric(38, 18) GENERATED ALWAYS AS (w / 3) STORED)")
+        creator.execute("CREATE TABLE thirds (w numeric(38, 18), x numeric(38, 18) GENERATED ALWAYS AS (w * 1 / 3))")
         found = session.execute("INSERT INTO thirds (w) VALUES (1000000) RETURNING x").fetchone()
         session.execute("DROP TABLE thirds")
         assert found == (Decimal("333333." + "3" * digits),)

@@ -202,6 +202,8 @@ class Context:
         #: and casts that were written as one, and by its id, the expressions that a column of strings is made of.
         self.varchars: dict[int, Expression] = {}
         self.column_sources: dict[int, Sequence[Expression]] = {}
+        #: By their identity, the parameters that are cast to ``text``, which leaves no cast in the expression.
+        self.text_parameters: dict[int, Expression] = {}
         #: True once an expression has the type ``bpchar``.
         self.has_bpchar = False
         #: The tables of the statement whose objects may hold values of other types than their keys, by uuid.

@@ -116,13 +116,14 @@ def _find_roots_of_quotients(declared: int, left: DecimalArray, right: DecimalAr
     )
 
 
-def _divide_short_arrays(left: pa.Array, right: pa.Array, least: pa.Array | None = None) -> pa.Array | None:
+def _divide_short_arrays(
+    declared: int, left: pa.Array, right: pa.Array, least: pa.Array | None = None
+) -> pa.Array | None:
     """Apply :func:`divide_numerics` to decimals. Return None unless all are short."""
     if (dividends := read_short_numbers(left)) is None or (divisors := read_short_numbers(right)) is None:
         return None
     scales = _choose_scales_by_size(dividends.find_leading_groups(), divisors.find_leading_groups())
-    if least is not None:
-        scales = np.maximum(scales, to_numbers(least))
+    scales = np.maximum(scales, declared if least is None else np.maximum(to_numbers(least), declared))
     if scales.min() < max(left.type.scale, right.type.scale, 0) or scales.max() > ARRAY_PLACES_MAX:
         return None  # The digits that an operand happens to have may decide.
     if least is not None and least.null_count:
@@ -135,7 +136,8 @@ def _declared_scale(arguments: tuple[DataType, ...]) -> int:
 
 
 def _divide_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
-    make = numeric_kernel(partial(_divide_arrays, _declared_scale(arguments)), short=_divide_short_arrays)
+    declared = _declared_scale(arguments)
+    make = numeric_kernel(partial(_divide_arrays, declared), short=partial(_divide_short_arrays, declared))
     return make(arguments, result) or _divide_float_arrays
 
 

@@ -113,6 +113,8 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     cast = _build_cast(a, node, operand, target)
     if a.context.is_postgres and node.type.name in ("varchar", "character varying"):
         a.context.varchars[id(cast)] = cast
+    elif node.type.name == "text" and isinstance(cast, Parameter):
+        a.context.text_parameters[id(cast)] = cast
     if node.type.arguments and target in (TIME, INTERVAL) and follows_postgres(a.context):
         return round_seconds(a.context, cast, node.type.arguments[0])
     if node.type.arguments and target in (TIME, INTERVAL) and node.type.arguments[0] < MICROS.digits:

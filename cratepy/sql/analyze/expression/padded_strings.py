@@ -87,6 +87,8 @@ def pad_compared(context: Context, operands: Sequence[Expression]) -> tuple[Expr
     compared as text, without the padding.
     """
     lengths = [e.type.length or 1 for e in operands if e.type.kind == TypeKind.CHARACTER]
+    if lengths and any(id(e) in context.text_parameters for e in operands) and follows_postgres_padding(context):
+        return None
     if not lengths or not all(
         e.type.kind == TypeKind.CHARACTER or (_is_constant(e) and e.type.element is None) for e in operands
     ):

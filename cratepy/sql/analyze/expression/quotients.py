@@ -33,7 +33,8 @@ def with_operand_scale(context: Context, quotient: Call, *, like: DataType | Non
     dividend, divisor = (decimal_digits(operand.type) for operand in quotient.arguments)
     dividend = dividend if like is None else decimal_digits(like)
     is_enough = dividend and divisor and scale <= find_least_scale(dividend[0] - dividend[1] + divisor[1])
-    if not scale or is_enough or not context.adopts_revision(4):
+    declared = max(operand.type.scale or 0 for operand in quotient.arguments)  # Such values keep their zeros.
+    if scale <= declared or is_enough or not context.adopts_revision(4):
         return quotient
     return replace(quotient, arguments=(*quotient.arguments, Literal(scale, INTEGER)))
 
