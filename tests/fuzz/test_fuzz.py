@@ -209,6 +209,13 @@ def test_a_wrong_function_is_found_and_shrunk_without_a_node(
     assert len(found.statement) < 120
 
 
+def test_every_spelling_joins_with_postgres_compatibility(fuzzer: Fuzzer, postgres: str | None) -> None:
+    """The first pairs are strings, which here have trailing spaces. This replaces the tables of that grammar."""
+    ours, count = fuzzer.find_checker("all").ours[0].connection.info.dsn, effort.choose(short=36, long=1_000)
+    with contextlib.closing(Fuzzer(postgres, name="padded", ours=ours, compatibility="postgres")) as compatible:
+        assert_no_failures(compatible, SPELLINGS, range(count))
+
+
 def test_the_same_text_gives_the_same_answer_with_postgres_compatibility(fuzzer: Fuzzer, postgres: str | None) -> None:
     """It uses the first node of ``fuzzer`` and replaces the tables there, so it comes last."""
     ours, count = fuzzer.find_checker("all").ours[0].connection.info.dsn, effort.choose(short=40, long=200)
