@@ -51,10 +51,11 @@ def test_the_recorded_views_and_unusual_tables_arrive_or_are_listed(sql, import_
     assert sql("SELECT 1 FROM information_schema.schemata WHERE schema_name = 'emptyschema'")["rows"] == [[1]]
 
 
-def test_points_from_missing_coordinates_arrive(sql, import_cratedb):
+def test_points_from_missing_coordinates_arrive(sql, import_cratedb, capsys):
     # The recorded query has no LIMIT, and so has rounded the point. The command's queries have one.
     with play_cratedb(_replacing({"9.499999936670065,47.499999976716936": "9.5,47.5"}), UnusualSession) as port:
         assert import_cratedb(port, "--schema=r2", "--exclude=r2.[!s]*") == 0
+    assert read_lists(capsys.readouterr().out) == {}
     assert sql("SELECT p FROM r2.spot ORDER BY id")["rows"] == [[[9.5, 47.5]], [None], [None]]
 
 
