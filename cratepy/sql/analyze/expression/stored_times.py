@@ -228,6 +228,8 @@ def _fix_local_constants(
     """Turn each constant such as ``DATE '2025-01-01'`` into a moment, if the expression uses it only as one."""
     meant, in_utc = analyze(text, zone), analyze(text, None)
     for start, end, written in reversed(_find_local_constants(text)[:LOCAL_CONSTANTS_MAX]):
+        if in_utc == meant:
+            break  # For example, the default of a date would become the day before.
         moment = quote_literal(resolve_local_times(written, TEXT, TIMESTAMPTZ, zone))
         changed = _apply_edits(text, [(start, end, f"CAST({moment} AS timestamptz)")])
         if analyze(changed, zone) == meant and (new := analyze(changed, None)) != in_utc:
