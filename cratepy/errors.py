@@ -202,6 +202,12 @@ class StatementTooComplex(SQLParseError):
     sqlstate = "54001"
 
 
+class IndexTooCostly(CrateError):
+    """The expressions of an index take more time or memory than an index may."""
+
+    code, sqlstate, label = 4000, "54000", "IndexTooCostlyException"
+
+
 class RequestError(CrateError):
     """An HTTP body is not a valid request (CrateDB's SQLParseSourceException)."""
 

@@ -15,6 +15,7 @@ from cratepy.errors import CrateError, NoMaster, PublicationTimeout, RequestTime
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.cold_moves import run_move
 from cratepy.execution.commands.duplicates import DuplicateSearch
+from cratepy.execution.commands.index_builds import owning_builds, warn_of_invalid
 from cratepy.execution.commands.key_updates import run_key_update
 from cratepy.execution.commands.passwords import run_role_command
 from cratepy.execution.commands.receivers import ReceiverTests
@@ -289,8 +290,10 @@ class PlanExecutor:
                 await self._duplicates.verify_reindexed(state, table)
                 with _conflict_if_stale(compiled):
                     result = await self._run_command(plan)
-                await wait_for_shrinking(self._cluster, table)
-                result.warnings = (*result.warnings, *await self._writes.update_indexes(table.uuid))
+                with owning_builds(state, table):
+                    await wait_for_shrinking(self._cluster, table)
+                    result.warnings = (*result.warnings, *await self._writes.update_indexes(table.uuid))
+                result.warnings += await warn_of_invalid(self._cluster, state, table)
                 return result
             case CommandPlan(command=DropSubscription(name)):
                 result = await self._run_command(plan)

@@ -80,6 +80,7 @@ def _prepare_call(call: Call) -> PreparedExpression:
         values = [argument(row, context) for argument in arguments]
         if not takes_null and None in values:
             return None
+        end_if_abandoned()
         # This comes after the test for NULL, because a function may have no implementation for an untyped NULL.
         compute = compute or row_function(call.function, tuple(a.type for a in call.arguments), call.type)
         return compute(*values)

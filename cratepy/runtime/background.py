@@ -72,6 +72,8 @@ class Task(Enum):
     # Shard copies
     COLUMN_INDEXES = "Builds the column indexes that queries have requested"
     FILE_RELEASE = "Frees the space of deleted files that no query reads any more"
+    INDEX_BUILDS = "Builds the indexes of expressions that segments lack"
+    INVALID_INDEXES = "Records the indexes that have exceeded their limits"
     SHARD_FLUSH = "Turns write buffers into segments, and flushes shard copies"
     SHARD_IDLING = "Releases the memory of idle shard copies, and wakes them"
     SHARD_LIFECYCLE = "Opens, reports and deletes shard copies as the cluster state changes"

@@ -12,6 +12,7 @@ from cratepy.shards.cold.cold_service import ColdService
 from cratepy.shards.lifecycle.build_problems import BuildProblems
 from cratepy.shards.lifecycle.file_release import FileReleaser
 from cratepy.shards.lifecycle.indexing import build_requested_indexes
+from cratepy.shards.lifecycle.invalid_indexes import keep_recording_failures
 from cratepy.shards.lifecycle.lifecycle import ShardLifecycle
 from cratepy.shards.lifecycle.refresh import Refresher
 from cratepy.shards.lifecycle.scrubbing import Scrubber
@@ -79,6 +80,7 @@ class ShardServices:
             convert_rows=convert_rows,
         )
         self._cold = ColdService(cluster=cluster, store=store, workers=workers, snapshots=self.snapshots, clock=clock)
+        self._cluster = cluster
         self.build_problems = BuildProblems(cluster, clock)
         self._refresher = Refresher(
             tasks=cluster.tasks,
@@ -102,6 +104,7 @@ class ShardServices:
         nursery.start_soon(self.mirrors.run)
         nursery.start_soon(self._refresher.run)
         nursery.start_soon(self._scrubber.run)
+        nursery.start_soon(keep_recording_failures, self._cluster)
         nursery.start_soon(summarize_idle_copies, self._tasks, self.store)
         nursery.start_soon(self._file_releaser.run)
         nursery.start_soon(build_requested_indexes, self._tasks, self.store.column_indexes)

@@ -43,6 +43,7 @@ from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.head.series_head import SeriesHead
+from cratepy.storage.index.allowances import checking_duplicates
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.maintenance.downloading import ReadFile, download_segments
 from cratepy.storage.maintenance.index_files import has_wanted_files
@@ -1087,6 +1088,18 @@ class Shard:
         """
         return self._merger.merge(bytes_min=bytes_min, bytes_max=bytes_max, pause=pause, is_quiet=is_quiet)
 
+    @property
+    def lacks_expression_index(self) -> bool:
+        """Return True if :meth:`build_expression_index` may find work."""
+        return self._merger.lacks_expression_index
+
+    def build_expression_index(self, pause: Pause = no_pause) -> bool:
+        """Give one segment the indexes of expressions that it lacks, and return False if none got them.
+
+        This can take long, so call it on a thread that no refresh or merge needs. Raises the errors of :meth:`merge`.
+        """
+        return self._merger.build_expression_index(pause)
+
     def optimize(
         self,
         max_num_segments: int | None = None,
@@ -1118,7 +1131,8 @@ class Shard:
         Writes go on meanwhile. The answer holds once :attr:`position` is durable. Call on a worker thread.
         """
         try:
-            return find_duplicate(self._core, index)
+            with checking_duplicates():
+                return find_duplicate(self._core, index)
         except SegmentDamaged as error:
             raise self._core.health.fail_with(error) from error
 

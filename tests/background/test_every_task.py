@@ -76,6 +76,11 @@ def run_script(node, publisher):
     publisher.sql("CREATE PUBLICATION p FOR TABLE published")
     node.sql(f"CREATE SUBSCRIPTION s CONNECTION 'crate://127.0.0.1:{publisher.psql_port}?user=crate' PUBLICATION p")
 
+    node.sql("CREATE TABLE notes (body text) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0)")
+    node.sql("CREATE INDEX ON notes (md5(repeat(body, 30000)))")  # A flush leaves this to the background.
+    node.sql("INSERT INTO notes SELECT 'note' || n FROM generate_series(1001, 3100) n")
+    node.sql("OPTIMIZE TABLE notes")
+
     node.sql("CREATE TABLE samples (series_id bigint PRIMARY KEY) CLUSTERED INTO 1 SHARDS")
     node.sql("CREATE TABLE saved (id int) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0)")
     node.sql("INSERT INTO saved VALUES (5)")

@@ -257,6 +257,14 @@ FEATURES: Final = (
         marks_log=False,
     ),
     StateFeature(
+        Capability.INVALID_INDEXES,
+        "indexes that have exceeded their limits",
+        lambda state: any(
+            index.failure for table in state.tables.values() for index in table.definition.sorted_indexes
+        ),
+        marks_log=False,
+    ),
+    StateFeature(
         Capability.UNIQUE_CONSTRAINTS,
         "unique constraints",
         lambda state: any(

@@ -30,6 +30,7 @@ from cratepy.model.catalog.unique_placement import can_enforce, lacks_remedy
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.partitions import check_all_blocks, tables_with_shards
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing
 from cratepy.storage.store import ShardStore
@@ -168,7 +169,7 @@ class DuplicateSearch:
         if copy is None or not request.index.is_ready or request.index not in copy.definition.unique_indexes:
             return FoundDuplicate(has_searched=False)
         try:
-            key = await trio.to_thread.run_sync(copy.find_duplicate, request.index, abandon_on_cancel=True)
+            key = await run_in_thread(copy.find_duplicate, request.index, abandon_on_cancel=True)
             # The delete that removed a duplicate must not be lost in a failover.
             await self._durability.wait([(copy, copy.position)])
         except (OutcomeUnknown, PrimaryResigned, ShardFailed, StaleRouting):

@@ -50,6 +50,7 @@ from cratepy.model.cluster.view_dependencies import (
 from cratepy.model.cluster.watermarks import levels_reached
 from cratepy.model.settings.cluster_settings import AUDIT_ENABLED, BACKUP_WARN_AFTER, CONFIRMED_DATE
 from cratepy.runtime.background import Task, TaskStatus
+from cratepy.storage.index.allowances import find_failure
 from cratepy.support.records import dataclass
 from cratepy.support.stored_times import find_age_ms
 
@@ -452,6 +453,23 @@ def _check_segment_builds(view: SystemView) -> Iterator[Check]:
         yield _report(119, HIGH, rule, sorted(failing))
 
 
+def _check_index_limits(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if an index of a table that the user may see has exceeded its limits."""
+    tables = (table.definition for table in view.state.tables.values() if table.definition.is_relation)
+    failing = [
+        f"{index.name} of {table.name} ({failure})"
+        for table in tables
+        for index in table.sorted_indexes
+        if (failure := find_failure(table, index))
+    ]
+    if failing:
+        rule = (
+            "Every index should be valid. Queries do not use these, although a unique one still refuses duplicates. "
+            "Drop them, or remove the cause and run REINDEX."
+        )
+        yield _report(139, MEDIUM, rule, sorted(failing))
+
+
 def _check_audit_log(view: SystemView) -> Iterator[Check]:
     """Yield the check that all nodes keep the audit log complete, if it is on or has a problem."""
     if (problems := view.local.audit_problems()) or view.whole_state.setting(AUDIT_ENABLED):
@@ -520,6 +538,7 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     others = (*_check_audit_log(view), *_check_rules(view), *_check_rollup_values(view), *_check_new_shards(view))
     others += tuple(_check_text_indexes(view))
     others += tuple(_check_unique_indexes(view))
+    others += tuple(_check_index_limits(view))
     for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *others, *_check_clocks(view)):
         yield {
             "id": check.id,

@@ -11,6 +11,7 @@ from cratepy.functions.catalog.pg_functions import is_dumping, shows_postgres_sq
 from cratepy.model.catalog.index_text import IndexPrinter, ListedIndex, list_indexes, name_index_columns
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column, split_path
+from cratepy.storage.index.allowances import find_failure
 from cratepy.types.data_types import DataType
 
 
@@ -63,7 +64,11 @@ def pg_index(view: SystemView) -> Iterator[Row]:
             "indisclustered": False,
             # pg_dump leaves out an invalid index. One that is only recorded would make the restore fail.
             "indisvalid": listed.table.is_verified(index)
-            and (index.is_enforced if is_dumping(view.context) else not index.may_have_duplicates),
+            and (
+                index.is_enforced
+                if is_dumping(view.context)
+                else not (index.may_have_duplicates or find_failure(listed.table, index))
+            ),
             "indcheckxmin": False,
             "indisready": index.is_ready,
             "indislive": True,

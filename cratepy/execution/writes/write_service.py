@@ -11,6 +11,7 @@ module wires the components together. A write passes through these layers:
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import Any, Final
@@ -66,7 +67,8 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.clock import Clock
-from cratepy.runtime.tasks import run_concurrently, run_in_turns
+from cratepy.runtime.tasks import run_concurrently, run_in_thread, run_in_turns
+from cratepy.shards.lifecycle.invalid_indexes import record_failures
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing, wait_until_reopened
 from cratepy.shards.primary.remote_writes import RemoteWrites
@@ -91,6 +93,8 @@ from cratepy.storage.store import ShardStore
 
 #: How long OPTIMIZE waits for a node to rewrite its shards of the tables.
 OPTIMIZE_TIMEOUT_S: Final = 6 * 3600.0
+#: The statements that may build indexes at once. Each works on one shard at a time.
+INDEX_BUILDS_MAX: Final = 3
 #: A refresh waits for the replicas of this many shards at once. After the loss of a node, each waits for the master.
 REFRESH_WAITS_MAX: Final = 32
 #: The shards that one statement may refresh on the event loop, at about a tenth of a millisecond each.
@@ -126,6 +130,7 @@ class WriteService:
         #: OPTIMIZE rewrites whole shards, so it runs on one at a time, with its own limiter so as not to delay
         #: refreshes.
         self._optimizing = limit_threads("optimizing", 1)
+        self._building = limit_threads("index builds", INDEX_BUILDS_MAX)
         layouts = LayoutCache()
         self._primary = PrimaryWriter(store=store, durability=durability)
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)
@@ -469,7 +474,7 @@ class WriteService:
 
         async def run(copy: Shard) -> None:
             try:
-                await trio.to_thread.run_sync(work, copy, limiter=threads, abandon_on_cancel=may_be_abandoned)
+                await run_in_thread(work, copy, limiter=threads, abandon_on_cancel=may_be_abandoned)
             except (PrimaryResigned, StaleRouting):  # The shard moved during the work.
                 missing.append((copy.table_uuid, copy.shard))
             except ShardFailed:
@@ -562,9 +567,13 @@ class WriteService:
                     return  # The copy that replaces it follows the definition by itself.
                 problems.append(error)  # The other shards go on, since they may have space to free.
 
-        missing = await self._run_on_local_shards(
-            request.shards, self._store.copy, update, self._optimizing, may_be_abandoned=True
-        )
+        missing = []
+        for shard in request.shards:
+            missing += await self._run_on_local_shards(
+                [shard], self._store.copy, update, self._building, may_be_abandoned=True
+            )
+        with contextlib.suppress(CrateError):  # A background task tries again.
+            await record_failures(self._cluster)
         if problems:
             raise problems[0]
         return Counted(missing=missing)

@@ -70,6 +70,14 @@ class SortedIndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True,
     #: True from the end of a subscription, or a resize that merges scattered keys, until a search finds no duplicates.
     #: New ones are refused meanwhile.
     may_have_duplicates: bool = False
+    #: Why the index is no longer built or searched, or "". A unique one still refuses duplicates. REINDEX clears this.
+    failure: str = ""
+
+    @property
+    def expressions(self) -> tuple[bytes, ...]:
+        """The expressions that storage computes for each row."""
+        keys = (*self.keys, self.condition if self.is_unique else None)
+        return tuple(key.expression for key in keys if key is not None and key.expression)
 
     @property
     def refuses_duplicates(self) -> bool:

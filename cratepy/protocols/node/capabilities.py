@@ -123,6 +123,7 @@ class Capability(IntEnum):
     SHAPE_HEIGHTS = 28  # Takes shapes whose positions have heights.
     VECTOR_MEASURES = 28  # Searches vectors by the cosine and the dot product, and takes 4,096 dimensions.
     VERSION_STYLE = 29  # Obeys the setting ``version_style`` of a user.
+    INVALID_INDEXES = 29  # Keeps ``SortedIndexDefinition.failure``, and does not build such an index.
     FOURTH_REVISION = 29  # Obeys the comment ``revised rules 4`` in stored SQL, and has the functions of those rules.
 
 

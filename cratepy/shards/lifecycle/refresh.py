@@ -20,6 +20,7 @@ general/refresh, sql/statements/create-table "WITH"):
 - Small and large merges have one thread each. Small merges run as they come. Large ones run one at a time and are
   throttled to ``MERGE_BYTES_PER_S``, unless a shard has so many segments that reads suffer. The small segments
   of a shard without writes for ``SHARD_INACTIVE_S`` are merged however few they are.
+- Indexes of expressions that are too slow for a flush or a merge are built on a thread of their own.
 - A partition learns from the others that all its rows are old. It is then merged once more, even if it is idle.
 - A shard that has no such work left and is not used for that time again becomes idle, and is not looked at until it is
   used. Both times are shorter while the node has more than ``ACTIVE_SHARDS_SOFT_MAX`` active shards.
@@ -340,6 +341,7 @@ class Refresher:
         self._running: set[tuple[str, int]] = set()
         self._small_merges = limit_threads("small merges", 1)
         self._big_merges = limit_threads("large merges", 1)
+        self._index_builds = limit_threads("background index builds", 1)
         self._idle_changes = limit_threads("idle copies", 1)
         #: The shards that are being retired or wait for that, each with an event for its end.
         self._retiring: dict[Shard, trio.Event] = {}
@@ -384,6 +386,7 @@ class Refresher:
             (Task.SHARD_FLUSH, self._flush, due.flush),
             (Task.SHARD_MERGE, self._merge_small, due.merge),
             (Task.SHARD_MERGE, self._merge_big, due.merge),
+            (Task.INDEX_BUILDS, self._build_indexes, [shard for shard in due.merge if shard.lacks_expression_index]),
             (Task.SHARD_MERGE, self._merge_leftovers, due.merge_leftovers),
             (Task.SHARD_IDLING, self._make_idle, due.make_idle),
             (Task.SHARD_IDLING, self._retire, due.retire),
@@ -489,6 +492,18 @@ class Refresher:
         await self._flush(shard)
         while shard.wants_merge and await self._merge_big(shard):
             await self._merge_small(shard)
+            await self._flush(shard)
+
+    async def _build_indexes(self, shard: Shard) -> None:
+        """Build the indexes of expressions that flushes and merges have left out. Shards take turns by segments."""
+
+        def build() -> bool:
+            return shard.build_expression_index(lambda _written_bytes: trio.from_thread.check_cancelled())
+
+        is_built = False
+        while await run_in_thread(build, limiter=self._index_builds):
+            is_built = True
+        if is_built and not shard.has_head:
             await self._flush(shard)
 
     async def _merge_big(self, shard: Shard) -> bool:

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from typing import Final
+
+#: How often a waiting thread asks whether it should still wait.
+_CHECK_INTERVAL_S: Final = 0.1
 
 
 class RunningMerges:
     """The running merges of one shard copy. The maintenance lock guards changes; statistics read without it."""
 
-    __slots__ = ("_ended", "_sources")
+    __slots__ = ("_ended", "_sources", "waiting_merges")
 
     def __init__(self, maintenance_lock: threading.Lock) -> None:
         #: The source segment numbers of each merge, by the number of its output segment.
         self._sources: dict[int, frozenset[int]] = {}
         self._ended = threading.Condition(maintenance_lock)
+        #: The requested merges that are waiting for the running ones. The builds of expressions stop for them.
+        self.waiting_merges = 0
 
     def __len__(self) -> int:
         return len(self._sources)
@@ -38,9 +44,9 @@ class RunningMerges:
             self._ended.notify_all()
 
     def wait_for_all(self, *, unless: Callable[[], bool] = lambda: False) -> None:
-        """Wait until no merge runs, or until one ends while ``unless`` returns True.
+        """Wait until no merge runs, or until ``unless`` returns True.
 
         Call under the maintenance lock, which is released while waiting.
         """
         while self._sources and not unless():
-            self._ended.wait()
+            self._ended.wait(_CHECK_INTERVAL_S)

@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.resources.work_budget import spend_work
+from cratepy.storage.index.keys import INDEX_TEXT_BYTES_MAX
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, TypeKind
@@ -39,7 +40,7 @@ def compute_array(expression: Expression, columns: Mapping[int, pa.Array], count
     match expression:
         case Column():
             return columns[expression.id]
-        case Literal():
+        case Literal(value) if not isinstance(value, str) or len(value) <= INDEX_TEXT_BYTES_MAX:
             return pa.repeat(pa.scalar(expression.value, stored_type(expression.type)), count)
         case Cast(argument) if expression.type == TEXT and argument.type.kind is TypeKind.TEXT:
             return compute_array(argument, columns, count)

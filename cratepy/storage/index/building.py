@@ -61,7 +61,7 @@ def build_sections(
 ) -> Iterator[Section]:
     """Yield the sections of the index of adjacent blocks. ``check`` is called often, and may raise to end the work."""
     if isinstance(spec, UniqueKey):
-        yield from _build_hash_sections(blocks, spec, layout, check)
+        yield from sort_hashes(_hash_blocks(blocks, spec, layout, check))
         return
     waiting: list[Entries] = []
     size = 0
@@ -75,21 +75,26 @@ def build_sections(
         yield _sort(waiting)
 
 
-def _build_hash_sections(
+def _hash_blocks(
     blocks: Iterable[IndexedBlock], key: UniqueKey, layout: Layout, check: Callable[[], None]
-) -> Iterator[Section]:
+) -> Iterator[np.ndarray]:
+    for block in blocks:
+        for piece in split_block(block) if isinstance(block, StoredBlock) else (block,):
+            check()
+            yield key.hash_rows(partial(read_column, piece, layout=layout), piece.row_count)
+
+
+def sort_hashes(batches: Iterable[np.ndarray]) -> Iterator[Section]:
     """Yield the sections of an index whose only part is the hash of a unique key. Rows without a key are left out."""
     rows_max = min(bulk.run_bytes() // _HASH_ENTRY_BYTES, 2**SPARE_BITS // 2)
     waiting: list[np.ndarray] = []
     first = end = 0
-    for block in blocks:
-        for piece in split_block(block) if isinstance(block, StoredBlock) else (block,):
-            check()
-            waiting.append(key.hash_rows(partial(read_column, piece, layout=layout), piece.row_count))
-            end += piece.row_count
-            if end - first >= rows_max:
-                yield from _sort_hashes(waiting, first)
-                waiting, first = [], end
+    for hashes in batches:
+        waiting.append(hashes)
+        end += len(hashes)
+        if end - first >= rows_max:
+            yield from _sort_hashes(waiting, first)
+            waiting, first = [], end
     if waiting:
         yield from _sort_hashes(waiting, first)
 
@@ -114,6 +119,8 @@ def estimate_build_bytes(rows: int, spec: IndexSpec) -> int:
     """Estimate the memory that :func:`build_sections` holds at once."""
     if isinstance(spec, UniqueKey):
         return min(rows * _HASH_ENTRY_BYTES, bulk.run_bytes())
+    if spec.allowance is not None and spec.has_elements:
+        return bulk.run_bytes()  # Nothing tells how many elements an expression will give.
     are_numbers = (part.form in (Form.INTEGER, Form.FLOAT) and not part.has_elements for part in spec.parts)
     value_bytes = rows * sum(WORD_BYTES if is_number else _USUAL_TEXT_BYTES for is_number in are_numbers)
     return min(_measure(rows, spec, value_bytes), bulk.run_bytes())

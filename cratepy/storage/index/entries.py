@@ -18,9 +18,12 @@ from cratepy.functions.evaluate import prepare_expression
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.walk import subexpressions
+from cratepy.resources import bulk
+from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.storage.buffer.buffered_segment import BufferedBlock
 from cratepy.storage.chunks.dictionary_arrays import expand
 from cratepy.storage.head.head_segment import HeadBlock
+from cratepy.storage.index.allowances import TOO_LARGE, Meter
 from cratepy.storage.index.array_keys import compute_array
 from cratepy.storage.index.keys import INDEX_TEXT_BYTES_MAX, Form, to_sortable_array
 from cratepy.storage.index.specs import IndexSpec, KeyPart
@@ -34,11 +37,16 @@ from cratepy.storage.segment.time_slice import TimeSlice
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, stored_type, to_arrow
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.value_sizes import value_bytes
 
 IndexedBlock = StoredBlock | BufferedBlock | HeadBlock | TimeSlice
 
 #: The rows whose values are Python objects at a time.
 EVALUATED_ROWS: Final = 2_048
+#: The computed values of a row may take this many bytes, plus a multiple of what they are computed from. An index may
+#: exceed that by a run.
+INDEX_ROW_BYTES: Final = 1_024
+INDEX_GROWTH_MAX: Final = 16
 #: What a function or a conversion may raise because of a value.
 VALUE_ERRORS: Final = (CrateError, ArithmeticError, LookupError, RecursionError, TypeError, ValueError)
 
@@ -52,25 +60,26 @@ class Entries(NamedTuple):
     unknown: list[int]
 
 
+class _Room:
+    """The bytes that computed values may still take beyond what their rows are allowed."""
+
+    def __init__(self) -> None:
+        self.left_bytes = bulk.run_bytes()
+
+
 def read_entries(
     blocks: Iterable[IndexedBlock], spec: IndexSpec, layout: Layout, check: Callable[[], None]
 ) -> Iterator[Entries]:
     """Yield the entries of adjacent blocks in batches, including those of deleted rows. ``check`` may raise."""
-    first = 0
+    first, room = 0, _Room()
     for block in blocks:
         for piece in split_block(block) if isinstance(block, StoredBlock) else (block,):
-            failed: list[int] = []
-            arrays = [
-                read_column(piece, part.source, layout)
-                if part.expression is None
-                else _evaluate(part.expression, piece, layout, failed, check)
-                for part in spec.parts
-            ]
-            for rows, parts in _pair_with_rows(arrays, spec, failed):
-                check()
-                yield Entries(rows + first, parts, [row + first for row in failed])
-                failed.clear()
-            first += piece.row_count
+            for arrays, failed in _read_parts(piece, spec, layout, room):
+                for rows, parts in _pair_with_rows(arrays, spec, failed):
+                    check()
+                    yield Entries(rows + first, parts, [row + first for row in failed])
+                    failed.clear()
+                first += len(arrays[0])
 
 
 def read_column(block: IndexedBlock | BlockPiece, source: str, layout: Layout) -> pa.Array:
@@ -91,38 +100,108 @@ def read_column(block: IndexedBlock | BlockPiece, source: str, layout: Layout) -
     return array if array.type == wanted else cast_stored_column(array, wanted)
 
 
-def _evaluate(
-    expression: Expression,
-    block: IndexedBlock | BlockPiece,
-    layout: Layout,
-    failed: list[int],
-    check: Callable[[], None],
-) -> pa.Array:
-    """Return the value of an expression for each row. A row on which it fails gets NULL, and is added to ``failed``."""
-    columns = {node.id: node for node in subexpressions(expression) if isinstance(node, Column)}
-    arrays = {key: read_column(block, column.name, layout) for key, column in columns.items()}
-    if (whole := compute_array(expression, arrays, block.row_count)) is not None:
-        return whole
-    compute, is_text = prepare_expression(expression), expression.type.kind is TypeKind.TEXT
-    results = []
+def _read_parts(
+    block: IndexedBlock | BlockPiece, spec: IndexSpec, layout: Layout, room: _Room
+) -> Iterator[tuple[list[pa.Array], list[int]]]:
+    """Yield the values of each part for successive rows of a block, and those among these rows that have failed."""
+    whole: dict[int, pa.Array] = {}
+    computed: dict[int, _ComputedPart] = {}
+    for number, part in enumerate(spec.parts):
+        if part.expression is None:
+            whole[number] = read_column(block, part.source, layout)
+            continue
+        columns = {node.id: node for node in subexpressions(part.expression) if isinstance(node, Column)}
+        arrays = {key: read_column(block, column.name, layout) for key, column in columns.items()}
+        if (array := compute_array(part.expression, arrays, block.row_count)) is not None:
+            whole[number] = array
+        else:
+            computed[number] = _ComputedPart(part.expression, columns, arrays, is_cut=part.type.kind is TypeKind.TEXT)
+    if not computed:
+        yield list(whole.values()), []
+        return
+    assert spec.allowance is not None
+    row_bytes = sum(part.input_bytes for part in computed.values()) // max(block.row_count, 1)
     for start in range(0, block.row_count, EVALUATED_ROWS):
-        check()
-        inputs = [from_arrow(array.slice(start, EVALUATED_ROWS), columns[key].type) for key, array in arrays.items()]
-        rows = range(start, min(start + EVALUATED_ROWS, block.row_count))
-        values: list[Any] = []
-        for row, *cells in zip(rows, *inputs, strict=True):
-            try:
-                value = compute(dict(zip(columns, cells, strict=True)), NO_STATEMENT)
-            except VALUE_ERRORS:
-                value = None
-                failed.append(row)
-            values.append(value[:INDEX_TEXT_BYTES_MAX] if is_text and value else value)
+        end = min(start + EVALUATED_ROWS, block.row_count)
+        inputs = zip(*(part.read_rows(start, end) for part in computed.values()), strict=True)
+        while start < end:
+            with Meter(spec.allowance, row_bytes=row_bytes) as meter:
+                rows, failed = _compute_rows(inputs, list(computed.values()), meter, room, row_bytes=row_bytes)
+            values = {number: array.slice(start, len(rows)) for number, array in whole.items()}
+            for (number, computed_part), column in zip(computed.items(), zip(*rows, strict=True), strict=True):
+                values[number] = computed_part.encode(list(column), failed)
+            yield [values[number] for number in range(len(values))], failed
+            start += len(rows)
+
+
+class _ComputedPart:
+    """A part of a key that Python computes row by row, with the columns of one block."""
+
+    def __init__(
+        self, expression: Expression, columns: dict[int, Column], arrays: dict[int, pa.Array], *, is_cut: bool
+    ) -> None:
+        self._type, self._compute = expression.type, prepare_expression(expression)
+        self._columns, self._arrays, self._is_cut = columns, arrays, is_cut
+        self.input_bytes: int = sum(array.nbytes for array in arrays.values())
+
+    def read_rows(self, start: int, end: int) -> Iterator[dict[int, Any]]:
+        inputs = [from_arrow(array[start:end], self._columns[key].type) for key, array in self._arrays.items()]
+        for _, *cells in zip(range(start, end), *inputs, strict=True):
+            yield dict(zip(self._columns, cells, strict=True))
+
+    def compute(self, row: dict[int, Any]) -> Any:
+        value = self._compute(row, NO_STATEMENT)
+        return _cut_texts(value) if self._is_cut else value
+
+    def encode(self, values: list[Any], failed: list[int]) -> pa.Array:
         try:
-            results.append(to_arrow(values, expression.type, for_storage=True))
+            return to_arrow(values, self._type, for_storage=True)
         except VALUE_ERRORS:
-            results.append(pa.nulls(len(rows), stored_type(expression.type)))
-            failed.extend(rows)
-    return pa.concat_arrays(results)
+            failed.extend(range(len(values)))
+            return pa.nulls(len(values), stored_type(self._type))
+
+
+def _compute_rows(
+    inputs: Iterator[tuple[dict[int, Any], ...]],
+    parts: list[_ComputedPart],
+    meter: Meter,
+    room: _Room,
+    *,
+    row_bytes: int,
+) -> tuple[list[list[Any]], list[int]]:
+    """Compute the next rows until they fill a batch. A value that fails becomes NULL, and its row is listed."""
+    rows: list[list[Any]] = []
+    failed, size = [], 0
+    batch_bytes, run_bytes = bulk.batch_bytes(), bulk.run_bytes()
+    allowed_bytes = INDEX_ROW_BYTES * len(parts) + INDEX_GROWTH_MAX * row_bytes
+    for cells in inputs:
+        meter.begin_row()
+        end_if_abandoned()
+        room.left_bytes = min(room.left_bytes, run_bytes) + allowed_bytes
+        values = []
+        for part, row in zip(parts, cells, strict=True):
+            try:
+                value = part.compute(row)
+                added = value_bytes(value)
+            except VALUE_ERRORS:
+                value, added = None, 0
+                failed.append(len(rows))
+            values.append(value)
+            size += added
+            room.left_bytes -= added
+            if room.left_bytes < 0:
+                meter.give_up(TOO_LARGE)
+        rows.append(values)
+        if size >= batch_bytes:
+            break
+    return rows, failed
+
+
+def _cut_texts(value: Any) -> Any:
+    """Return a text, or an array of texts, without the characters that no index keeps."""
+    if isinstance(value, list):
+        return list(map(_cut_texts, value))
+    return value[:INDEX_TEXT_BYTES_MAX] if isinstance(value, str) else value
 
 
 def _pair_with_rows(

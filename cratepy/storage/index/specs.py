@@ -20,6 +20,7 @@ from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.plan.expressions import Cast, Column, Expression
 from cratepy.model.plan.walk import subexpressions, transform
 from cratepy.plan_analysis.volatility import is_immutable
+from cratepy.storage.index.allowances import Allowance, open_allowance
 from cratepy.storage.index.keys import (
     NO_VALUE,
     NOT_NULL,
@@ -69,9 +70,13 @@ class KeyPart:
 class IndexSpec:
     """The parts of an index's key. ``variant`` has whatever else its contents depend on."""
 
-    __slots__ = ("_last_lookup", "has_elements", "parts", "signature")
+    __slots__ = ("_last_lookup", "allowance", "has_elements", "parts", "signature")
 
-    def __init__(self, parts: Sequence[KeyPart], *, variant: Sequence[object] = ()) -> None:
+    def __init__(
+        self, parts: Sequence[KeyPart], *, variant: Sequence[object] = (), allowance: Allowance | None = None
+    ) -> None:
+        #: Pays for the expressions. An index of columns has none.
+        self.allowance = allowance
         self.parts = tuple(parts)
         self._last_lookup: tuple[object, Lookup] = None, Lookup(())
         #: True if a row has an entry for each element of an array.
@@ -82,6 +87,11 @@ class IndexSpec:
             described += [__version__, unicodedata.unidata_version]
         encoded = msgspec.msgpack.encode([INDEX_FORMAT, described, *variant])
         self.signature = hashlib.blake2b(encoded, digest_size=_SIGNATURE_BYTES).hexdigest()
+
+    @property
+    def has_failed(self) -> bool:
+        """Return True if the index has exceeded its limits, so that nothing more is built of it."""
+        return self.allowance is not None and bool(self.allowance.failure)
 
     def key_range(
         self, equal: Sequence[Any] = (), *, low: Any = None, high: Any = None, prefix: str | None = None
@@ -124,14 +134,17 @@ class IndexSpec:
 
 
 def list_declared(layout: Layout) -> Mapping[str, IndexSpec]:
-    """Return the table's indexes by name, without those whose columns are gone or no longer fit their expressions.
+    """Return the table's indexes by name, without the invalid ones and those that no longer fit their columns.
 
     A table with any index also has one of its primary key, under the name "".
     """
     found: dict[str, IndexSpec] | None = layout.index_specs.get(None)
     if found is None:
         table = layout.definition
-        specs = [(index.name, _resolve(index.keys, layout)) for index in table.sorted_indexes]
+        specs = [
+            (index.name, None if index.failure else _resolve(index.keys, layout, open_allowance(table, index)))
+            for index in table.sorted_indexes
+        ]
         key = [get_key_column(table, name) for name in table.primary_key] if specs else []
         # A time series is sorted by its key and has a directory. The index would be many times as large as its rows.
         if key and not any(column.type.is_timestamp for column in key):
@@ -150,9 +163,11 @@ def make_spec(layout: Layout, *sources: str) -> IndexSpec | None:
     return found
 
 
-def _resolve(keys: Sequence[IndexKey], layout: Layout) -> IndexSpec | None:
+def _resolve(keys: Sequence[IndexKey], layout: Layout, allowance: Allowance | None = None) -> IndexSpec | None:
     parts = resolve_parts(keys, layout, splits_arrays=True)
-    return None if parts is None else IndexSpec(parts)
+    if parts is None:
+        return None
+    return IndexSpec(parts, allowance=allowance if any(part.expression for part in parts) else None)
 
 
 def resolve_parts(keys: Sequence[IndexKey], layout: Layout, *, splits_arrays: bool) -> list[KeyPart] | None:

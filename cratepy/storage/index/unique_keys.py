@@ -8,6 +8,7 @@ hashes, so a change to them needs a new ``_HASH_FORMAT``.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
 from typing import Any, Final
 
 import numpy as np
@@ -23,6 +24,8 @@ from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.walk import subexpressions
 from cratepy.resources.work_budget import spend_work
+from cratepy.runtime.abandonment import end_if_abandoned
+from cratepy.storage.index.allowances import Allowance, Meter, open_allowance
 from cratepy.storage.index.array_keys import compute_array
 from cratepy.storage.index.entries import EVALUATED_ROWS, VALUE_ERRORS
 from cratepy.storage.index.keys import Form, encode_limit, to_sortable_array
@@ -33,6 +36,7 @@ from cratepy.types.arrow import from_arrow
 from cratepy.types.fixed_width import to_numpy, unpack_validity
 from cratepy.types.ordering import equality_key
 from cratepy.types.postgres_output import output_text
+from cratepy.types.value_sizes import value_bytes
 
 #: A hash leaves room for the position of its row in one integer, which sorts fastest.
 HASH_BITS: Final = 40
@@ -62,8 +66,8 @@ ReadArray = Callable[[str], pa.Array]
 class _Value:
     """A part of a key, or the condition."""
 
-    def __init__(self, part: KeyPart) -> None:
-        self.part = part
+    def __init__(self, part: KeyPart, allowance: Allowance | None) -> None:
+        self.part, self._allowance = part, allowance
         nodes = subexpressions(part.expression or Column(0, part.source, part.type))
         self.columns = {node.id: node for node in nodes if isinstance(node, Column)}
         self._compute = None if part.expression is None else prepare_expression(part.expression)
@@ -71,7 +75,11 @@ class _Value:
     def read(self, read_cell: ReadCell) -> Any:
         if self._compute is None:
             return read_cell(self.part.source)
-        return self._compute({key: read_cell(column.name) for key, column in self.columns.items()}, NO_STATEMENT)
+        row = {key: read_cell(column.name) for key, column in self.columns.items()}
+        assert self._allowance is not None
+        with Meter(self._allowance, row_bytes=sum(map(value_bytes, row.values()))) as meter:
+            meter.begin_row()
+            return self._compute(row, NO_STATEMENT)
 
     def normalize(self, value: Any) -> int | str | None:
         form = self.part.form
@@ -98,21 +106,27 @@ class _Value:
     def _compute_words(self, stored: dict[int, pa.Array], count: int) -> tuple[np.ndarray, np.ndarray, list[int]]:
         columns = self.columns
         arrays = [(stored[key], column.type) for key, column in columns.items()]
-        spend_work(_PYTHON_VALUE_NS * count + _PYTHON_BYTE_NS * sum(array.nbytes for array, _ in arrays))
+        size = sum(array.nbytes for array, _ in arrays)
+        spend_work(_PYTHON_VALUE_NS * count + _PYTHON_BYTE_NS * size)
         compute, words, are_valid, failed = self._compute, list[int](), [], []
+        allowance = self._allowance if compute else None
         for start in range(0, count, EVALUATED_ROWS):
             inputs = [from_arrow(array.slice(start, EVALUATED_ROWS), kind) for array, kind in arrays]
-            for cells in zip(*inputs, strict=True) if inputs else [()] * min(EVALUATED_ROWS, count - start):
-                try:
-                    value = compute(dict(zip(columns, cells, strict=True)), NO_STATEMENT) if compute else cells[0]
-                    words.append(_to_word(self.normalize(value)))
-                except CircuitBreaking:
-                    raise  # A lack of memory says nothing about the row.
-                except VALUE_ERRORS:
-                    value = None
-                    failed.append(len(words))
-                    words.append(0)
-                are_valid.append(value is not None)
+            with nullcontext() if allowance is None else Meter(allowance, row_bytes=size // count) as meter:
+                for cells in zip(*inputs, strict=True) if inputs else [()] * min(EVALUATED_ROWS, count - start):
+                    if meter is not None:
+                        meter.begin_row()
+                        end_if_abandoned()
+                    try:
+                        value = compute(dict(zip(columns, cells, strict=True)), NO_STATEMENT) if compute else cells[0]
+                        words.append(_to_word(self.normalize(value)))
+                    except CircuitBreaking:
+                        raise  # A lack of memory says nothing about the row.
+                    except VALUE_ERRORS:
+                        value = None
+                        failed.append(len(words))
+                        words.append(0)
+                    are_valid.append(value is not None)
         return np.array(words, np.uint64), np.array(are_valid), failed
 
 
@@ -123,15 +137,21 @@ class UniqueKey(IndexSpec):
 
     def __init__(self, index: SortedIndexDefinition, layout: Layout) -> None:
         parts = resolve_parts((*index.keys, *filter(None, [index.condition])), layout, splits_arrays=False)
-        super().__init__(parts or (), variant=(_HASH_FORMAT, len(index.keys), index.nulls_are_equal))
+        allowance = open_allowance(layout.definition, index)
+        variant = (_HASH_FORMAT, len(index.keys), index.nulls_are_equal)
+        super().__init__(parts or (), variant=variant, allowance=allowance)
         self.index = index
         #: False if an expression no longer fits its columns. Every row then fails, so that none goes unchecked.
         self.is_usable = parts is not None
-        values = list(map(_Value, self.parts))
+        values = [_Value(part, allowance) for part in self.parts]
         #: The columns and sub-columns that the key and its condition read.
         self.sources = {column.name for value in values for column in value.columns.values()}
         self._condition = values.pop() if values and index.condition else None
         self._values = values
+
+    @property
+    def has_failed(self) -> bool:
+        return bool(self.index.failure) or super().has_failed
 
     def read(self, read_cell: ReadCell) -> Key | None:
         """Return the key of a row, or None if it has none. Raises a CrateError if an expression fails."""

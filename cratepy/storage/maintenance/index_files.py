@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +15,7 @@ from cratepy.errors import ShardFailed
 from cratepy.resources import bulk
 from cratepy.resources.memory import LEDGER, Use
 from cratepy.runtime.loop_priority import give_way
+from cratepy.storage.index.allowances import BuildPostponed, PassingTerms, owning
 from cratepy.storage.index.building import build_sections, estimate_build_bytes
 from cratepy.storage.index.index_file import encode_index
 from cratepy.storage.index.specs import IndexSpec, list_declared
@@ -40,12 +41,14 @@ def list_wanted(entry: SegmentEntry, layout: Layout) -> dict[str, IndexSpec]:
 
 def has_wanted_files(entry: SegmentEntry, layout: Layout) -> bool:
     """Return True if a segment lacks no file of an index, and has none to spare."""
-    return list_index_files(entry).keys() == list_wanted(entry, layout).keys()
+    wanted, present = list_wanted(entry, layout), list_index_files(entry).keys()
+    return present <= wanted.keys() and all(name in present or spec.has_failed for name, spec in wanted.items())
 
 
 def list_missing(segment: Segment, layout: Layout) -> list[IndexSpec]:
-    """Return the indexes whose files a segment lacks."""
-    return [spec for spec in list_wanted(segment.entry, layout).values() if spec.signature not in segment.index_files]
+    """Return the indexes whose files a segment lacks, without those that have exceeded their limits."""
+    wanted = list_wanted(segment.entry, layout).values()
+    return [spec for spec in wanted if spec.signature not in segment.index_files and not spec.has_failed]
 
 
 def estimate_missing_bytes(segment: Segment, layout: Layout) -> int:
@@ -64,37 +67,43 @@ def add_to_new_segment(
 ) -> None:
     """Give an unpublished segment its files, or else leave that to a later attempt, which reports its error.
 
-    Neither a lack of space nor the rows may keep a flush or a merge from ending. Faults of the disk are raised.
+    Neither a lack of space nor the rows nor a slow expression may keep a flush or a merge from ending. Faults of the
+    disk are raised.
     """
-    if not list_missing(segment, layout):
-        return
-    try:
-        segment.set_index_files(write_missing(files, directory, segment, layout, number=segment.number, check=check))
-    except Exception as error:
-        if isinstance(error, ShardFailed) or (isinstance(error, OSError) and not is_disk_full(error)):
-            raise
-        if check is not None:
-            check()  # The error may have been its own.
-        logger.info("%s gets its indexes later: %s", segment.source.locate(segment.number), type(error).__name__)
+    missing = list_missing(segment, layout)
+    expressions = sum(part.expression is not None for spec in missing for part in spec.parts)
+    with closing(PassingTerms(check or (lambda: None), expressions=expressions)) as terms, owning(terms):
+        for spec in missing:
+            try:
+                added = write_index(files, directory, segment, spec, layout, number=segment.number, check=check)
+                segment.set_index_files([*(stored.entry for stored in segment.index_files.values()), added])
+            except Exception as error:
+                if isinstance(error, ShardFailed) or (isinstance(error, OSError) and not is_disk_full(error)):
+                    raise
+                if check is not None:
+                    check()  # The error may have been its own.
+                place = segment.source.locate(segment.number)
+                level = logging.DEBUG if isinstance(error, BuildPostponed) else logging.INFO
+                logger.log(level, "%s gets an index later: %s", place, type(error).__name__)
 
 
-def write_missing(
+def write_index(
     files: FileSystem,
     directory: Path,
     segment: Segment,
+    spec: IndexSpec,
     layout: Layout,
     *,
     number: int,
     check: Callable[[], None] | None,
-) -> list[FileEntry]:
-    """Write the files that a segment lacks, and return their entries. After an error, none of them is left.
+) -> FileEntry:
+    """Write the file of an index of a segment, and return its entry. After an error, the file is gone.
 
-    ``number`` is the segment's own while it is new, and otherwise an unused one. The files are then synced, because a
+    ``number`` is the segment's own while it is new, and otherwise an unused one. The file is then synced, because a
     flush syncs only new segments. ``check`` may raise to end the work. Without it, the work never waits for memory.
     """
     path, account = directory / segment_name(segment.number), LEDGER.accounts[Use.MERGES]
-    missing = {index_file_name(spec.signature, number): spec for spec in list_missing(segment, layout)}
-    written = []
+    name, size = index_file_name(spec.signature, number), estimate_build_bytes(segment.rows, spec)
 
     def pause() -> None:
         give_way()
@@ -102,20 +111,14 @@ def write_missing(
             check()
 
     try:
-        for name, spec in missing.items():
-            size = estimate_build_bytes(segment.rows, spec)
-            with (
-                account.hold_nowait(size) if check is None or size <= bulk.block_bytes() else account.hold(size, check)
-            ):
-                sections = build_sections(segment.blocks, spec, layout, pause)
-                written.append(write_file(files, path, name, encode_index(sections, has_elements=spec.has_elements)))
+        with account.hold_nowait(size) if check is None or size <= bulk.block_bytes() else account.hold(size, check):
+            sections = build_sections(segment.blocks, spec, layout, pause)
+            entry = write_file(files, path, name, encode_index(sections, has_elements=spec.has_elements))
         if number != segment.number:
-            for name in missing:
-                sync_file(files, path / name)
+            sync_file(files, path / name)
             files.sync_directory(path)
     except BaseException:
-        for name in missing:
-            with suppress(OSError):  # The next flush removes what is left.
-                files.unlink(path / name)
+        with suppress(OSError):  # The next flush removes what is left.
+            files.unlink(path / name)
         raise
-    return written
+    return entry

@@ -462,7 +462,8 @@ class ShardMaintainer:
         try:
             with core.build_lock_for(rows):
                 segment = write(number=number, cache=core.cache)
-                index_files.add_to_new_segment(core.files, core.directory, segment, core.layout, check=None)
+            # Other tables must not wait for that lock while expressions are computed.
+            index_files.add_to_new_segment(core.files, core.directory, segment, core.layout, check=None)
             core.text.add_index(segment, core.layout, core.state.segments, check=lambda: None)
         except BaseException:
             segment_files.remove_segment(core.files, core.directory, number)

@@ -25,9 +25,12 @@ from cratepy import limits
 from cratepy.errors import DiskFull, SegmentBuildFailed
 from cratepy.resources import bulk
 from cratepy.resources.memory import LEDGER, Use
+from cratepy.runtime.abandonment import IS_ABANDONED, Abandoned, end_if_abandoned
 from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
+from cratepy.storage.index.allowances import BuildPostponed, BuildTerms, LimitExceeded, owning
+from cratepy.storage.index.specs import IndexSpec
 from cratepy.storage.maintenance import index_files, segment_files
 from cratepy.storage.maintenance.merge_policy import (
     SegmentSize,
@@ -63,6 +66,8 @@ _INDEX_ROUNDS_PER_SEGMENT: Final = 3
 Pause = Callable[[int], None]
 
 
+#: Says whether some work includes the file of an index.
+_Choice = Callable[[IndexSpec], bool]
 _Joined = frozenset[tuple[int, int]]
 
 
@@ -184,7 +189,7 @@ class ShardMerger:
         Return False if there is none, if too many merges are running, or if the disk lacks space for it. ``is_quiet``
         says that writing has stopped. Until the next write, all calls then also merge a few small segments, and convert
         the others. With nothing to merge, old runs are joined. After that, a call that allows large merges rewrites a
-        segment that lacks a vector index, or updates the other indexes of one. Raises ShardFailed, DiskFull and
+        segment that lacks a vector index, or updates the indexes of columns in one. Raises ShardFailed, DiskFull and
         SegmentBuildFailed.
         """
         core = self._core
@@ -209,7 +214,7 @@ class ShardMerger:
                 task = replace(self._reserve(segments[slice(*choice)]), joined=joined)
                 work = partial(self._run, task, pause, indexes_vectors=may_take_long)
             elif may_take_long:
-                work = self._reserve_index_update(pause)
+                work = self._reserve_index_update(pause, lambda spec: spec.allowance is None)
             if work is None:
                 if choice is None:
                     self.check_settled()
@@ -218,6 +223,34 @@ class ShardMerger:
                 return False
         work()
         return True
+
+    def build_expression_index(self, pause: Pause) -> bool:
+        """Give one segment the indexes of expressions that it lacks, or return False if that cannot be done now.
+
+        ``pause`` is called often, and may raise. Raises the errors of a merge.
+        """
+        core = self._core
+        with core.maintenance_lock:
+            core.raise_if_unusable()
+            if core.merges.waiting_merges or not self.lacks_expression_index:
+                return False
+            for number, live in self._list_outdated().items():
+                if number not in core.merges.sources() and not needs_unpacking(live.segment, core.layout):
+                    if work := self._reserve_files(live, pause, lambda spec: spec.allowance is not None):
+                        break
+            else:
+                return False
+        work()
+        return True
+
+    @property
+    def lacks_expression_index(self) -> bool:
+        """Return True if an open segment lacks the file of a valid index of an expression."""
+        core = self._core
+        if core.cold is not None or not any(index.expressions for index in core.layout.definition.sorted_indexes):
+            return False
+        missing = (index_files.list_missing(live.segment, core.layout) for live in core.open_segments)
+        return any(spec.allowance is not None for specs in missing for spec in specs)
 
     def update_indexes(self, *, flush: Callable[[], None]) -> None:
         """Give all segments the table's sorted indexes and analyzers. Raises the errors of a merge.
@@ -231,13 +264,18 @@ class ShardMerger:
         for _ in range(rounds):
             with core.maintenance_lock:
                 core.merges.wait_for_all(
-                    unless=lambda: core.health.is_closing or core.merges.sources().isdisjoint(self._list_outdated())
+                    unless=lambda: (
+                        core.health.is_closing
+                        or IS_ABANDONED.get()()
+                        or core.merges.sources().isdisjoint(self._list_outdated())
+                    )
                 )
+                end_if_abandoned()
                 core.raise_if_unusable()
                 if not self._list_outdated():
                     return
                 has_old_texts = bool(self._list_old_texts())
-                if (work := self._reserve_index_update(no_pause)) is None:
+                if (work := self._reserve_index_update(no_pause, lambda _spec: True)) is None:
                     raise core.health.on_insufficient_space(f"the indexes of {core} need more free disk space")
             work()
             if has_old_texts:
@@ -264,7 +302,7 @@ class ShardMerger:
             or needs_unpacking(live.segment, layout)
         }
 
-    def _reserve_index_update(self, pause: Pause) -> Callable[[], None] | None:
+    def _reserve_index_update(self, pause: Pause, is_chosen: _Choice) -> Callable[[], None] | None:
         """Reserve an outdated segment for which the disk has space, and return the work on it, or else None.
 
         Call under the maintenance lock.
@@ -281,27 +319,51 @@ class ShardMerger:
             needs_rewrite = needs_unpacking(live.segment, core.layout) or number in self._list_old_texts()
             if needs_rewrite and not self._missing_bytes([(0, 1)], [live]):
                 return partial(self._run, self._reserve([live]), pause)
-            size = index_files.estimate_missing_bytes(live.segment, core.layout)
-            if size and not self._count_lacking_bytes(size):
-                return partial(self._add_indexes, self._reserve([live]), live.segment, pause)
+            if work := self._reserve_files(live, pause, is_chosen):
+                return work
         return None
 
-    def _add_indexes(self, task: _MergeTask, segment: Segment, pause: Pause) -> None:
-        """Write the indexes that a reserved segment lacks, and publish them. The next flush makes that durable."""
+    def _reserve_files(self, live: LiveSegment, pause: Pause, is_chosen: _Choice) -> Callable[[], None] | None:
+        """Reserve a segment that lacks some of the chosen files, and return the work on it if the disk has space."""
+        layout = self._core.layout
+        specs = list(filter(is_chosen, index_files.list_missing(live.segment, layout)))
+        if not specs or self._count_lacking_bytes(index_files.estimate_missing_bytes(live.segment, layout)):
+            return None
+        specs.sort(key=lambda spec: spec.allowance is not None)  # Columns need not wait for expressions.
+        return partial(self._add_indexes, self._reserve([live]), live.segment, specs, layout, pause)
+
+    def _add_indexes(
+        self, task: _MergeTask, segment: Segment, specs: Sequence[IndexSpec], layout: Layout, pause: Pause
+    ) -> None:
+        """Write and publish some indexes of a reserved segment. The next flush makes that durable."""
         core = self._core
 
-        def check() -> None:
+        def check(spec: IndexSpec) -> None:
             pause(0)  # Raises when the node is stopping.
             core.health.raise_if_stopping()
+            current = index_files.list_wanted(segment.entry, core.layout).get(spec.signature)
+            if current is None or current.has_failed:
+                raise BuildPostponed
+            if spec.allowance is not None and (core.merges.waiting_merges or is_abandoned()):
+                raise BuildPostponed
 
+        is_abandoned = IS_ABANDONED.get()
         try:
-            with core.merge_builds.record_errors(), LOOP_PRIORITY.being_patient(pause is not no_pause):
-                added = index_files.write_missing(
-                    core.files, core.directory, segment, core.layout, number=task.number, check=check
-                )
-            with core.maintenance_lock:
-                core.raise_if_unusable()
-                segment.set_index_files([*(stored.entry for stored in segment.index_files.values()), *added])
+            for spec in specs:
+                check_spec, added = partial(check, spec), None
+                with (
+                    core.merge_builds.record_errors(),
+                    suppress(BuildPostponed, LimitExceeded, Abandoned),
+                    LOOP_PRIORITY.being_patient(pause is not no_pause),
+                    owning(BuildTerms(check_spec)),
+                ):
+                    added = index_files.write_index(
+                        core.files, core.directory, segment, spec, layout, number=task.number, check=check_spec
+                    )
+                if added is not None:
+                    with core.maintenance_lock:
+                        core.raise_if_unusable()
+                        segment.set_index_files([*(stored.entry for stored in segment.index_files.values()), added])
         except (OSError, SegmentDamaged):
             with core.health.fail_on_error():
                 raise
@@ -452,7 +514,11 @@ class ShardMerger:
         """Wait for the running merges, and then merge each of the ranges of segments that ``choose`` returns."""
         core = self._core
         with core.maintenance_lock:
-            core.merges.wait_for_all(unless=lambda: core.health.is_closing)
+            core.merges.waiting_merges += 1
+            try:
+                core.merges.wait_for_all(unless=lambda: core.health.is_closing)
+            finally:
+                core.merges.waiting_merges -= 1
             core.raise_if_unusable()
             segments = core.state.segments
             ranges = choose(self._sizes(segments))

@@ -10,6 +10,7 @@ An adaptive index costs nothing on writes or on disk (Idreos, Kersten and Manego
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -19,6 +20,7 @@ from cratepy.resources.work_budget import run_to_fill_cache, spend_bytes
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.head_segment import HeadSegment
+from cratepy.storage.index.allowances import LimitExceeded
 from cratepy.storage.index.building import build_sections, estimate_build_bytes
 from cratepy.storage.index.entries import IndexedBlock
 from cratepy.storage.index.growing import ADDED_ROWS_MAX, GrowingIndex, Key
@@ -61,7 +63,7 @@ class _Demand:
 def find_index(
     segment: IndexedSegment, spec: IndexSpec, layout: Layout, cache: ColumnCache, *, at_once: bool = False
 ) -> SortedIndex | None:
-    """Return an index of a segment, or None if it has none yet. With ``at_once``, a missing one is built now.
+    """Return an index of a segment, or None if it has none yet. With ``at_once``, a valid one is built now.
 
     Raises SegmentDamaged.
     """
@@ -78,10 +80,11 @@ def find_index(
             return kept.whole
     key = (segment.key, spec.signature)
     found: SortedIndex | None = cache.indexes.find(key)
-    if found is None and (at_once or _is_built_on_demand(segment, spec, layout)):
+    if found is None and not spec.has_failed and (at_once or _is_built_on_demand(segment, spec, layout)):
         if isinstance(segment, BufferedSegment) and segment.block.keeps_indexes and _can_grow(spec):
             return _grow_index(segment.block, spec, layout)
-        found = cache.indexes.get(key, partial(build_in_memory, segment.blocks, spec, layout))
+        with suppress(LimitExceeded):
+            found = cache.indexes.get(key, partial(build_in_memory, segment.blocks, spec, layout))
     return found
 
 
@@ -91,6 +94,8 @@ def request_index(
     """Record that a selective scan has read rows for lack of an index, and schedule its build once that pays."""
     if not _is_declared(spec, layout) and not all(part.source in layout.indexed for part in spec.parts):
         return  # A column has INDEX OFF.
+    if spec.allowance is not None:
+        return  # Nobody would own the build, and the segment is about to get its file.
     indexes, key = cache.indexes, (segment.key, spec.signature)
     assumed_bytes = _ROW_BYTES * segment.rows * len(spec.parts)
     demand: _Demand = indexes.get((*key, "demand"), lambda: (_Demand(assumed_bytes), _DEMAND_BYTES))
@@ -128,7 +133,7 @@ def build_in_memory(blocks: Sequence[IndexedBlock], spec: IndexSpec, layout: Lay
 
 def _build(blocks: Sequence[IndexedBlock], spec: IndexSpec, layout: Layout) -> SortedIndex:
     rows = sum(block.row_count for block in blocks)
-    spend_bytes(sum(_estimate_build_ns(block, part) for block in blocks for part in spec.parts))
+    spend_bytes(estimate_build_ns(blocks, spec))
     with LEDGER.accounts[Use.MERGES].hold_nowait(estimate_build_bytes(rows, spec)):
         sections = run_to_fill_cache(lambda: list(build_sections(blocks, spec, layout)))
     return SortedIndex(sections, has_elements=spec.has_elements)
@@ -159,7 +164,12 @@ def _read_keys(block: BufferedBlock, rows: range, spec: IndexSpec, layout: Layou
     return None if any(len(words) * WORD_BYTES > INDEX_TEXT_BYTES_MAX for key in keys for words in key) else keys
 
 
-def _estimate_build_ns(block: IndexedBlock, part: KeyPart) -> int:
+def estimate_build_ns(blocks: Sequence[IndexedBlock], spec: IndexSpec) -> int:
+    """Estimate the time that building the index of some blocks takes."""
+    return sum(_estimate_part_ns(block, part) for block in blocks for part in spec.parts)
+
+
+def _estimate_part_ns(block: IndexedBlock, part: KeyPart) -> int:
     is_computed = part.expression is not None or part.form is Form.ORDER_KEY
     row_ns = _COMPUTED_VALUE_NS if is_computed else _SORTED_VALUE_NS
     if not isinstance(block, TimeSlice) and (is_computed or part.has_elements or part.form is Form.TEXT):

@@ -168,6 +168,7 @@ class Segment:
         "runs",
         "source",
         "starts",
+        "unsorted_hashes",
         "vector_efforts",
         "vector_files",
     )
@@ -283,6 +284,8 @@ class Segment:
         }
         #: What :mod:`cratepy.storage.unique.stored_keys` has opened or computed, by the signature of its key.
         self.key_hashes: dict[str, list[tuple[memoryview, memoryview]]] = {}
+        #: The hashes of the first rows, if the write that was computing them has run out of time.
+        self.unsorted_hashes: dict[str, list[np.ndarray]] = {}
 
     def check_sizes(self) -> None:
         """Raise SegmentDamaged if a mapped file was truncated."""

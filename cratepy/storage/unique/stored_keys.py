@@ -7,19 +7,27 @@ a shard whose table gets a new index. The caller holds the write lock, so that n
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache, partial
 from typing import Final
 
 import numpy as np
+import pyarrow as pa
 
 from cratepy import limits
-from cratepy.resources.work_budget import is_on_event_loop, spend_bytes, spend_work
+from cratepy.resources.memory import LEDGER, Use
+from cratepy.resources.work_budget import is_on_event_loop, run_to_fill_cache, spend_bytes, spend_work
 from cratepy.storage.buffer.key_hashes import KeyHashes
 from cratepy.storage.buffer.write_buffer import FIRST_HEAD_ROW, WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.index.allowances import LimitExceeded
+from cratepy.storage.index.building import estimate_build_bytes, sort_hashes
+from cratepy.storage.index.entries import read_column
+from cratepy.storage.index.sorted_index import Section
 from cratepy.storage.index.unique_keys import FAILED, HASH_BITS, NO_KEY, SPARE_BITS, ReadCell, UniqueKey
 from cratepy.storage.read.lookup import RowLocation, ShardState, find_row
-from cratepy.storage.read.segment_indexes import build_in_memory, find_index
+from cratepy.storage.read.segment_indexes import estimate_build_ns, find_index
+from cratepy.storage.segment.block_pieces import split_block
 from cratepy.storage.segment.blocks import ID, Layout
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.unique.row_values import Hashes, hash_block, open_row
@@ -137,10 +145,20 @@ def list_buffered_rows(state: ShardState) -> Iterator[tuple[WriteBuffer, range]]
 
 def hash_buffered_rows(key: UniqueKey, buffer: WriteBuffer, rows: range, layout: Layout) -> Iterator[Hashes]:
     """Yield the hashes of some rows of a buffer in their order, including those of dead rows."""
-    for start in rows[:: limits.SEGMENT_BLOCK_ROWS]:
-        numbers = np.arange(start, min(start + limits.SEGMENT_BLOCK_ROWS, rows.stop))
-        for block, positions in buffer.group_by_block(numbers):
+    for step in _split_rows(key, rows):
+        for block, positions in buffer.group_by_block(np.arange(step.start, step.stop)):
             yield hash_block(key, block, range(positions[0], positions[-1] + 1), layout)
+
+
+def _split_rows(key: UniqueKey, rows: range) -> Iterator[range]:
+    """Yield the steps in which rows are hashed.
+
+    Those of an expression double from a single row, so that even a write that runs out of time makes progress.
+    """
+    size = limits.SEGMENT_BLOCK_ROWS if key.allowance is None else 1
+    while rows:
+        yield rows[:size]
+        rows, size = rows[size:], min(2 * size, limits.SEGMENT_BLOCK_ROWS)
 
 
 def _catch_up(key: UniqueKey, buffer: WriteBuffer, rows: range, layout: Layout) -> KeyHashes:
@@ -161,10 +179,39 @@ def open_sections(key: UniqueKey, segment: Segment, layout: Layout, cache: Colum
     """
     kept = segment.key_hashes
     if key.signature not in kept:
-        index = find_index(segment, key, layout, cache) or build_in_memory(segment.blocks, key, layout)[0]
-        pairs = ((section.parts[0][1].distances, section.positions) for section in index.sections)
+        index = find_index(segment, key, layout, cache)
+        sections = _hash_segment(key, segment, layout) if index is None else index.sections
+        pairs = ((section.parts[0][1].distances, section.positions) for section in sections)
         kept[key.signature] = [(words, positions) for words, positions in pairs if words is not None]
     return kept[key.signature]
+
+
+def _hash_segment(key: UniqueKey, segment: Segment, layout: Layout) -> list[Section]:
+    """Compute the hashes of a segment. After an error, the next call continues where this one has stopped."""
+    spend_bytes(estimate_build_ns(segment.blocks, key))
+    # A search for duplicates holds no lock, so each caller works on a list of its own.
+    batches = segment.unsorted_hashes.pop(key.signature, [])
+    skipped = sum(map(len, batches))
+
+    def hash_rest() -> list[Section]:
+        first = 0
+        for piece in (piece for block in segment.blocks for piece in split_block(block)):
+            read = lru_cache(None)(partial(read_column, piece, layout=layout))
+            for step in _split_rows(key, range(max(skipped - first, 0), piece.row_count)):
+                batches.append(key.hash_rows(partial(_read_slice, read, step), len(step)))
+            first += piece.row_count
+        return list(sort_hashes(batches))
+
+    try:
+        with LEDGER.accounts[Use.MERGES].hold_nowait(estimate_build_bytes(segment.rows, key)):
+            return run_to_fill_cache(hash_rest)
+    except LimitExceeded:
+        segment.unsorted_hashes[key.signature] = batches
+        raise
+
+
+def _read_slice(read: Callable[[str], pa.Array], rows: range, source: str) -> pa.Array:
+    return read(source).slice(rows.start, len(rows))
 
 
 def _build_filter(sections: Sections, width: int) -> np.ndarray:

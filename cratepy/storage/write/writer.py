@@ -36,6 +36,7 @@ from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.head.series_head import PreparedRows, SeriesHead
 from cratepy.storage.head.series_keys import SeriesIds
+from cratepy.storage.index.allowances import checking_duplicates
 from cratepy.storage.index.unique_keys import list_unique_keys
 from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.operations import DEFAULT_RULE, KeyRefusal, Refusal, WriteBatch, WriteResult
@@ -153,7 +154,10 @@ class ShardWriter:
         assert isinstance(batch.rows, pa.RecordBatch | TupleRow)
         keys = list_unique_keys(layout)
         # The check may have to hash whole segments, and the event loop must not wait for that.
-        with contextlib.nullcontext() if is_on_event_loop() else core.write_lock.waiting_for_disk():
+        with (
+            checking_duplicates(),
+            contextlib.nullcontext() if is_on_event_loop() else core.write_lock.waiting_for_disk(),
+        ):
             unique = UniqueCheck(keys, batch.rows, core.state, layout, core.cache, rule.unchanged)
             decision = None if unique.has_suspects else self._decide(batch, first_seq_no, hashes)
             if decision is None or (decision.failures and rule.scope != "row"):
@@ -298,7 +302,8 @@ class ShardWriter:
                 are_new = mark_new_ids(core.state, rows.ids)
                 unique = None
                 if keys := list_unique_keys(core.layout):
-                    unique = UniqueCheck(keys, rows, core.state, core.layout, core.cache)
+                    with checking_duplicates():
+                        unique = UniqueCheck(keys, rows, core.state, core.layout, core.cache)
                     if unique.has_suspects or not all(are_new):
                         return None
                 if not all(are_new):
@@ -375,9 +380,10 @@ class ShardWriter:
             if keys := list_unique_keys(core.layout):
                 if not is_on_event_loop():
                     return None  # The check may take long, for which ``_write_unique`` provides.
-                unique = UniqueCheck(keys, row, state, core.layout, core.cache)
-                if unique.has_suspects and unique.find_refusal(0, id, DEFAULT_RULE) is not None:
-                    return None
+                with checking_duplicates():
+                    unique = UniqueCheck(keys, row, state, core.layout, core.cache)
+                    if unique.has_suspects and unique.find_refusal(0, id, DEFAULT_RULE) is not None:
+                        return None
         except SegmentDamaged as error:
             raise core.health.fail_with(error) from error
         seq_no = core.history.max_seq_no + 1

@@ -266,8 +266,8 @@ class _Lookup:
                 view, live = self._segments[number]
                 segment, layout = live.segment, view.layout
                 if is_in_use and segment.rows <= _SMALL_SEGMENT_ROWS:
-                    index = find_index(segment, spec, layout, view.cache, at_once=True)
-                    assert index is not None
+                    if (index := find_index(segment, spec, layout, view.cache, at_once=True)) is None:
+                        return None
                     indexes[number] = index
                 elif segment.matching_blocks(self._ranges, layout):
                     if not requests_missing:

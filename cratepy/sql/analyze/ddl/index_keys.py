@@ -91,7 +91,7 @@ def analyze_index(context: Context, table: TableDefinition, index: SortedIndexDe
             is_neutral=is_neutral,
         )
 
-    return _change_keys(index, analyze)
+    return replace(_change_keys(index, analyze), failure="")
 
 
 def analyze_indexes_again(

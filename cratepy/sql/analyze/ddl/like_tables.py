@@ -52,7 +52,13 @@ def like_definition(
         indexes=found.indexes if has_indexes else (),
         analyzers=found.analyzers if has_indexes else (),
         sorted_indexes=tuple(
-            replace(index, name="", comment=index.comment if "comments" in including else "", may_have_duplicates=False)
+            replace(
+                index,
+                name="",
+                comment=index.comment if "comments" in including else "",
+                may_have_duplicates=False,
+                failure="",
+            )
             for index in found.sorted_indexes
             if has_indexes and found.is_verified(index)
         ),
