@@ -331,12 +331,24 @@ class Scheduler:
     def list_usage(self) -> list[Usage]:
         """Return an entry for each lane and each user who has used it. Any thread may call this."""
         pools = [(name, reference()) for name, reference in _THREAD_POOLS.copy().items()]
+        lanes = self._lanes.copy().items()
         return [
-            Usage(name, user, account)
-            for name, lane in [*self._lanes.copy().items(), *pools]
-            if lane is not None
-            for user, account in lane.accounts.copy().items()
+            *(Usage(name, user, account) for name, lane in lanes for user, account in lane.accounts.copy().items()),
+            *(Usage(name, "", _add_up(list(lane.accounts.values()))) for name, lane in pools if lane and lane.accounts),
         ]
+
+
+def _add_up(accounts: list[Account]) -> Account:
+    """Return the totals of a pool of threads, whose accounts may be those of tables."""
+    total = Account()
+    for account in accounts:
+        total.queued.update(dict.fromkeys(list(account.queued)))
+        total.running += account.running
+        total.places += account.places
+        total.started += account.started
+        total.abandoned += account.abandoned
+        total.waited_s += account.waited_s
+    return total
 
 
 #: Threads belong to the process, so their pools are shown without a scheduler being passed to every service.
@@ -348,3 +360,33 @@ def limit_threads(name: str, count: int) -> trio.CapacityLimiter:
     lane = Lane(count, is_by_user=False)
     _THREAD_POOLS[name] = weakref.ref(lane)
     return lane.limiter
+
+
+class TableThreads:
+    """A pool of threads that tables share as users share a lane, so that a slow table cannot hold all of them.
+
+    Analyzers and the expressions of unique indexes run on these threads, and others wait there for their locks.
+    """
+
+    def __init__(self, name: str, count: int) -> None:
+        self._lane = Lane(count, spares=limits.SPARE_TURNS)
+        _THREAD_POOLS[name] = weakref.ref(self._lane)
+
+    def for_table(self, table: object) -> trio.CapacityLimiter:
+        """Return the limiter for the work of the table with this name."""
+        return cast("trio.CapacityLimiter", _TableLimiter(self._lane, str(table)))
+
+
+class _TableLimiter(NamedTuple):
+    lane: Lane
+    table: str
+
+    async def acquire_on_behalf_of(self, holder: object) -> None:
+        token = CURRENT_USER.set(self.table)
+        try:
+            await self.lane.acquire_on_behalf_of(holder)
+        finally:
+            CURRENT_USER.reset(token)
+
+    def release_on_behalf_of(self, holder: object) -> None:
+        self.lane.release_on_behalf_of(holder)

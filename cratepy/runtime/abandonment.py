@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
@@ -30,3 +31,14 @@ def end_if_abandoned() -> None:
     """Raise Abandoned if the result of the current work would be dropped."""
     if IS_ABANDONED.get()():
         raise Abandoned
+
+
+@contextmanager
+def abandoned_if(is_unwanted: Callable[[], bool]) -> Iterator[None]:
+    """Add a further reason for which the work within the block counts as abandoned."""
+    is_abandoned = IS_ABANDONED.get()
+    token = IS_ABANDONED.set(lambda: is_unwanted() or is_abandoned())
+    try:
+        yield
+    finally:
+        IS_ABANDONED.reset(token)

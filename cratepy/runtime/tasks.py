@@ -98,6 +98,49 @@ async def run_in_thread(
             _discard(errors)
 
 
+async def run_stoppable(
+    function: Callable[[*_Args], _T], *args: *_Args, limiter: trio.CapacityLimiter | None = None
+) -> _T:
+    """Run a function on a thread, and wait for its end even after a cancellation, which tells it that it is abandoned.
+
+    Use this for work that changes something, and that evaluates what users have written.
+    """
+    is_cancelled = False
+    results: list[_T] = []
+    errors: list[Exception] = []
+
+    def call() -> _T:
+        IS_ABANDONED.set(lambda: is_cancelled)
+        return function(*args)
+
+    call.__name__ = getattr(function, "__name__", "call")
+
+    async def watch() -> None:
+        nonlocal is_cancelled
+        try:
+            await trio.sleep_forever()
+        finally:
+            is_cancelled = True
+
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch)
+            try:
+                results.append(await run_in_thread(call, limiter=limiter))
+            except Exception as error:
+                errors.append(error)
+            nursery.cancel_scope.cancel()
+    except* trio.Cancelled:
+        pass  # The caller's scope stays cancelled, so its next checkpoint raises that again.
+    if results:
+        return results.pop()  # Even a cancelled caller has to learn of a change that was made.
+    try:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        raise errors.pop()
+    finally:
+        _discard(errors)
+
+
 async def run_with_priority(priority: LoopPriority, main: Callable[[], Awaitable[_T]]) -> _T:
     """Run the main task of the event loop to which threads give way."""
     token, instrument = trio.lowlevel.current_trio_token(), cast("trio.abc.Instrument", priority)

@@ -56,6 +56,7 @@ from cratepy.execution.engine.rewrite.range_joins import rewrite_range_joins
 from cratepy.execution.engine.rewrite.volatile_conditions import pin_volatile_conditions
 from cratepy.execution.engine.running_operators import OPERATORS_START_S, RunningOperators
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool, hash_function
+from cratepy.execution.engine.stages import Stage, StageRunner
 from cratepy.execution.engine.stream import FragmentStream, StreamLoop
 from cratepy.execution.engine.wide_results import choose_result_rows, limit_result_threads
 from cratepy.execution.engine.window.batched_windows import batch_windows
@@ -129,6 +130,9 @@ class _Fragment:
     release: Callable[[], None]
     #: The memory for the engine's copies of the constants.
     promise: Promise
+    #: The queries whose rows ``sql`` reads.
+    stages: Sequence[Stage]
+    stage_runner: StageRunner
 
     def with_hash(self, keys: Sequence[OutputColumn]) -> _Fragment:
         """Return the fragment with an additional last column that holds the hash of the keys.
@@ -146,6 +150,7 @@ class _Fragment:
 
         Return the DataFrame, which has not been executed yet. Call this only once.
         """
+        self.stage_runner.run(self.stages)
         frame = self.session.sql(self.sql, param_values=self.render_context.parameters)
         self.release()
         if (measured := PROFILED_DATA_FRAMES.get()) is not None:
@@ -179,6 +184,7 @@ class Engine:
         spill_path.mkdir(parents=True, exist_ok=True)
         self._memory_bytes = memory_bytes
         self._partitions = partitions
+        self._spill_path = spill_path
         self._evaluate_on_arrays = evaluate_on_arrays
         self._operation_limit = operation_limit
         self._sessions = SessionPool(memory_bytes=memory_bytes, spill_path=spill_path)
@@ -356,7 +362,8 @@ class Engine:
 
     def explain(self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> str:
         """Return the SQL that a fragment is rendered to, for EXPLAIN VERBOSE and debugging."""
-        return self._prepare_fragment(relation, inputs, context, FragmentStatus(), ExecutionMode.SPILLING).sql
+        fragment = self._prepare_fragment(relation, inputs, context, FragmentStatus(), ExecutionMode.SPILLING)
+        return ";\n".join([*(query for stage in fragment.stages for query in stage.queries), fragment.sql])
 
     def evaluate(self, items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext) -> pa.RecordBatch:
         """Evaluate the items over a batch with columns ``c<id>``, and return a batch with columns ``c<item id>``.
@@ -460,10 +467,12 @@ class Engine:
         for shares_constants in (False, True):
             ctx = RenderContext(context, status, memory_bytes, shares_constants=shares_constants)
             guard = JoinGuard(input_rows, ctx)
-            sql = Renderer(
+            renderer = Renderer(
                 ctx, guard, evaluate, gathers_sides=mode is ExecutionMode.MERGING, has_partitions=has_partitions
-            ).render_query(flat)
-            check_nesting(sql)
+            )
+            sql, stages = renderer.render_query(flat), renderer.stages
+            for query in (*(query for stage in stages for query in stage.queries), sql):
+                check_nesting(query)
             try:
                 promise = Promise("the constants of a statement", ENGINE_CONSTANT_COPIES * ctx.parameter_bytes)
                 break
@@ -498,7 +507,7 @@ class Engine:
         )
         if are_plain and any(isinstance(source, FragmentInput) and source.unread for source in inputs):
             note_path(AccessPath.WHOLE_SCANS, context)
-        is_reusable = are_plain and not kind.memory_bytes and kind.batch_rows >= BATCH_ROWS
+        is_reusable = are_plain and not stages and not kind.memory_bytes and kind.batch_rows >= BATCH_ROWS
         is_reusable = is_reusable and status.result_bytes is None  # The lengths of those batches vary too much.
 
         def release() -> None:
@@ -511,7 +520,16 @@ class Engine:
                     session.deregister_udwf(function.name)
                 self._sessions.put_back(session, kind)
 
-        return _Fragment(session, sql, ctx, status, arrow_schema(output_columns(relation)), release, promise)
+        runner = StageRunner(
+            session=session,
+            parameters=ctx.parameters,
+            status=status,
+            partitions=kind.scan_partitions,
+            held_bytes_max=self.held_bytes_max(context),
+            spill_path=self._spill_path,
+        )
+        schema = arrow_schema(output_columns(relation))
+        return _Fragment(session, sql, ctx, status, schema, release, promise, stages, runner)
 
     def measure_pools(self) -> MemoryUse:
         """Return what the shared memory pools hold. This needs a worker thread."""

@@ -15,7 +15,6 @@ from typing import TypeAlias
 
 import numpy as np
 import pyarrow as pa
-import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
@@ -55,8 +54,9 @@ from cratepy.model.cluster.routing import IdGenerator
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import PRIMARY_KEY, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, take_path
-from cratepy.resources.scheduler import limit_threads
+from cratepy.resources.scheduler import TableThreads
 from cratepy.runtime.clock import Clock
+from cratepy.runtime.tasks import run_stoppable
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.operations import KeyRefusal
 from cratepy.storage.rows.ids import IdArray, ids_at
@@ -124,7 +124,7 @@ class BlockWriter:
         self._ids = IdGenerator(clock)
         self._id_pools = IdPools(self._ids)
         self._row_turns = RowTurns(self._ids)
-        self._threads = limit_threads("write preparation", limits.WRITE_THREADS_MAX)
+        self._threads = TableThreads("write preparation", limits.WRITE_THREADS_MAX)
 
     # --- building ----------------------------------------------------------------------------------------------------
 
@@ -205,9 +205,9 @@ class BlockWriter:
                     grown = fill()
                 elif starts_write:
                     work = partial(self._fill_and_start_write, fill, program, block, only_if_new=only_if_new)
-                    grown, started = await trio.to_thread.run_sync(work, limiter=self._threads)
+                    grown, started = await run_stoppable(work, limiter=self._threads.for_table(program.table))
                 else:
-                    grown = await trio.to_thread.run_sync(fill, limiter=self._threads)
+                    grown = await run_stoppable(fill, limiter=self._threads.for_table(program.table))
             except SequenceValuesNeeded as lacking:
                 wanted = lacking.counts
                 continue
@@ -218,7 +218,7 @@ class BlockWriter:
             if refused is None and has_refusing_partition(self._cluster.state, definition.uuid):
                 blank = RowBlock(layout, count, {}, dict(errors or {}), unnamed)
                 find = partial(self._find_refused, blank, program, read, context, is_raw=is_raw)
-                refused = await trio.to_thread.run_sync(find, limiter=self._threads)
+                refused = await run_stoppable(find, limiter=self._threads.for_table(program.table))
                 if program.checks_blocks_first:
                     raise_passing_refusal(refused.values())
                 if refused:
@@ -266,7 +266,7 @@ class BlockWriter:
                 large_integers = block.large_integers
             return block
 
-        return await trio.to_thread.run_sync(build, limiter=self._threads)
+        return await run_stoppable(build, limiter=self._threads.for_table(program.table))
 
     async def prepare_shards(self, block: RowBlock) -> None:
         """Create the partitions for the result of :meth:`try_rows`, and raise the error that its shards would give."""

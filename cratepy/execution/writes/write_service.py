@@ -65,9 +65,9 @@ from cratepy.model.plan.plans import (
     StatementContext,
     UpdatePlan,
 )
-from cratepy.resources.scheduler import limit_threads
+from cratepy.resources.scheduler import TableThreads, limit_threads
 from cratepy.runtime.clock import Clock
-from cratepy.runtime.tasks import run_concurrently, run_in_thread, run_in_turns
+from cratepy.runtime.tasks import run_concurrently, run_in_thread, run_in_turns, run_stoppable
 from cratepy.shards.lifecycle.invalid_indexes import record_failures
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing, wait_until_reopened
@@ -126,7 +126,7 @@ class WriteService:
         self._store = store
         self._transport = cluster.transport
         self._show_everywhere = show_everywhere
-        self._threads = limit_threads("refreshing", limits.WRITE_THREADS_MAX)
+        self._threads = TableThreads("refreshing", limits.WRITE_THREADS_MAX)
         #: OPTIMIZE rewrites whole shards, so it runs on one at a time, with its own limiter so as not to delay
         #: refreshes.
         self._optimizing = limit_threads("optimizing", 1)
@@ -461,7 +461,7 @@ class WriteService:
         shards: Sequence[tuple[str, int]],
         find: Callable[[str, int], Shard | None],
         work: Callable[[Shard], object],
-        threads: trio.CapacityLimiter,
+        threads: trio.CapacityLimiter | TableThreads,
         *,
         may_be_abandoned: bool = False,
     ) -> list[tuple[str, int]]:
@@ -474,7 +474,11 @@ class WriteService:
 
         async def run(copy: Shard) -> None:
             try:
-                await run_in_thread(work, copy, limiter=threads, abandon_on_cancel=may_be_abandoned)
+                limiter = threads.for_table(copy.definition.name) if isinstance(threads, TableThreads) else threads
+                if may_be_abandoned:
+                    await run_in_thread(work, copy, limiter=limiter, abandon_on_cancel=True)
+                else:
+                    await run_stoppable(work, copy, limiter=limiter)
             except (PrimaryResigned, StaleRouting):  # The shard moved during the work.
                 missing.append((copy.table_uuid, copy.shard))
             except ShardFailed:

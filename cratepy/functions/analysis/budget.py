@@ -26,6 +26,7 @@ from cratepy.errors import BadRequest
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.regex_timeout import match_within
 from cratepy.resources.machine import processor_seconds
+from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.runtime.clock import SystemClock
 from cratepy.types.memory_checks import reserve
 
@@ -76,6 +77,7 @@ def bounded_analysis(*, patience: float = 1.0, reserves_for: str | None = None) 
 
     With ``reserves_for``, the name of an SQL function, the steps raise CircuitBreaking before they fill the node.
     """
+    end_if_abandoned()
     token = _current_budget.set(_Budget(patience, reserves_for))
     try:
         yield

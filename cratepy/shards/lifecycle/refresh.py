@@ -46,7 +46,7 @@ from cratepy.model.settings.table_values import read_table_setting
 from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.background import Pause, Task, TaskSupervisor
 from cratepy.runtime.clock import Clock
-from cratepy.runtime.tasks import run_in_thread
+from cratepy.runtime.tasks import run_in_thread, run_stoppable
 from cratepy.shards.lifecycle.aging import PartitionAges
 from cratepy.shards.lifecycle.backfills import NewPartitions, RetirementBacklog
 from cratepy.shards.lifecycle.workers import Workers
@@ -435,16 +435,16 @@ class Refresher:
     async def _refresh(self, shard: Shard) -> None:
         """Refresh the shard on a worker thread, letting a replica catch up first."""
         if shard.needs_refresh and shard.is_replica:
-            await self._workers.run_file_io(shard.catch_up)
-        await self._workers.run_file_io(shard.show_rows)
+            await self._workers.run_for_table(shard.definition.name, shard.catch_up)
+        await self._workers.run_for_table(shard.definition.name, shard.show_rows)
 
     async def _build(self, shard: Shard) -> None:
         # The translog of a head is trimmed with it, because replaying more than one head would make a restart slow.
         is_flushed = shard.has_head and not shard.is_buffer_stuck
-        await self._workers.run_file_io(shard.flush if is_flushed else shard.build_segment)
+        await self._workers.run_for_table(shard.definition.name, shard.flush if is_flushed else shard.build_segment)
 
     async def _flush(self, shard: Shard) -> None:
-        await self._workers.run_file_io(shard.flush)
+        await self._workers.run_for_table(shard.definition.name, shard.flush)
 
     async def _make_idle(self, shard: Shard) -> None:
         await run_in_thread(shard.make_idle, limiter=self._idle_changes)
@@ -464,7 +464,7 @@ class Refresher:
         self._retiring[shard] = trio.Event()
         try:
             with self._backlog.count(shard.definition):
-                await run_in_thread(retire, limiter=self._idle_changes)
+                await run_stoppable(retire, limiter=self._idle_changes)
         finally:
             self._retiring.pop(shard).set()
 
@@ -478,7 +478,7 @@ class Refresher:
             return shard.merge(bytes_max=limits.MERGE_SMALL_BYTES_MAX, is_quiet=is_quiet)
 
         # The merged segment may immediately qualify for another merge.
-        while await run_in_thread(merge, limiter=self._small_merges):
+        while await run_stoppable(merge, limiter=self._small_merges):
             continue
 
     async def _merge_leftovers(self, shard: Shard) -> None:
@@ -520,10 +520,10 @@ class Refresher:
         def merge() -> bool:
             return shard.merge(bytes_min=limits.MERGE_SMALL_BYTES_MAX, pause=pause)
 
-        is_merged = await run_in_thread(merge, limiter=self._big_merges)
+        is_merged = await run_stoppable(merge, limiter=self._big_merges)
         # The replaced files stay on disk until a new manifest omits them. A head is not cut short for that.
         if is_merged and not shard.has_head:
-            await self._workers.run_file_io(shard.flush)
+            await self._workers.run_for_table(shard.definition.name, shard.flush)
         return is_merged
 
 

@@ -21,9 +21,9 @@ import trio
 from cratepy import limits
 from cratepy.resources import machine
 from cratepy.resources.memory import LEDGER, MEDIUM_PRESSURE
-from cratepy.resources.scheduler import Lane, Scheduler, limit_threads
+from cratepy.resources.scheduler import Lane, Scheduler, TableThreads, limit_threads
 from cratepy.runtime.loop_priority import give_way
-from cratepy.runtime.tasks import run_in_thread
+from cratepy.runtime.tasks import run_in_thread, run_stoppable
 
 #: Threads of a node for files: opening, refreshing and flushing shards, spilling.
 FILE_THREADS_MAX: Final = 4
@@ -122,7 +122,7 @@ class Workers:
         )
         #: The number of callers that are computing or waiting for a compute thread, apart from background tasks.
         self._urgent = 0
-        self._files = limit_threads("files", file_threads)
+        self._files = TableThreads("files", file_threads)
         #: The threads that wait for a repository, and the event loop, which is known from the first computation on.
         self._waiting_threads = 0
         self._loop: trio.lowlevel.TrioToken | None = None
@@ -191,7 +191,11 @@ class Workers:
 
     async def run_file_io(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
         """Run a function on a file I/O thread. A cancelled caller still waits for it to finish."""
-        return await run_in_thread(function, *args, limiter=self._files)
+        return await run_in_thread(function, *args, limiter=self._files.for_table(""))
+
+    async def run_for_table(self, table: object, function: Callable[[], _R]) -> _R:
+        """Refresh or flush a shard of the table with this name on a file I/O thread. A cancellation ends analyzers."""
+        return await run_stoppable(function, limiter=self._files.for_table(table))
 
     async def run_shard_opener(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
         """Run a function that opens shards.

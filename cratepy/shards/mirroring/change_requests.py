@@ -15,6 +15,7 @@ from cratepy.errors import (
     Condition,
     CrateError,
     InternalError,
+    JobKilled,
     ShardUnavailable,
     StaleRouting,
     error_to_wire,
@@ -24,8 +25,9 @@ from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, Resize
 from cratepy.model.catalog.rewrites import apply_rewrite
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ShardCopy
-from cratepy.resources.scheduler import limit_threads
-from cratepy.runtime.tasks import run_in_thread
+from cratepy.resources.scheduler import TableThreads
+from cratepy.runtime.abandonment import Abandoned, abandoned_if
+from cratepy.runtime.tasks import run_stoppable
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.primary.local_primary import may_decide_writes, primary_nowait
 from cratepy.shards.primary.write_requests import encode_rows
@@ -86,7 +88,7 @@ class ChangeRequests:
         self._cluster = cluster
         self._store = store
         self._copies = SearchableCopies(cluster=cluster, store=store)
-        self._threads = limit_threads("published changes", limits.MIRROR_PAGES_IN_FLIGHT)
+        self._threads = TableThreads("published changes", limits.MIRROR_PAGES_IN_FLIGHT)
 
     def register(self) -> None:
         """Register the request handler that serves the changed rows of local primaries to other nodes."""
@@ -119,7 +121,8 @@ class ChangeRequests:
         try:
             if copy is not None:
                 await self._copies.wait_until_replicated((copy,))
-                page = await run_in_thread(_read_page, copy, request, self._convert, limiter=self._threads)
+                threads = self._threads.for_table(copy.definition.name)
+                page = await run_stoppable(_read_page, copy, request, self._convert, limiter=threads)
                 # A node that was frozen or cut off may have an outdated primary, whose rows would set a mirror back.
                 if copy.is_primary and may_decide_writes(self._cluster, copy):
                     return page
@@ -152,7 +155,10 @@ def _read_page(copy: Shard, request: ReadChanges, convert: ConvertRows) -> Shard
         # The rows have the columns that the table had when they were read, which may be more than it had before.
         table = msgspec.structs.replace(copy.definition, rewrite=rewrite)
         try:
-            rows = _convert_page(table, rows, request.wanted, convert)
+            with abandoned_if(lambda: copy.is_closing or copy.definition.rewrite is None):
+                rows = _convert_page(table, rows, request.wanted, convert)
+        except (Abandoned, JobKilled):
+            raise StaleRouting(f"{copy} has stopped converting rows") from None
         except (CircuitBreaking, StaleRouting):
             raise
         except CrateError as error:

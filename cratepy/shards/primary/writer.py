@@ -28,7 +28,7 @@ from cratepy.errors import (
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.series_rows import SeriesRows
-from cratepy.resources.scheduler import limit_threads
+from cratepy.resources.scheduler import TableThreads, limit_threads
 from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.future import OnDone
 from cratepy.runtime.tasks import run_in_thread
@@ -57,7 +57,7 @@ class PrimaryWriter:
     def __init__(self, *, store: ShardStore, durability: Durability, name: str = "primary") -> None:
         self._store = store
         self._durability = durability
-        self._threads = limit_threads(f"{name} writes", limits.WRITE_THREADS_MAX)
+        self._threads = TableThreads(f"{name} writes", limits.WRITE_THREADS_MAX)
         self._unchecked_writes = 0
         self._unchecked_bytes = 0
         #: For each kind of write, the last table definition found to have no block against it.
@@ -196,7 +196,8 @@ class PrimaryWriter:
         # A write that has started is never abandoned, because its outcome would be unknown.
         with trio.CancelScope(shield=bool(done)):
             write = _write_cold if is_small else Shard.write
-            done += await run_in_thread(_write_each, rest, self._begin_sync, write, limiter=self._threads)
+            threads = self._threads.for_table(rest[0][0].definition.name)
+            done += await run_in_thread(_write_each, rest, self._begin_sync, write, limiter=threads)
         return done
 
     @property

@@ -23,7 +23,7 @@ from cratepy.errors import CrateError, RequestTimeout, StaleRouting, UnknownSeri
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import full_definition
 from cratepy.model.cluster.state import ClusterState, ShardRouting
-from cratepy.resources.scheduler import limit_threads
+from cratepy.resources.scheduler import TableThreads
 from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.future import Future
@@ -120,7 +120,7 @@ class ReplicaHost:
         self._readers = readers
         self._durability = durability
         self._clock = clock
-        self._threads = limit_threads("replica writes", REPLICA_THREADS_MAX)
+        self._threads = TableThreads("replica writes", REPLICA_THREADS_MAX)
         #: A lock for each shard whose replica is handling a message.
         self._locks: dict[tuple[str, int], trio.Lock] = {}
         self._incoming: dict[tuple[str, int], tuple[str, IncomingCopy]] = {}
@@ -340,18 +340,20 @@ class ReplicaHost:
                 return Reply("stale", reason=f"version {replica.definition_version} of the table is not known here")
             try:
                 if copy.is_over_quota:
-                    await run_in_thread(copy.enforce_limits, limiter=self._threads)
+                    await run_in_thread(copy.enforce_limits, limiter=self._threads.for_table(copy.definition.name))
                 position = None
                 if not is_logged and _is_quick(copy, frame):
                     position, is_logged = _log_on_event_loop(copy, request)
                 if position is None:
                     rest = msgspec.structs.replace(request, frame=None) if is_logged else request
-                    position = await run_in_thread(_log_operations, copy, rest, limiter=self._threads)
+                    position = await run_in_thread(
+                        _log_operations, copy, rest, limiter=self._threads.for_table(copy.definition.name)
+                    )
                 if frame is not None:
                     await self._durability.wait(((copy, position),))
                 if copy.needs_refresh and self._ends_recovery(request):
                     # A copy that cannot make its rows visible must not be reported as started.
-                    await run_in_thread(copy.catch_up, limiter=self._threads)
+                    await run_in_thread(copy.catch_up, limiter=self._threads.for_table(copy.definition.name))
             except _REPLICATION_ERRORS as error:
                 return _make_error_reply(replica, error)
             return _make_acknowledgement(copy, copy.replication.logged_seq_no)

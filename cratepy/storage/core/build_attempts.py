@@ -15,6 +15,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import SegmentBuildFailed, ShardFailed
+from cratepy.runtime.abandonment import Abandoned, abandoned_if
 from cratepy.storage.core.health import DEFERRABLE_ERRORS, ShardHealth
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 
@@ -70,12 +71,16 @@ class BuildAttempts:
     def record_errors(self) -> Iterator[None]:
         """Record an error of the enclosed build, and raise SegmentBuildFailed for it. Faults of the disk pass through.
 
-        The block must change nothing that readers or a later attempt depend on.
+        The block must change nothing that readers or a later attempt depend on. Its analyzers stop if the copy is
+        being closed or the caller is cancelled, which is not recorded.
         """
         try:
-            yield
+            with abandoned_if(lambda: self._health.is_stopping):
+                yield
         except _OTHER_ERRORS:
             raise
+        except Abandoned:
+            raise SegmentBuildFailed(f"{self._health.name} has stopped building a segment. No rows are lost") from None
         except Exception as error:
             detail = str(error).encode(errors="replace").decode()[: limits.RECORDED_ERROR_CHARS_MAX]
             problem, earlier = BuildProblem(self._kind, type(error).__name__, detail), self.problem

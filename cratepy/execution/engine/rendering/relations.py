@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Container, Iterable, Iterator, Set
+from collections.abc import Container, Iterable, Iterator, Sequence, Set
 from dataclasses import field, replace
 from typing import Final, assert_never
 
@@ -49,7 +49,8 @@ from cratepy.execution.engine.rewrite.sort_keys import key_columns, with_key_col
 from cratepy.execution.engine.search.collected_rows import IndexResources
 from cratepy.execution.engine.search.join_index import Evaluate
 from cratepy.execution.engine.search.sorted_join import SortedJoin
-from cratepy.execution.engine.window.window_groups import group_by_sort, sort_expressions
+from cratepy.execution.engine.stages import ROW_POSITION, Stage, is_worth_a_stage, name_stage
+from cratepy.execution.engine.window.window_groups import WindowCall, group_by_sort, sort_expressions
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.scalar.engine_casts import arrow_cast
 from cratepy.functions.table_functions import POSITION
@@ -87,6 +88,8 @@ from cratepy.types.data_types import TypeKind
 
 #: The copies of a row with up to this many columns take about as much memory as the set itself, so it is not cut.
 UNCUT_SET_COLUMNS_MAX: Final = 3
+#: From this many sorts on, windows are computed separately, and not by nested SELECTs that each sort all columns.
+SEPARATE_WINDOWS_MIN: Final = 12
 
 _JOINS = {
     "inner": "JOIN",
@@ -167,6 +170,9 @@ class Renderer:
         #: only if there is an outer join.
         self._key_columns: set[int] = set()
         self._recursive: dict[str, tuple[str, tuple[OutputColumn, ...]]] = {}
+        self._recursion_depth = 0
+        #: The queries that have to run before the rendered one, in this order (:mod:`cratepy.execution.engine.stages`).
+        self.stages: list[Stage] = []
 
     def render_query(self, relation: Relation) -> str:
         """Render the relation tree as one SQL query."""
@@ -222,6 +228,8 @@ class Renderer:
                 return replace(select, source_sql="")
         inner = self._select_sort_keys(select)
         source = self._as_from_item(inner if inner.is_limited else replace(inner, order=()))
+        if select.order and select.count is not None:
+            source = self._cut_if_deep(source)
         exposes_order = select.exposes_order or select.is_limited
         return _Select(source=source, columns=select.columns, order=inner.order, exposes_order=exposes_order)
 
@@ -283,6 +291,19 @@ class Renderer:
     def _table(self, name: str, columns: tuple[OutputColumn, ...]) -> _Select:
         """Return a new SELECT of the given columns from ``name``, a table name or an aliased subquery."""
         return _Select(source=name, columns=columns)
+
+    def _cut_if_deep(self, source: str) -> str:
+        """Return a FROM item with the rows of another, which are those of a stage if the SQL has become too deep.
+
+        A stage computes all its rows, so the source must not be able to return many more than it reads.
+        """
+        if self._recursion_depth or not is_worth_a_stage(source):
+            return source
+        return self._add_stage(source, ())
+
+    def _add_stage(self, source: str, additions: Sequence[str]) -> str:
+        self.stages.append(Stage(f"SELECT * FROM {source}", additions))
+        return f"{name_stage(len(self.stages) - 1)} AS {self._new_alias()}"
 
     # --- operators ---
 
@@ -437,9 +458,9 @@ class Renderer:
         # columns. Without keys there is one row, whatever the enclosing WHERE says; the limit keeps the engine from
         # pushing that filter down.
         source = select(map(opaque, keys)) if keys else f"{select(())} LIMIT 1"
-        return replace(
-            self._table(f"({source}) AS {self._new_alias()}", output_columns(relation)), source_sql=select(keys)
-        )
+        source = f"({source}) AS {self._new_alias()}"
+        table = self._table(self._cut_if_deep(source), output_columns(relation))
+        return replace(table, source_sql=select(keys)) if table.source is source else table
 
     def _render_arrival(self, relation: WindowCalculation) -> _Select:
         """Number rows as they come. The engine would deal them out to its partitions to compute ``opaque`` first."""
@@ -459,6 +480,8 @@ class Renderer:
             # Without the limit the check would be pushed down, and count rows that filters and joins drop.
             limited = f"(SELECT * FROM {source} LIMIT {_ALL_ROWS}) AS {self._new_alias()}"
             source = f"(SELECT {', '.join(shown) or '1 AS none'} FROM {limited} WHERE {check}) AS {self._new_alias()}"
+        if len(groups) >= SEPARATE_WINDOWS_MIN and not self._recursion_depth:
+            return self._table(self._add_window_stage(source, groups), columns)
         for group in groups:
             values = [f"{opaque(render_window(call, self._ctx))} AS c{ids[0]}" for call, ids in group]
             source = f"(SELECT {', '.join(shown + values)} FROM {source}) AS {self._new_alias()}"
@@ -467,7 +490,19 @@ class Renderer:
                 copies = [f"c{ids[0]} AS c{copy}" for _, ids in group for copy in ids[1:]]
                 source = f"(SELECT *, {', '.join(copies)} FROM {source}) AS {self._new_alias()}"
             shown += [f"{opaque(f'c{column_id}')} AS c{column_id}" for _, ids in group for column_id in ids]
+            if sort_expressions(group):
+                source = self._cut_if_deep(source)
         return self._table(source, columns)
+
+    def _add_window_stage(self, source: str, groups: Sequence[Sequence[WindowCall]]) -> str:
+        """Return a FROM item with the results of windows added. Each of their sorts moves only its own columns."""
+        name, additions = name_stage(len(self.stages)), []
+        for group in groups:
+            values = [f"{opaque(render_window(call, self._ctx))} AS c{ids[0]}" for call, ids in group]
+            rows = f"(SELECT {opaque(ROW_POSITION)} AS {ROW_POSITION}, {', '.join(values)} FROM {name}) AS computed"
+            shown = ", ".join(f"c{ids[0]} AS c{column_id}" for _, ids in group for column_id in ids)
+            additions.append(f"SELECT {shown} FROM {rows} ORDER BY {ROW_POSITION}")
+        return self._add_stage(source, additions)
 
     def _render_project_set(self, relation: ProjectSet) -> _Select:
         """Render the set-returning functions of a select list as ``unnest`` calls over arrays."""
@@ -550,9 +585,10 @@ class Renderer:
         padded = {column.id for side in _padded_sides(relation) for column in output_columns(side)}
         if hidden := padded & self._key_columns:
             joined_rows = f"SELECT {_hide_constants(columns, hidden)} FROM ({joined_rows}) AS {self._new_alias()}"
-        return _Select(
-            source=f"({joined_rows}) AS {self._new_alias()}", columns=columns, exposes_order=self._gathers_sides
-        )
+        source = f"({joined_rows}) AS {self._new_alias()}"
+        if not checks.pairs:  # A LIMIT may need only a few rows of a join that multiplies them.
+            source = self._cut_if_deep(source)
+        return _Select(source=source, columns=columns, exposes_order=self._gathers_sides)
 
     def _render_side(self, relation: Relation, check: str | None = None, *, hides_computed: bool = False) -> str:
         """Render one side of a join or set operation as an unordered FROM item, filtered by ``check`` if given.
@@ -598,6 +634,7 @@ class Renderer:
             # Distinct rows are unique keys too: see _render_aggregation.
             shown = ", ".join(f"{opaque(f'c{column.id}')} AS c{column.id}" for column in relation.columns)
             sql = f"SELECT {shown or '1 AS none'} FROM ({sql}) AS {self._new_alias()}"
+            return self._table(self._cut_if_deep(f"({sql}) AS {self._new_alias()}"), relation.columns)
         return self._table(f"({sql}) AS {self._new_alias()}", relation.columns)
 
     def _render_branch(
@@ -622,7 +659,9 @@ class Renderer:
         base = self._render_branch(relation.base, relation.columns)
         around = self._recursive.get(relation.name)
         self._recursive[relation.name] = (name, relation.columns)
+        self._recursion_depth += 1
         step = self._render_branch(relation.step, relation.columns)
+        self._recursion_depth -= 1
         if around is not None:
             self._recursive[relation.name] = around
         word = "UNION" if relation.is_distinct else "UNION ALL"

@@ -43,7 +43,8 @@ from cratepy.plan_analysis.restrictions import (
     required_parts,
     restrictions_of,
 )
-from cratepy.sql.plan.cost.estimates import Estimates
+from cratepy.resources.work_budget import spend_steps
+from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
 from cratepy.sql.plan.join_keys import find_equi_join_keys
 from cratepy.types.data_types import TypeKind
 
@@ -66,6 +67,16 @@ def estimate_cardinality(relation: Relation, estimates: Estimates) -> float | No
 
     Return None if the table sizes are unknown. Filters below a LIMIT, a subquery or a recursion are ignored.
     """
+    if estimates is UNKNOWN:
+        return _estimate_operator(relation, estimates)  # All statements share it, so it must keep nothing.
+    # Each operator of a plan asks for its own estimate, which needs those of all operators below it.
+    if (known := estimates.cardinalities.get(id(relation))) is None:
+        spend_steps(0)  # A cancelled compilation ends here.
+        known = estimates.cardinalities[id(relation)] = relation, _estimate_operator(relation, estimates)
+    return known[1]
+
+
+def _estimate_operator(relation: Relation, estimates: Estimates) -> float | None:
     match relation:
         case Scan():
             rows = estimates.rows(relation)

@@ -65,6 +65,8 @@ class Estimates:
     materialized_rows: Mapping[int, int | None] = field(default_factory=dict)
     #: The expected length of each list of keys of a lookup join, by the slot of its value.
     key_counts: Mapping[int, float] = field(default_factory=dict)
+    #: The cardinalities that were estimated so far, by the ids of their relations, which are kept alive here.
+    cardinalities: dict[int, tuple[Relation, float | None]] = field(default_factory=dict, init=False, compare=False)
 
     def with_materialized(self, queries: Iterable[tuple[int, Relation]]) -> Estimates:
         """Return estimates that also cover the scans of these numbered queries. Each may read those before it."""
