@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy.resources.scheduler import CURRENT_USER, Lane, Scheduler, limit_threads
+from cratepy.resources.scheduler import CURRENT_USER, Lane, Scheduler, TableThreads, limit_threads
 from tests.named_limits import limits
 
 
@@ -123,3 +123,20 @@ def test_a_pool_of_threads_serves_in_the_order_of_arrival_and_is_shown() -> None
 
     trio.run(main)
     assert served == ["ann", "ann", "bob"]
+
+
+def test_a_table_that_holds_all_threads_of_a_pool_keeps_no_other_table_waiting() -> None:
+    pool = TableThreads("example of tables", 2)
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            for holder in range(5):
+                nursery.start_soon(pool.for_table("slow").acquire_on_behalf_of, holder)
+            await trio.testing.wait_all_tasks_blocked()
+            with trio.fail_after(1):
+                await pool.for_table("other").acquire_on_behalf_of("other")
+            (usage,) = [usage for usage in Scheduler().list_usage() if usage.lane == "example of tables"]
+            assert (usage.user, usage.account.running, usage.account.waiting) == ("", 3, 3)
+            nursery.cancel_scope.cancel()
+
+    simulate(main)

@@ -23,7 +23,7 @@ def owning_builds(before: ClusterState, table: TableDefinition) -> Iterator[None
     """Make the new indexes of expressions invalid if the block is cancelled, which stops their builds on all nodes."""
     try:
         yield
-    except trio.Cancelled:
+    except* trio.Cancelled:
         for index in _list_built(before, table):
             if (allowance := open_allowance(table, index)) is not None:
                 fail_index(allowance, CANCELLED)

@@ -12,17 +12,25 @@ from tests import effort
 from tests.costs.constructs import NESTED_QUERIES
 
 
+def nest_unsorted_windows(levels):
+    """Return a query that cannot be cut into stages, because none of its operators has to read all its input first."""
+    return NESTED_QUERIES["windows"](levels).replace("OVER (ORDER BY id)", "OVER ()")
+
+
 def nest_windows_in_set_operations(levels):
-    """Return a query whose deepest accepted form overflows even the usual stack of 8 MiB."""
-    return NESTED_QUERIES["set operations"](4).replace("SELECT id, x FROM ta", NESTED_QUERIES["windows"](levels), 1)
+    return NESTED_QUERIES["set operations"](4).replace("SELECT id, x FROM ta", nest_unsorted_windows(levels), 1)
 
 
 #: Each case has a construct, a range of levels that contains its limit, and the rows at any level.
 CASES = {
-    "windows in set operations": (nest_windows_in_set_operations, range(65, 72), lambda _: [[7, 1], [7, 2], [7, 3]]),
-    "set operations": (NESTED_QUERIES["set operations"], range(18, 25), lambda n: [[7, x] for x in range(1, n)]),
-    "windows": (NESTED_QUERIES["windows"], range(80, 87), lambda _: [[1, 1]]),
-    "groups": (NESTED_QUERIES["doubling group keys"], range(60, 67), lambda n: [[1, 2**n]]),
+    "windows in set operations": (nest_windows_in_set_operations, range(78, 85), lambda _: [[7, 1], [7, 2], [7, 3]]),
+    "windows": (nest_unsorted_windows, range(80, 87), lambda _: [[1, 1]]),
+}
+#: These run in stages. As one query, each would be too deep for the engine at this level.
+STAGED = {
+    "set operations": (25, [[7, x] for x in range(1, 25)]),
+    "windows": (87, [[1, 1]]),
+    "doubling group keys": (67, [[1, 2**67]]),
 }
 
 
@@ -56,3 +64,8 @@ def test_the_deepest_statement_is_answered_and_a_deeper_one_is_refused(node, nam
         return False
 
     assert 0 < bisect.bisect_left(depths, True, key=is_refused) < len(depths)
+
+
+def test_statements_that_run_in_stages_are_answered(node):
+    for name, (levels, rows) in STAGED.items():
+        assert sorted(node.sql(NESTED_QUERIES[name](levels), timeout_s=300)["rows"]) == rows
