@@ -20,7 +20,6 @@ from cratepy.resources.work_budget import is_on_event_loop, run_to_fill_cache, s
 from cratepy.storage.buffer.key_hashes import KeyHashes
 from cratepy.storage.buffer.write_buffer import FIRST_HEAD_ROW, WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
-from cratepy.storage.index.allowances import LimitExceeded
 from cratepy.storage.index.building import estimate_build_bytes, sort_hashes
 from cratepy.storage.index.entries import read_column
 from cratepy.storage.index.sorted_index import Section
@@ -205,7 +204,7 @@ def _hash_segment(key: UniqueKey, segment: Segment, layout: Layout) -> list[Sect
     try:
         with LEDGER.accounts[Use.MERGES].hold_nowait(estimate_build_bytes(segment.rows, key)):
             return run_to_fill_cache(hash_rest)
-    except LimitExceeded:
+    except BaseException:
         segment.unsorted_hashes[key.signature] = batches
         raise
 
