@@ -40,6 +40,7 @@ HOSTS = {
 NESTED = {
     "cluster.transport.transport:Transport._serve_incoming",
     "execution.distributed.remote_nodes:RemoteNodes.watch",
+    "runtime.tasks:run_stoppable.watch",
     "server.http.closed_clients:run_while_client_listens.probe",
     "server.net.listening:ClientListener._run_client",
     "server.net.sockets:ClientSocket.linger",

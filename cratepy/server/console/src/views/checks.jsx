@@ -40,6 +40,7 @@ const ADVICE = {
     131: "Create the receiver if it is missing. Otherwise see its error in the Alerts view, and check the network.",
     132: "Correct the clock of that machine.",
     133: "Correct the date at once if it is wrong. Otherwise wait, or set cluster.clock.confirmed_date.",
+    139: "Drop the index, or remove the costly rows and run REINDEX.",
     140: "Set number_of_shards = 1 for the table and for each of its partitions, and run REINDEX TABLE.",
     141: "Find the duplicates with GROUP BY, delete them, and run REINDEX TABLE.",
   },
