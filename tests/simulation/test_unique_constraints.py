@@ -201,7 +201,7 @@ def test_a_writer_does_not_hash_the_segments_for_a_new_index() -> None:
         await run(node, "INSERT INTO t SELECT n, n FROM generate_series(1, 3000) AS g (n)", "OPTIMIZE TABLE t")
         with (
             mock.patch.object(WriteService, "update_indexes", write_first),
-            mock.patch.object(stored_keys, "build_in_memory", wraps=stored_keys.build_in_memory) as build,
+            mock.patch.object(stored_keys, "_hash_segment", wraps=stored_keys._hash_segment) as build,
         ):
             await node.sql(ADD)
         assert all(call.args[0][0].row_count < 10 for call in build.call_args_list)
