@@ -75,12 +75,12 @@ def _verify_tree(relation: Relation, outer: Mapping[int, DataType]) -> None:
 
 
 def _verify_references(
-    expressions: Sequence[Expression], own: Mapping[int, DataType], outer: Mapping[int, DataType], step: Relation
+    expressions: Sequence[Expression], inner: Mapping[int, DataType], outer: Mapping[int, DataType], step: Relation
 ) -> None:
     for expression in expressions:
         for node in subexpressions(expression):
             if isinstance(node, Column | OuterColumn):
-                _verify_column(node, own if isinstance(node, Column) else outer, step)
+                _verify_column(node, inner if isinstance(node, Column) else outer, step)
 
 
 def _verify_column(column: Column | OuterColumn | OutputColumn, types: Mapping[int, DataType], step: Relation) -> None:

@@ -308,8 +308,8 @@ def analyze_slice(a: ExpressionAnalyzer, node: tree.Slice) -> Expression:
 
 def _slice_like_postgres(call: Call, array: Expression, low: Expression, high: Expression) -> Expression:
     """Return a slice that is NULL if one of its bounds is, and that ignores the positions before the first element."""
-    one = Literal(1, INTEGER)
+    first = Literal(1, INTEGER)
     has_bounds = Call("op_not", (Call("op_isnull", (Call("op_<", (low, high), BOOLEAN),), BOOLEAN),), BOOLEAN)
-    start, end = (Call("greatest", (bound, one), INTEGER) for bound in (low, high))
-    start_or_none = Case((Branch(Call("op_<", (high, one), BOOLEAN), Literal(2, INTEGER)),), start, INTEGER)
+    start, end = (Call("greatest", (bound, first), INTEGER) for bound in (low, high))
+    start_or_none = Case((Branch(Call("op_<", (high, first), BOOLEAN), Literal(2, INTEGER)),), start, INTEGER)
     return case_when(has_bounds, Call(call.function, (array, start_or_none, end), call.type))
