@@ -239,10 +239,8 @@ def _select_range(
         return rows.select(find_rows_in_range(definition, batch, wanted))
     # Only the readers whose ranges overlap this shard's ask it. A row whose routing value an UPDATE has changed may be
     # in none of them, so its hash is folded into the shard's range. That leaves all other hashes as they are.
-    hashes = (
-        routing_hashes(routing_texts(definition, batch.column(ID), batch)) % (shard_range.end - shard_range.first)
-        + shard_range.first
-    )
+    hashes: np.ndarray = routing_hashes(routing_texts(definition, batch.column(ID), batch))
+    hashes = hashes % (shard_range.end - shard_range.first) + shard_range.first
     return rows.select((wanted.first <= hashes) & (hashes < wanted.end))
 
 

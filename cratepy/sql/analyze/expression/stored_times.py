@@ -21,7 +21,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sorted_indexes import IndexKey
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
-from cratepy.model.plan.expressions import Call, Cast, Expression
+from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
 from cratepy.model.plan.walk import has_columns, replace_subexpressions, subexpressions
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.plan_analysis.volatility import is_foldable
@@ -179,7 +179,8 @@ def _add_offsets(trial: Context, text: str, stored: Stored, analyze: Callable[[C
     """Add the offset of the trial's zone to each string of a query that its analysis casts to a moment."""
     if "'" not in text and "$" not in text:
         return text
-    trial.moment_casts = casts = []
+    casts: list[tuple[object, Literal, DataType]] = []
+    trial.moment_casts = casts
     try:
         (cursor,) = tokenize_statements(text)
         query = parse_statement(cursor)
@@ -254,7 +255,7 @@ def _find_local_constants(text: str) -> list[tuple[int, int, str]]:
 
 def _apply_edits(text: str, edits: Sequence[tuple[int, int, str]]) -> str:
     """Replace parts of a text, which are given in order by their start and end."""
-    pieces, copied_to = [], 0
+    pieces, copied_to = list[str](), 0
     for start, end, new in edits:
         pieces += (text[copied_to:start], new)
         copied_to = end
