@@ -204,7 +204,7 @@ def test_a_writer_does_not_hash_the_segments_for_a_new_index() -> None:
             mock.patch.object(stored_keys, "_hash_segment", wraps=stored_keys._hash_segment) as build,
         ):
             await node.sql(ADD)
-        assert all(call.args[0][0].row_count < 10 for call in build.call_args_list)
+        assert all(call.args[1].rows < 10 for call in build.call_args_list)
         await assert_duplicate(node, "INSERT INTO t VALUES (0, 3000)")
 
     run_script(script)
