@@ -110,14 +110,15 @@ def _write_sortable(steps: list[Any], signs: Any, exponents: Any, is_known: Any)
     """Write each number into a row of 4-byte words, and return views of those rows."""
     count, is_negative = len(signs), signs < 0
     has_negatives = is_negative.any()
-    words = np.empty((count, 3 * len(steps) + 2), np.uint32)
+    words: Any = np.empty((count, 3 * len(steps) + 2), np.uint32)
     first = steps[0] // _STEP_BASE
     steps[0] -= first * _STEP_BASE
     least = int(exponents.min())
     span = int(exponents.max()) - least + 1
     first_words = _spell_headers(least, span).take((signs + 1) * span + exponents - least)
     words[:, 0] = first_words | (ord("0") + (np.where(is_negative, 9 - first, first) if has_negatives else first)) << 24
-    lengths, column = np.full(count, HEADER_CHARS + 1, np.int16), 1
+    lengths: Any = np.full(count, HEADER_CHARS + 1, np.int16)
+    column = 1
     for step in steps:
         high, upper = step // 10**8, step // 10**4
         for group in (high, upper - high * 10**4, step - upper * 10**4):
@@ -150,7 +151,7 @@ def _count_group_digits() -> Any:
 
 def _view_rows(words: Any, lengths: Any, is_valid: Any) -> pa.Array:
     """Return the first bytes of each row as an array of the type ``string_view``."""
-    views = np.zeros((len(words), 4), np.uint32)
+    views: Any = np.zeros((len(words), 4), np.uint32)
     views[:, 0], views[:, 1], views[:, 3] = lengths, words[:, 0], np.arange(0, words.nbytes, words.strides[0])
     inline = np.flatnonzero(lengths <= _INLINE_BYTES_MAX)
     views[inline, 1:] = words[inline, :3] & _INLINE_MASKS.take(lengths[inline], axis=0)
