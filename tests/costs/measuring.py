@@ -18,6 +18,7 @@ from cratepy.execution.engine.constants import fold
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import FragmentStatus
+from cratepy.execution.engine.rendering import relations as rendering
 from cratepy.execution.engine.sessions import ExecutionMode
 from cratepy.model.plan.plans import QueryPlan, StatementContext
 from cratepy.model.plan.relations import ExchangeInput, KeyRead, Relation, RowCount, Scan, output_columns
@@ -66,9 +67,11 @@ def measure(
         return results[0]
 
     def prepare(relation: Relation) -> Any:
-        return engine._prepare_fragment(
-            relation, list(_inputs(relation)), CONTEXT, FragmentStatus(), ExecutionMode.SPILLING
-        )
+        # Stages would hide how the whole query grows.
+        with mock.patch.multiple(rendering, is_worth_a_stage=lambda _sql: False, SEPARATE_WINDOWS_MIN=2**31):
+            return engine._prepare_fragment(
+                relation, list(_inputs(relation)), CONTEXT, FragmentStatus(), ExecutionMode.SPILLING
+            )
 
     plan = run("compiler", lambda: compile_query(text, nodes=nodes, closed_paths=closed_paths))
     fragments = run("renderer", lambda: list(map(prepare, _relations(plan))))
