@@ -20,6 +20,7 @@ NO_RECORDED_VALUE: Final = 1
 INVALID_ID: Final = "A trace id that does not have 16 bytes, or a span id that does not have 8, was stored as NULL"
 EMPTY_EXEMPLAR: Final = "An exemplar without a value was left out"
 WRONG_COUNT: Final = "The count of a histogram differs from the sum of its buckets"
+NO_LAST_BUCKET: Final = "A histogram has no count for the bucket above its last bound"
 UNORDERED_QUANTILES: Final = "The quantiles of a summary do not increase"
 NO_TEMPORALITY: Final = "A sum or histogram has neither a delta nor a cumulative aggregation temporality"
 
@@ -44,14 +45,17 @@ def check_point(kind: str, values: Row, warnings: Warnings) -> None:
     match kind:
         case "histogram":
             bounds, counts = values["bucket_bounds"], values["bucket_counts"]
-            if len(counts) != len(bounds) + 1 and (counts or bounds):
+            # Versions of Micrometer and Envoy leave out the last bucket, whose count follows from the total.
+            if bounds and len(counts) == len(bounds):
+                warnings.add(NO_LAST_BUCKET)
+            elif len(counts) != len(bounds) + 1 and (counts or bounds):
                 raise InvalidRecord(
                     f"A histogram needs one more bucket count than bounds, but has {len(counts)} for {len(bounds)}"
                 )
             if not _is_increasing(bounds):
                 raise InvalidRecord("The bounds of a histogram must increase")
             # A sender that reads its counters one after the other can be off by a few observations.
-            if counts and sum(counts) != values["count"]:
+            if len(counts) > len(bounds) and sum(counts) != values["count"]:
                 warnings.add(WRONG_COUNT)
         case "exponential_histogram":
             in_buckets = values["zero_count"] + sum(values["positive_counts"]) + sum(values["negative_counts"])

@@ -106,6 +106,8 @@ def test_an_invalid_point_is_rejected_alone_unless_it_ends_its_series(decode, ki
         (_metric("histogram", {"count": 3}), None),
         (_metric("histogram", {"count": 3, "bucketCounts": [3]}), None),
         (_metric("histogram", {"count": 4, "bucketCounts": [1, 2], "explicitBounds": [1]}), validity.WRONG_COUNT),
+        (_metric("histogram", {"count": 4, "bucketCounts": [1, 2], "explicitBounds": [1, 2]}), validity.NO_LAST_BUCKET),
+        (_metric("histogram", {"bucketCounts": [0, 0], "explicitBounds": [1, "Infinity"]}), validity.NO_LAST_BUCKET),
         (_metric("exponentialHistogram", {"count": 3, "zeroCount": 1, "negative": {"bucketCounts": [2]}}), None),
         (_metric("exponentialHistogram", {"count": 3, "positive": {"bucketCounts": [2]}}), validity.WRONG_COUNT),
         (_metric("summary", _quantiles(0, 1)), None),
