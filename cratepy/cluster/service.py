@@ -53,6 +53,9 @@ logger = logging.getLogger(__name__)
 
 #: How long a key lookup waits for its node to renew an expired lease.
 LEASE_WAIT_S: Final = 5.0
+#: For this time after the end of a lease, other queries wait for its renewal instead of warning of old rows. A master
+#: that is silent for longer is replaced.
+LEASE_RENEWAL_S: Final = 2.0
 #: How long a stopping node tries to notify the master.
 LEAVE_TIMEOUT_S: Final = 1.0
 replace = msgspec.structs.replace
@@ -558,6 +561,15 @@ class ClusterService:
         Only then may local primaries that have replicas serve reads by key. Safe on any thread.
         """
         return self.has_lease or self._allows_stale_reads
+
+    async def wait_for_renewal(self) -> None:
+        """Give a lease that has just ended the time to be renewed, as it is after a stall or a quick election."""
+        if self._driver is None or self._health is None:
+            return
+        with trio.move_on_after(LEASE_RENEWAL_S):
+            while not (self.has_lease or self.is_cut_off) and self._health.without_lease_s < LEASE_RENEWAL_S:
+                with trio.move_on_after(limits.ISOLATION_WATCH_S):
+                    await self._driver.lease_changed.wait()
 
     async def wait_lease(self) -> None:
         """Wait until this node may serve reads by key.

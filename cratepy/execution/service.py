@@ -305,7 +305,8 @@ class ExecutionService:
         """
         if compiled.literals:
             context = context.with_parameters(compiled.literals)
-        self._warn_of_doubts(compiled.plan, context)
+        await self._doubts.wait_if_in_doubt(compiled.plan, timeout_s)
+        self._warn_of_doubts(compiled.plan, context, has_begun=False)
         rows = await self._fast_path.answer_in_turn(compiled.plan, context)
         if isinstance(rows, list):
             return Result(columns=compiled.columns, rows=rows, warnings=tuple(context.warnings))
@@ -316,7 +317,8 @@ class ExecutionService:
             return self._copy_in_background(replace(compiled, plan=replace(compiled.plan, waits=True)), context)
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
         result = await self._run_job(job, compiled, context, partial(self._dispatch, job, context))
-        self._warn_of_doubts(compiled.plan, context)  # The statement may have waited for a shard to be opened.
+        # The statement may have waited for a shard to be opened.
+        self._warn_of_doubts(compiled.plan, context, has_begun=True)
         result.late_warnings = job.list_file_warnings
         if isinstance(compiled.plan, QueryPlan):
             result.late_warnings = lambda: (*job.list_file_warnings(), *context.warnings)
@@ -324,8 +326,8 @@ class ExecutionService:
             self._jobs.finish(job, error=None, rowcount=result.rowcount)
         return result
 
-    def _warn_of_doubts(self, plan: Plan, context: StatementContext) -> None:
-        for warning in self._doubts.list_warnings(plan):
+    def _warn_of_doubts(self, plan: Plan, context: StatementContext, *, has_begun: bool) -> None:
+        for warning in self._doubts.list_warnings(plan, has_begun=has_begun):
             context.warnings[warning] = None
 
     def _copy_in_background(self, compiled: CompiledStatement, context: StatementContext) -> Result:

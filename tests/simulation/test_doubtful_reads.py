@@ -14,6 +14,7 @@ from cratepy.shards.replication.replicator import Replicator
 from tests.crash.disk import KILLED
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scenarios import (
+    find_master,
     find_table,
     isolate,
     run_scenario,
@@ -83,8 +84,11 @@ def test_no_old_rows_come_without_a_warning_before_the_node_has_noticed_the_cut(
         isolate(world, node.name)
         if is_paused:
             world.freezer.freeze(node.name)
-        # From here on, the others can acknowledge writes that the node lacks.
-        await wait_until(lambda: len(other.cluster.state.nodes) == 2)
+            # From here on, the others can acknowledge writes that the node lacks.
+            await wait_until(lambda: len(other.cluster.state.nodes) == 2)
+        else:
+            await wait_until(lambda: not node.cluster.has_lease)
+            assert len(other.cluster.state.nodes) == 3
         world.freezer.resume(node.name)
         assert not node.cluster.is_cut_off
         session = open_session(node)
@@ -95,6 +99,28 @@ def test_no_old_rows_come_without_a_warning_before_the_node_has_noticed_the_cut(
                 result = await session.execute(await session.compile(statement))
                 await collect_rows(result)
             assert [*result.notices, *result.warnings] == [CUT_OFF], text
+
+    run_scenario(script)
+
+
+@pytest.mark.parametrize("stalled", ["master", "follower", "all"])
+def test_a_stall_that_ends_a_lease_gives_no_warning(stalled: str) -> None:
+    async def script(world: World) -> None:
+        await _create_table(world, 2)
+        master = find_master(world)
+        follower = next(node for node in world.living if node is not master)
+        nodes = {"master": [master], "follower": [follower], "all": world.living}[stalled]
+        for text in (*_SCANS, _BY_KEY):
+            await trio.sleep(5)
+            for node in nodes:
+                world.freezer.freeze(node.name)
+            await trio.sleep(2.1)
+            assert not follower.cluster.has_lease
+            for node in nodes:
+                world.freezer.resume(node.name)
+            async with trio.open_nursery() as nursery:
+                for node in world.living:
+                    nursery.start_soon(_expect, node, text)
 
     run_scenario(script)
 

@@ -128,6 +128,11 @@ class HealthMonitor:
         return not self._is_quorum({self._me.id, *self._list_reachable_peers()})
 
     @property
+    def without_lease_s(self) -> float:
+        """How long the node has run without a lease. The time for which it was paused or stalled does not count."""
+        return self._without_lease_s
+
+    @property
     def disk_problem(self) -> str | None:
         """Describes a disk that fails or is slow, even if the node stays in the cluster."""
         if self._disk.error is not None:
