@@ -59,6 +59,7 @@ from benchmarks.search import vectors
 from benchmarks.series import report as series
 from benchmarks.shop import report as shop
 from benchmarks.size import report as size
+from benchmarks.spread import report as spread
 from benchmarks.traces import report as traces
 
 BENCHMARKS = {
@@ -96,6 +97,7 @@ BENCHMARKS = {
     "fair_shares": fair_shares.run,
     "overload": overload.run,
     "exchange": exchange.run,
+    "spread": spread.run,
     "growth": growth.run,
     "scale": scale.run,
     "analytics": analytics.run,

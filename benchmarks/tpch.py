@@ -58,11 +58,13 @@ def files(factor: float = 1) -> dict[str, Path]:
     return found
 
 
+def define_columns(schema: pa.Schema) -> str:
+    return ", ".join(f"{field.name} {_TYPES.get(str(field.type), 'text')}" for field in schema)
+
+
 def load(node: Node, factor: float = 1, *, has_keys: bool = True, shards: int = 4) -> None:
     for name, file in files(factor).items():
-        columns = ", ".join(
-            f"{field.name} {_TYPES.get(str(field.type), 'text')}" for field in pa.parquet.read_schema(file)
-        )
+        columns = define_columns(pa.parquet.read_schema(file))
         key = f", PRIMARY KEY ({KEYS[name]})" if has_keys else ""
         node.sql(f"CREATE TABLE {name} ({columns}{key}) CLUSTERED INTO {shards} SHARDS WITH (number_of_replicas = 0)")
         node.sql(f"COPY {name} FROM '{file}'", timeout_s=900)
