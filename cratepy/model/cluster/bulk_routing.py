@@ -7,6 +7,7 @@ end. Other strings take a call of the library each. Source: MurmurHash3_x86_32 (
 
 from __future__ import annotations
 
+import functools
 from typing import Any, Final
 
 import mmh3
@@ -17,6 +18,8 @@ import pyarrow as pa
 _VECTOR_ROWS_MIN: Final = 2_048
 _VECTOR_CHARACTERS_MAX: Final = 12
 _NON_ASCII: Final = 0x80
+#: The state after so many leading digits of a number is looked up.
+_HEAD_DIGITS: Final = 4
 
 
 def hash_routing_values(texts: pa.StringArray) -> np.ndarray[Any, np.dtype[np.int64]]:
@@ -57,6 +60,53 @@ def hash_routing_tails(head: str, tails: np.ndarray) -> np.ndarray:
     for mixed in _mix_block(tails.astype("<u2").view("<u4")).T:
         _absorb(state, mixed)
     return _finish(state, np.array([len(head) + tails.shape[1]], np.uint32)).view(np.int32).astype(np.int64)
+
+
+def hash_routing_numbers(numbers: np.ndarray) -> np.ndarray:
+    """Return the hashes of the decimal digits of integers that are not negative (int64), without making the strings.
+
+    A block of the hash has two digits. For 1234567, the state after 1234 comes from a table, 56 is one more block, and
+    7 is the tail that an odd length leaves.
+    """
+    largest = int(numbers.max(initial=0))
+    # NumPy divides narrower integers faster.
+    numbers = numbers.astype(np.uint32 if largest < 2**32 else np.uint64)
+    lengths: np.ndarray = np.ones(len(numbers), np.uint8)
+    for exponent in range(1, len(str(largest))):
+        lengths += numbers >= 10**exponent
+    is_odd = (lengths & 1).view(bool)
+    tenths: np.ndarray = numbers // 10
+    paired = numbers - (numbers - tenths) * is_odd  # This is several times as fast as np.where.
+    head_states, mixed_pairs, mixed_tails = _make_digit_tables()
+
+    state: np.ndarray | None = None
+    for later_pairs in range(max(0, len(str(largest)) // 2 - _HEAD_DIGITS // 2), -1, -1):
+        prefix = paired // 100**later_pairs if later_pairs else paired
+        # A shorter number gets its state from the table until its prefix is longer than the head.
+        of_head = head_states.take(prefix, mode="clip")
+        if state is not None:
+            _absorb(state, mixed_pairs.take(prefix - prefix // 100 * 100))
+        state = of_head if state is None else np.where(prefix < len(head_states), of_head, state)
+    assert state is not None
+    state ^= mixed_tails.take(numbers - tenths * 10) * is_odd
+    return _finish(state, lengths.astype(np.uint32)).view(np.int32).astype(np.int64)
+
+
+@functools.cache
+def _make_digit_tables() -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return the states after each number of two or four digits, the mixed blocks of 00 to 99, and those of 0 to 9.
+
+    The state of 0 is that before any digit.
+    """
+    characters = np.arange(10, dtype=np.uint32) + np.uint32(ord("0"))
+    mixed_pairs = _mix_block((characters[:, None] | characters[None, :] << np.uint32(16)).ravel())
+    after_pair: np.ndarray = np.zeros(100, np.uint32)
+    _absorb(after_pair, mixed_pairs)
+    states = after_pair.repeat(100)
+    _absorb(states, np.tile(mixed_pairs, 100))
+    states[:100] = after_pair
+    states[0] = 0
+    return states, mixed_pairs, _mix_block(characters)
 
 
 def _murmur3_ascii(

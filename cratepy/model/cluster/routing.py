@@ -25,13 +25,13 @@ import pyarrow as pa
 
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
-from cratepy.model.cluster.bulk_routing import hash_routing_tails, hash_routing_values
+from cratepy.model.cluster.bulk_routing import hash_routing_numbers, hash_routing_tails, hash_routing_values
 from cratepy.model.cluster.digest_ids import join_ids
 from cratepy.runtime.clock import Clock
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import JSON_KINDS, TEXT_KINDS, from_arrow
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.fixed_width import is_constant
+from cratepy.types.fixed_width import is_constant, view_numbers
 
 #: Below this many rows a Python loop is faster than the array operations.
 _VECTOR_ROWS_MIN: Final = 256
@@ -304,9 +304,35 @@ def shards_of_hashes(
     hashes: np.ndarray[Any, np.dtype[np.int64]], definition: TableDefinition
 ) -> np.ndarray[Any, np.dtype[np.int64]]:
     """Return the shard number for each routing hash."""
+    return shards_of_slots(hashes, definition.routing_shards, definition.shards)
+
+
+def shards_of_slots(
+    hashes: np.ndarray[Any, np.dtype[np.int64]], routing_shards: int, shards: int
+) -> np.ndarray[Any, np.dtype[np.int64]]:
+    """Return the shard number for each routing hash, if so many hash slots are divided among so many shards."""
     # NumPy divides by a constant several times as fast as it takes a remainder.
-    slots = hashes - hashes // definition.routing_shards * definition.routing_shards
-    return slots // (definition.routing_shards // definition.shards)
+    slots = hashes - hashes // routing_shards * routing_shards
+    return slots // (routing_shards // shards)
+
+
+def hash_routing_columns(columns: Sequence[pa.Array], types: Sequence[DataType]) -> np.ndarray[Any, np.dtype[np.int64]]:
+    """Return each row's routing hash, given its CLUSTERED BY column, or else the columns of its primary key.
+
+    A NULL counts as an empty string, so all rows with NULL in the same places and otherwise equal keys stay together.
+    """
+    if len(columns) == 1 and types[0].is_integer and not columns[0].null_count:
+        numbers = view_numbers(columns[0])
+        if numbers.min(initial=0) >= 0:
+            return hash_routing_numbers(numbers)
+    texts = [_key_array_with_nulls(column, kind) for column, kind in zip(columns, types, strict=True)]
+    return hash_routing_values(texts[0] if len(texts) == 1 else composite_ids(texts, None))
+
+
+def _key_array_with_nulls(array: pa.Array, data_type: DataType) -> pa.StringArray:
+    if array.null_count == len(array):
+        return pa.repeat(_NO_SEPARATOR, len(array))
+    return key_array(array, data_type).fill_null(_NO_SEPARATOR)
 
 
 def routing_column(definition: TableDefinition) -> KeyColumn | None:
