@@ -106,7 +106,8 @@ class Comparisons(msgspec.Struct, frozen=True):
                 tested_rows += rows.row_count
                 passed_rows += count
                 expected_rows = _predict_passing(passed_rows, tested=tested_rows, total=rows_to_test)
-                if expected_rows > limits.SMALL_FRAGMENT_ROWS_MAX:
+                # Past the middle, finishing is less work than leaving all rows to the engine.
+                if expected_rows > limits.SMALL_FRAGMENT_ROWS_MAX and 2 * tested_rows <= rows_to_test:
                     return None
         return kept
 
