@@ -702,6 +702,10 @@ class CircuitBreaking(CrateError):
     is_node_full = False
 
 
+class BroadcastTooLarge(CircuitBreaking):
+    """A join's smaller side has far more rows than estimated. The handler node runs the query with another plan."""
+
+
 class JobKilled(CrateError):
     code, sqlstate, label = 5005, "57014", "JobKilledException"
 

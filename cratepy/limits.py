@@ -659,7 +659,7 @@ PROMQL_MESSAGE_CHARS_MAX: Final = 300
 
 #: Shards, segments and blocks that are sampled for the statistics of a column.
 STATISTICS_SAMPLE: Final = 32
-#: More groups than these, by the statistics, are merged on all nodes instead of on the handler.
+#: More narrow groups than these, by the statistics, are merged on all nodes instead of on the handler.
 GATHERED_GROUPS_MAX: Final = 100_000
 #: An OR with more conditions in its branches is not split.
 SPLIT_DISJUNCTION_PARTS_MAX: Final = 64

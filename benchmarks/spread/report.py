@@ -99,6 +99,8 @@ def _compare_gains(name: str, costs: dict[str, list[Cost]], sizes: Sequence[int]
         peer, aim = f"busiest of {size}", WORKLOADS[name].aims.get(size, 1.0)
         claims += [
             Claim(f"{name}, geometric mean of {len(costs)}", alone, busiest, "ms", peer, aim, False),
-            Claim(f"{name}, worst: {worst}", costs[worst][0].total_ms, costs[worst][at].busiest_ms, "ms", peer, 1, False),
+            Claim(
+                f"{name}, worst: {worst}", costs[worst][0].total_ms, costs[worst][at].busiest_ms, "ms", peer, 1, False
+            ),
         ]
     return claims

@@ -74,6 +74,7 @@ from cratepy.execution.writes.replaced_tables import explain_for_plan, restart_u
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.machines import get_machine_id
 from cratepy.model.cluster.rule_states import GroupState
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Expression
@@ -164,6 +165,7 @@ class ExecutionService:
             cluster_totals=self.cluster_totals,
             spill_path=spill_path if spill_path is not None else Path(tempfile.gettempdir()),
             name_of=self._node_name,
+            is_on_this_machine=self._is_on_this_machine,
             clock=clock,
             external=self.external,
             short_fragments=ShortFragments(engine=engine, workers=shards.workers),
@@ -803,6 +805,12 @@ class ExecutionService:
     def _value_of(expression: Expression, context: StatementContext) -> Any:
         """Evaluate an expression that references no columns."""
         return evaluate_expression(expression, {}, context)
+
+    def _is_on_this_machine(self, node_id: str) -> bool:
+        """Return True if a node is a process of the same machine as this one."""
+        nodes = self._cluster.state.nodes
+        other, this = nodes.get(node_id), nodes.get(self._cluster.node_id)
+        return other is not None and this is not None and get_machine_id(other) == get_machine_id(this)
 
     def _node_name(self, node_id: str) -> str:
         """Return the node's name, or its id if it is not in the cluster."""

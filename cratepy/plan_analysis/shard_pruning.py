@@ -30,7 +30,7 @@ from cratepy.model.cluster.series_placement import find_series_placement, place_
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Column
-from cratepy.model.plan.plans import HashPartition, Phase, ShardSource, StatementContext
+from cratepy.model.plan.plans import HashPartition, Output, Phase, ShardSource, StatementContext
 from cratepy.model.plan.relations import (
     ExchangeInput,
     Project,
@@ -149,7 +149,7 @@ def _analyze(relation: Relation) -> _Analysis:
     steps = list(operators(relation))
     scans = [step for step in steps if isinstance(step, Scan)]
     filters = [scan.filter for scan in scans if scan.filter is not None and _may_rule_out_shards(scan)]
-    senders = [step.phase for step in steps if isinstance(step, ExchangeInput)]
+    senders = [step.phase for step in steps if isinstance(step, ExchangeInput) and not step.is_keys]
     is_first_stage = isinstance(relation, SeriesEvaluation) and relation.is_partial
     return _Analysis(
         scans=scans,
@@ -264,13 +264,17 @@ def _drop_idle_nodes(phases: Sequence[Phase], analyses: Sequence[_Analysis]) -> 
         hashing_nodes = {
             node for sender in senders if isinstance(sender.output, HashPartition) for node in sender.nodes
         }
+        has_own_rows = not all(scan.reads_whole_table for scan in analysis.scans)
         if len(phase.nodes) <= 1 or analysis.reads_system_table:
             # A system table such as sys.shards has rows on every node.
             busy_nodes = None
-        elif analysis.scans and not hashing_nodes:
+        elif any(_is_tied_to_nodes(sender.output) for sender in senders) or _stays_in_place(phase.output):
+            # The planner has chosen the node of each of these rows.
+            busy_nodes = None
+        elif has_own_rows and not hashing_nodes:
             # A phase that scans needs the nodes that have its shards.
-            busy_nodes = {source.node_id for source in phase.shards}
-        elif hashing_nodes and not analysis.scans:
+            busy_nodes = {source.node_id for source in phase.shards if not source.is_whole_table}
+        elif hashing_nodes and not has_own_rows:
             # A phase that only receives rows by their hash, as the last step of GROUP BY does, can run anywhere. It
             # follows its senders.
             busy_nodes = hashing_nodes
@@ -284,6 +288,15 @@ def _drop_idle_nodes(phases: Sequence[Phase], analyses: Sequence[_Analysis]) -> 
             nodes = tuple(node for node in phase.nodes if node in busy_nodes)
             narrowed.append(replace(phase, nodes=nodes or phases[-1].nodes))
     return narrowed
+
+
+def _stays_in_place(output: Output | None) -> bool:
+    return isinstance(output, HashPartition) and output.is_in_place
+
+
+def _is_tied_to_nodes(output: Output | None) -> bool:
+    """Return True if an exchange has a fixed node for each row, instead of dividing the rows among any receivers."""
+    return isinstance(output, HashPartition) and (output.is_in_place or output.layout is not None)
 
 
 def _merge_local_phases(phases: Sequence[Phase], analyses: Sequence[_Analysis]) -> tuple[Phase, ...]:

@@ -58,3 +58,8 @@ class SystemClock:
             self._digits.extend(many[start : start + 32] for start in range(32, len(many), 32))
             digits = many[:32]
         return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-a{digits[17:20]}-{digits[20:]}"
+
+
+def read_processor_seconds() -> float:
+    """Return the processor time that all threads of this process have used. It is only shown, and decides nothing."""
+    return time.process_time()

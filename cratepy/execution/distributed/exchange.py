@@ -23,6 +23,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.transport.streams import Batch
+from cratepy.errors import BroadcastTooLarge
 from cratepy.execution.batches import batch_bytes, compact, serialize_compressed, split_batch
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output
@@ -83,6 +84,20 @@ def execution_id_of_stream(key: str) -> str:
     return "/".join(key.split("/")[:2])
 
 
+class BroadcastGuard:
+    """Counts what one node sends of a broadcast that relies on an estimate."""
+
+    def __init__(self, *, rows_max: int, bytes_max: int) -> None:
+        self._rows_left, self._bytes_left = rows_max, bytes_max
+
+    def count(self, batch: pa.RecordBatch) -> None:
+        """Raise BroadcastTooLarge if the batch is too much. No receiver can have started by then."""
+        self._rows_left -= batch.num_rows
+        self._bytes_left -= batch_bytes(batch)
+        if self._rows_left < 0 or self._bytes_left < 0:
+            raise BroadcastTooLarge("[exchange] Data too large: a side of a join has too many rows for a broadcast")
+
+
 class Outbox:
     """The open outgoing streams of one phase on one node. Create it with :func:`open_outbox`."""
 
@@ -93,13 +108,15 @@ class Outbox:
         are_local: Sequence[bool],
         workers: Workers,
         on_sent: Callable[[int], None],
+        *,
+        compresses: bool,
     ) -> None:
         assert not isinstance(output, Gather) or len(senders) == 1, "a gather has one receiver"
         self._output = output
         self._senders: list[Sender | None] = list(senders)
         self._are_local = are_local
         self._workers = workers
-        self._compresses = True
+        self._compresses = compresses
         self._on_sent = on_sent
 
     async def send(self, partition: int, batch: pa.RecordBatch) -> None:
@@ -174,6 +191,7 @@ async def open_outbox(
     key: str,
     error_of: Callable[[BaseException], ErrorPair],
     on_sent: Callable[[int], None],
+    compresses: bool = True,
 ) -> AsyncIterator[Outbox]:
     """Open streams to all receivers for the duration of the ``async with`` block.
 
@@ -186,7 +204,9 @@ async def open_outbox(
     try:
         for receiver in receivers:
             senders.append(await streams.open_stream(receiver, key))  # noqa: PERF401 - end each if one fails
-        box = Outbox(output, senders, [receiver == node_id for receiver in receivers], workers, on_sent)
+        box = Outbox(
+            output, senders, [receiver == node_id for receiver in receivers], workers, on_sent, compresses=compresses
+        )
         yield box
     except ReceiversClosed:
         return

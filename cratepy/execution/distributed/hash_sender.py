@@ -13,7 +13,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.distributed import key_summaries
-from cratepy.execution.distributed.key_summaries import KeyCollector, SkewSpreader
+from cratepy.execution.distributed.destinations import choose_destinations
+from cratepy.execution.distributed.key_summaries import SkewSpreader
 from cratepy.execution.distributed.query_context import QueryContext
 from cratepy.execution.distributed.side_streams import SideStreams
 from cratepy.execution.distributed.spill import BatchBuffer
@@ -38,11 +39,14 @@ OpenSideStreams = Callable[[Phase | None, Phase | None], SideStreams]
 class HashSender:
     """The sending side of one hash exchange with several receivers, on one node."""
 
-    def __init__(self, phase: Phase, query: QueryContext, workers: Workers, open_streams: OpenSideStreams) -> None:
+    def __init__(
+        self, phase: Phase, query: QueryContext, workers: Workers, open_streams: OpenSideStreams, *, node_id: str
+    ) -> None:
         """Accept the streams of the summaries that the phase needs. Call this before waiting for anything."""
         assert isinstance(phase.output, HashPartition)
         self._phase, self._query, self._workers, self._keys = phase, query, workers, phase.output.keys
-        self._partitions = len(query.phase(phase.output.phase).nodes)
+        receivers = query.phase(phase.output.phase).nodes
+        self._partitions, self._destinations = len(receivers), choose_destinations(phase, receivers, node_id)
         self._summary = phase.output.summary if query.plan.has_key_summaries else None
         match self._summary:
             case JoinFilter(source, target) | SkewedKeys(source, target) if source == phase.id:
@@ -56,25 +60,25 @@ class HashSender:
 
     async def send_rows(self, compute: Compute, send: ConsumeBatch, new_buffer: Callable[[], BatchBuffer]) -> None:
         """Compute the phase's rows and pass each to ``send`` with the number of its receiver."""
-        partitions, context = self._partitions, self._query.plan.context
-        source: KeyCollector | SkewSpreader | None = None
-        route: Route | None = key_summaries.route_all(partitions) if self._query.plan.has_key_summaries else None
+        partitions, destinations, context = self._partitions, self._destinations, self._query.plan.context
+        spreader: SkewSpreader | None = None
+        route = key_summaries.route_all(destinations, partitions) if self._query.plan.has_key_summaries else None
         match self._summary:
-            case JoinFilter(self._phase.id):
-                source = KeyCollector(partitions=partitions, senders=len(self._phase.nodes))
+            case JoinFilter(source):
+                # An older node has planned the query. The older nodes of the other side wait for this summary.
+                await self._streams.exchange(key_summaries.summarize_all_keys() if source == self._phase.id else None)
             case SkewedKeys(self._phase.id):
-                source = SkewSpreader(partitions=partitions, is_forced=is_forced(context))
-            case JoinFilter():
-                summaries = await self._streams.exchange(None)
-                route = await self._workers.compute(key_summaries.route_listed_keys, summaries, partitions)
+                spreader = SkewSpreader(destinations, partitions=partitions, is_forced=is_forced(context))
+                route = spreader.route
             case SkewedKeys():
-                route = key_summaries.route_frequent_keys_everywhere(await self._streams.exchange(None), partitions)
+                summaries = await self._streams.exchange(None)
+                route = key_summaries.route_frequent_keys_everywhere(summaries, destinations, partitions)
             case TopGroups(column, count):
                 if 0 < (wanted := limit_end(Limit(self._phase.relation, count), context) or 0) <= limits.TOP_ROWS_MAX:
                     return await self._send_top_groups(column, wanted, compute, send, new_buffer())
-        await compute(self._build_partitioning(route if source is None else source.route), send)
-        if source is not None:
-            await self._streams.exchange(await self._workers.compute(source.summarize))
+        await compute(self._build_partitioning(route), send)
+        if spreader is not None:
+            await self._streams.exchange(spreader.summarize())
         return None
 
     async def _send_top_groups(

@@ -4,7 +4,6 @@ A **summary** is a set of 32-bit key hashes. Different keys can have the same ha
 summary that holds a NULL stands for all keys; a node sends it if it has too many to list.
 
   ============  =====================================  ==========================================================
-  JoinFilter    the keys of a join's smaller side      the other side sends only the rows with those keys
   SkewedKeys    the frequent keys of the larger side,  the other side sends its rows with those keys to all nodes
                 whose rows went to any node in turn
   TopGroups     the groups that may be among the       every node sends only those groups
@@ -24,6 +23,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.execution.distributed.destinations import Destinations, by_hash
 from cratepy.execution.engine.partitioning import Parts, Route, choose_partitions, split_by_partition
 
 #: Sampled rows that a node keeps to find the frequent keys of a join. A fuller sample is thinned out.
@@ -45,6 +45,10 @@ def _as_summary(hashes: np.ndarray | None) -> pa.RecordBatch:
     return pa.record_batch([pa.array([None] if hashes is None else hashes, pa.uint32())], ["hash"])
 
 
+def summarize_all_keys() -> pa.RecordBatch:
+    return _as_summary(None)
+
+
 def _merge_summaries(summaries: Sequence[pa.RecordBatch]) -> np.ndarray | None:
     """Return the hashes of all summaries, or None if one of them stands for all keys."""
     columns = [summary.column(0) for summary in summaries]
@@ -53,32 +57,14 @@ def _merge_summaries(summaries: Sequence[pa.RecordBatch]) -> np.ndarray | None:
     return np.concatenate([np.empty(0, np.uint32), *(column.to_numpy() for column in columns)])
 
 
-class KeyCollector:
-    """Partitions the rows of a join's filtering side as usual, and remembers their keys."""
-
-    def __init__(self, *, partitions: int, senders: int) -> None:
-        self._partitions = partitions
-        self._rows_left = limits.EXCHANGE_FILTER_KEYS_MAX // senders
-        self._seen: list[np.ndarray] = [np.empty(0, np.uint32)]
-
-    def route(self, batch: pa.RecordBatch, hashes: np.ndarray) -> Parts:
-        self._rows_left -= len(hashes)
-        if self._rows_left >= 0:
-            self._seen.append(hashes)
-        return split_by_partition(batch, choose_partitions(hashes, self._partitions), self._partitions)
-
-    def summarize(self) -> pa.RecordBatch:
-        return _as_summary(np.unique(np.concatenate(self._seen)) if self._rows_left >= 0 else None)
-
-
 class SkewSpreader:
     """Partitions the rows of a join's larger side, and deals out those with a frequent key to all partitions in turn.
 
     Frequent keys are found in a sample of the rows so far. A key that has been frequent once stays so.
     """
 
-    def __init__(self, *, partitions: int, is_forced: bool) -> None:
-        self._partitions = partitions
+    def __init__(self, destinations: Destinations, *, partitions: int, is_forced: bool) -> None:
+        self._destinations, self._partitions = destinations, partitions
         self._step, self._next_check = (1, 1) if is_forced else (_SAMPLE_STEP, _SAMPLE_ROWS_MIN)
         self._sample: np.ndarray = np.empty(0, np.uint32)
         self._frequent: np.ndarray = np.empty(0, np.uint32)
@@ -87,7 +73,7 @@ class SkewSpreader:
         self._sample = np.concatenate([self._sample, hashes[:: self._step]])
         if len(self._sample) >= self._next_check:
             self._find_frequent_keys()
-        targets = choose_partitions(hashes, self._partitions)
+        targets = self._destinations(batch, hashes)
         if len(self._frequent):
             rows = np.flatnonzero(np.isin(hashes, self._frequent))
             targets[rows] = np.arange(len(rows)) % self._partitions
@@ -107,15 +93,15 @@ class SkewSpreader:
         return _as_summary(self._frequent)
 
 
-def route_all(partitions: int) -> Route:
-    """Return the route that sends each row to the partition of its hash."""
-    return lambda batch, hashes: split_by_partition(batch, choose_partitions(hashes, partitions), partitions)
+def route_all(destinations: Destinations, partitions: int) -> Route:
+    """Return the route that sends each row to its destination."""
+    return lambda batch, hashes: split_by_partition(batch, destinations(batch, hashes), partitions)
 
 
 def route_listed_keys(summaries: Sequence[pa.RecordBatch], partitions: int) -> Route:
     """Return a route that drops nearly all rows whose keys are in none of the summaries."""
     if (listed := _merge_summaries(summaries)) is None:
-        return route_all(partitions)
+        return route_all(by_hash(partitions), partitions)
     # This is a Bloom filter with one hash function: the low bits of a hash choose its slot.
     table: np.ndarray = np.zeros(min(_SLOTS_MAX, 1 << (_SLOTS_PER_KEY * len(listed)).bit_length()), bool)
     mask = np.uint32(len(table) - 1)
@@ -128,7 +114,9 @@ def route_listed_keys(summaries: Sequence[pa.RecordBatch], partitions: int) -> R
     return route
 
 
-def route_frequent_keys_everywhere(summaries: Sequence[pa.RecordBatch], partitions: int) -> Route:
+def route_frequent_keys_everywhere(
+    summaries: Sequence[pa.RecordBatch], destinations: Destinations, partitions: int
+) -> Route:
     """Return a route that sends the rows whose keys are in the summaries to all partitions."""
     frequent = _merge_summaries(summaries)
     assert frequent is not None, "the frequent keys are always listed"
@@ -136,11 +124,11 @@ def route_frequent_keys_everywhere(summaries: Sequence[pa.RecordBatch], partitio
     def route(batch: pa.RecordBatch, hashes: np.ndarray) -> Parts:
         is_frequent = np.isin(hashes, frequent)
         others, copied = np.flatnonzero(~is_frequent), np.flatnonzero(is_frequent)
-        targets = [choose_partitions(hashes[others], partitions), np.arange(partitions).repeat(len(copied))]
+        targets = [destinations(batch, hashes)[others], np.arange(partitions).repeat(len(copied))]
         rows = np.concatenate([others, np.tile(copied, partitions)])
         return split_by_partition(batch, np.concatenate(targets), partitions, rows)
 
-    return route if len(frequent) else route_all(partitions)
+    return route if len(frequent) else route_all(destinations, partitions)
 
 
 def append_hashes(batch: pa.RecordBatch, hashes: np.ndarray) -> Parts:

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Final
 import pyarrow as pa
 import trio
 
+from cratepy import limits
 from cratepy.errors import (
     CrateError,
     InternalError,
@@ -39,6 +40,7 @@ from cratepy.errors import (
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.cluster_totals import ClusterTotals
 from cratepy.execution.distributed.exchange import (
+    BroadcastGuard,
     Outbox,
     Receiver,
     Streams,
@@ -48,6 +50,7 @@ from cratepy.execution.distributed.exchange import (
     stream_key,
 )
 from cratepy.execution.distributed.hash_sender import ConsumeBatch, HashSender
+from cratepy.execution.distributed.key_streams import KeyCollector, drop_open_filters, name_key_stream
 from cratepy.execution.distributed.pass_through import PassThrough, PassThroughRunner, as_pass_through
 from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.distributed.query_context import QueryContext
@@ -72,7 +75,6 @@ from cratepy.execution.scan.sources import LocalSources, Shards, read_leaf
 from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.execution.short_fragments import ShortFragments
 from cratepy.execution.statement_totals import NodeTotals
-from cratepy.limits import MIB
 from cratepy.model.catalog.system_tables import TABLES_OF_TOTALS
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output, Phase, StatementContext
 from cratepy.model.plan.relations import (
@@ -100,7 +102,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 #: Bytes that an exchange input keeps in memory before it spills to a file.
-EXCHANGE_MEMORY_BYTES_MAX: Final = 64 * MIB
+EXCHANGE_MEMORY_BYTES_MAX: Final = 64 * limits.MIB
 #: A phase that only filters, counts or computes up to this many values runs on the event loop. That is faster than
 #: handing it to a thread, and a node with no other work never has to load the engine.
 PHASE_VALUES_HERE_MAX: Final = 32
@@ -108,6 +110,8 @@ PHASE_VALUES_HERE_MAX: Final = 32
 Deliver = Callable[[pa.RecordBatch], Awaitable[bool]]
 #: Ends the key of a stream that carries keys between phases, and not rows.
 _SIDE_STREAM: Final = "/keys"
+#: The id of a sending phase, with None for its rows, or with the id of a column for its keys.
+_InputName = tuple[int, int | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,6 +129,7 @@ class NodeServices:
     name_of: Callable[[str], str]
     external: ExternalData
     short_fragments: ShortFragments
+    is_on_this_machine: Callable[[str], bool] = lambda _: False
     cluster_totals: ClusterTotals | None = None
     profiles: Profiles = field(default_factory=Profiles)
     clock: Clock = field(default_factory=SystemClock)
@@ -205,8 +210,8 @@ def open_phase(phase: Phase, query: QueryContext, services: NodeServices) -> Ite
         contextlib.ExitStack() as stack,
     ):
         if context.is_profiled:
-            title = f"{phase.id} on {services.name_of(services.node_id)}"
-            stack.enter_context(services.profiles.measure(title, operation, services.clock))
+            node_name = services.name_of(services.node_id)
+            stack.enter_context(services.profiles.measure(phase.id, node_name, operation, services.clock))
         yield PhaseExecution(phase, query, services, operation, stack)
 
 
@@ -267,42 +272,77 @@ class PhaseExecution:
         Return True if it read its exchange inputs to the end.
         """
         phase, query, operation = self._phase, self._query, self._operation
-        sources = dict.fromkeys(leaf.phase for leaf in self._leaves if isinstance(leaf, ExchangeInput))
-        receivers = {source: self._accept_streams(source, query.phase(source).nodes) for source in sources}
-        if phase.output is None:
-
-            def count_and_deliver(batch: pa.RecordBatch) -> Awaitable[bool]:
-                assert deliver is not None, "the last phase runs on the handler"
-                operation.rows_given += batch.num_rows
-                return deliver(batch)
-
-            if (plan := as_pass_through(phase.relation)) is not None:
-                return await self._pass_through(plan, receivers[plan.input.phase], count_and_deliver)
-            inputs = await self._collect_inputs(receivers)
-            query.is_drained = True
-            await self._compute(inputs, None, lambda _, batch: count_and_deliver(batch))
+        receivers = self._accept_inputs()
+        if phase.output is not None:
+            await self._compute_and_send(phase.output, receivers)
             return True
-        targets, hashing = query.phase(phase.output.phase).nodes, None
-        if isinstance(phase.output, HashPartition) and len(targets) > 1:
-            hashing = HashSender(phase, query, self._services.workers, self._open_side_streams)
+
+        def count_and_deliver(batch: pa.RecordBatch) -> Awaitable[bool]:
+            assert deliver is not None, "the last phase runs on the handler"
+            operation.rows_given += batch.num_rows
+            return deliver(batch)
+
+        if (plan := as_pass_through(phase.relation)) is not None:
+            return await self._pass_through(plan, receivers[_name_input(plan.input)], count_and_deliver)
         inputs = await self._collect_inputs(receivers)
-        is_gathered = isinstance(phase.output, Gather)
-        async with self._open_outbox(phase.output, targets) as box:
+        query.is_drained = True
+        await self._compute(inputs, None, lambda _, batch: count_and_deliver(batch))
+        return True
+
+    async def _compute_and_send(self, output: Output, receivers: dict[_InputName, list[Receiver]]) -> None:
+        """Run a phase other than the last one, and send its rows and then its keys."""
+        phase, query, services = self._phase, self._query, self._services
+        targets, hashing, own_partition = query.phase(output.phase).nodes, None, 0
+        if isinstance(output, HashPartition) and output.is_in_place and output.summary is None:
+            own_partition = targets.index(services.node_id)
+        elif isinstance(output, HashPartition) and len(targets) > 1:
+            hashing = HashSender(phase, query, services.workers, self._open_side_streams, node_id=services.node_id)
+        inputs = await self._collect_inputs(receivers)
+        # What every node receives of all senders has to fit in its memory, so each sender gets a share.
+        held_bytes = min(services.exchange_memory_bytes, services.engine.held_bytes_max(self._context))
+        senders, columns = len(phase.nodes), {column.id: column for column in output_columns(phase.relation)}
+        collectors = {
+            wanted.column: KeyCollector(
+                columns[wanted.column],
+                rows_max=limits.EXCHANGE_FILTER_KEYS_MAX // senders,
+                bytes_max=held_bytes // senders,
+            )
+            for wanted in phase.key_outputs
+        }
+        guard = None
+        if isinstance(output, Broadcast) and output.rows_max is not None:
+            guard = BroadcastGuard(rows_max=output.rows_max // senders, bytes_max=held_bytes // senders)
+        async with self._open_outbox(output, targets) as box:
 
             async def send(partition: int, batch: pa.RecordBatch) -> bool:
-                if is_gathered:
+                if isinstance(output, Gather):
                     query.report_paths()  # With a LIMIT, these rows may end the job.
+                if guard is not None:
+                    guard.count(batch)
+                for collector in collectors.values():
+                    collector.add(batch)
                 await box.send(partition, batch)
-                operation.rows_given += batch.num_rows
+                self._operation.rows_given += batch.num_rows
                 return True
 
             if hashing is None:
-                await self._compute(inputs, None, send)
+                await self._compute(inputs, None, lambda _, batch: send(own_partition, batch))
             else:
                 await hashing.send_rows(partial(self._compute, inputs), send, self._create_buffer)
-            if self._services.node_id not in targets:  # Otherwise the receiving phase reports the notes of both.
+            await self._send_keys(collectors)
+            if services.node_id not in targets:  # Otherwise the receiving phase reports the notes of both.
                 query.report_paths()  # The notes must arrive before the end of the stream, which may end the job.
-        return True
+
+    async def _send_keys(self, collectors: Mapping[int, KeyCollector]) -> None:
+        """Send the collected keys, by their column, to the phases whose rows they filter."""
+        keys = {
+            column: await self._services.workers.compute(collector.list_keys)
+            for column, collector in collectors.items()
+        }
+        for wanted in self._phase.key_outputs:
+            nodes = self._query.phase(wanted.phase).nodes
+            async with self._open_outbox(Broadcast(wanted.phase), nodes, name_key_stream(wanted)) as box:
+                await box.send(0, keys[wanted.column])
 
     # --- reading ---
 
@@ -338,7 +378,7 @@ class PhaseExecution:
     def _count_rows_read(self, inputs: Sequence[FragmentInput]) -> None:
         self._operation.rows_read = sum(given.row_count for given in inputs if not isinstance(given.files, FileChunks))
 
-    async def _collect_inputs(self, receivers: dict[int, list[Receiver]]) -> list[FragmentInput]:
+    async def _collect_inputs(self, receivers: dict[_InputName, list[Receiver]]) -> list[FragmentInput]:
         """Return the inputs of the phase's fragment in the engine's order, receiving all exchanged rows first.
 
         External files are read into a buffer too, unless the engine can read them itself. If the query holds inputs
@@ -356,7 +396,7 @@ class PhaseExecution:
             if isinstance(leaf, ExternalScan):
                 inputs.append(await self._find_files_for_engine(leaf) or await self._read_external(leaf))
             elif isinstance(leaf, ExchangeInput):
-                inputs.append(await buffers[leaf.phase].as_input(leaf.columns))
+                inputs.append(await buffers[_name_input(leaf)].as_input(leaf.columns))
             else:
                 inputs.append(next(local))
         return inputs
@@ -432,6 +472,8 @@ class PhaseExecution:
         if exchanges_top_k_keys(phase, self._query.plan):
             peers = RemoteTopKPeers(phase.nodes.index(self._services.node_id), self._open_side_streams(phase, phase))
         relation = with_remaining_scans(phase.relation, inputs)
+        if any(isinstance(leaf, ExchangeInput) and leaf.is_keys for leaf in self._leaves):
+            relation, inputs = drop_open_filters(relation, inputs)
         if self._has_series:
             series = SeriesFragment(context, engine=engine, workers=workers)
             relation, inputs = await series.replace_evaluations(relation, inputs)
@@ -477,6 +519,19 @@ class PhaseExecution:
 
     # --- streams ---
 
+    def _accept_inputs(self) -> dict[_InputName, list[Receiver]]:
+        """Accept all streams of rows and of keys that other phases send to this one."""
+        receivers: dict[_InputName, list[Receiver]] = {}
+        for sender in self._query.plan.phases:
+            if sender.output is not None and sender.output.phase == self._phase.id:
+                receivers[sender.id, None] = self._accept_streams(sender.id, sender.nodes)
+            for keys in sender.key_outputs:
+                if keys.phase == self._phase.id:
+                    receivers[sender.id, keys.column] = self._accept_streams(
+                        sender.id, sender.nodes, name_key_stream(keys)
+                    )
+        return receivers
+
     def _accept_streams(self, source: int, senders: Sequence[str], suffix: str = "") -> list[Receiver]:
         """Accept the streams that the ``senders`` of the phase ``source`` open. They are closed with this phase."""
         keys = (stream_key(self._query.id, phase=source, sender=sender) + suffix for sender in senders)
@@ -500,6 +555,8 @@ class PhaseExecution:
             key=stream_key(self._query.id, phase=self._phase.id, sender=self._services.node_id) + suffix,
             error_of=lambda raised: error_to_wire(self._fail_query(raised)),
             on_sent=on_sent,
+            # Copying bytes between the processes of one machine is cheaper than compressing them.
+            compresses=not all(map(self._services.is_on_this_machine, receivers)),
         )
 
     def _open_side_streams(self, target: Phase | None, source: Phase | None) -> SideStreams:
@@ -530,6 +587,10 @@ class PhaseExecution:
         elif not query.is_stopped and query.handler_id != services.node_id:
             query.fail(node_stopping_error(services.name_of(services.node_id)))  # the node is stopping
         return query.error or JobKilled("Job killed.")
+
+
+def _name_input(leaf: ExchangeInput) -> _InputName:
+    return leaf.phase, leaf.columns[0].id if leaf.is_keys else None
 
 
 def _operation_name(relation: Relation) -> str:

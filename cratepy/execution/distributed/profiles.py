@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import field
 from typing import Any, Final
 
 import msgspec
@@ -16,8 +17,9 @@ from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES, prof
 from cratepy.execution.jobs import Operation
 from cratepy.model.plan.plans import KeyUpdatePlan, Plan, list_all_forms
 from cratepy.model.plan.scanned_tables import list_queries
-from cratepy.runtime.clock import Clock
+from cratepy.runtime.clock import Clock, read_processor_seconds
 from cratepy.storage.cold.reader import PROFILED_FETCHES, FetchCounts
+from cratepy.support.records import dataclass
 
 #: Statements for which a node keeps EXPLAIN ANALYZE metrics.
 PROFILES_MAX: Final = 64
@@ -30,24 +32,37 @@ class Profile(msgspec.Struct, frozen=True):
 
     job_id: str
     lines: tuple[str, ...] = ()
+    #: The node's name, and the processor time of its process from the start of its first phase to the end of its last.
+    #: Earlier versions send neither.
+    node_name: str = ""
+    processor_ms: float = 0
+
+
+@dataclass(slots=True)
+class _Record:
+    """What this node has measured of one job so far."""
+
+    node_name: str
+    began_processor_s: float
+    processor_ms: float = 0
+    lines: list[str] = field(default_factory=list)
 
 
 class Profiles:
     """Stores the EXPLAIN ANALYZE output lines of this node's phases, by job. One per node; use it on the event loop."""
 
     def __init__(self) -> None:
-        self._lines: dict[str, list[str]] = {}
+        self._records: dict[str, _Record] = {}
 
     def register(self, cluster: ClusterService) -> None:
         """Register the request handler that hands over and forgets this node's profile of a job."""
         cluster.transport.register(PROFILE, Profile, lambda _source, asked: self._take(asked.job_id))
 
     @contextlib.contextmanager
-    def measure(self, name: str, operation: Operation, clock: Clock) -> Iterator[None]:
-        """Measure the phase that runs in the ``with`` block, and store its profile lines under its job.
-
-        ``name`` says which phase it is, and on which node.
-        """
+    def measure(self, phase_id: int, node_name: str, operation: Operation, clock: Clock) -> Iterator[None]:
+        """Measure the phase that runs in the ``with`` block, and store its profile lines under its job."""
+        name = f"{phase_id} on {node_name}"
+        record = self._records.setdefault(operation.entry.job_id, _Record(node_name, read_processor_seconds()))
         frames: list[Any] = []
         began, before = clock.monotonic(), PROFILED_DATA_FRAMES.set(frames)
         fetches = FetchCounts()
@@ -57,7 +72,8 @@ class Profiles:
         finally:
             PROFILED_FETCHES.reset(earlier_fetches)
             PROFILED_DATA_FRAMES.reset(before)
-            lines = self._lines.setdefault(operation.entry.job_id, [])
+            record.processor_ms = (read_processor_seconds() - record.began_processor_s) * 1000
+            lines = record.lines
             time = f"time={(clock.monotonic() - began) * 1000:.3f} ms"
             lines.append(
                 f"Before phase {name} became a stream: {time}"
@@ -74,15 +90,15 @@ class Profiles:
             # A failed phase has no execution plan to read metrics from.
             if not isinstance(sys.exception(), Exception):
                 lines += [line for frame in frames for line in profile_lines(*frame)]
-            if len(self._lines) > PROFILES_MAX:
-                del self._lines[next(iter(self._lines))]
+            if len(self._records) > PROFILES_MAX:
+                del self._records[next(iter(self._records))]
 
     async def collect(self, job_id: str, plan: Plan, cluster: ClusterService) -> list[str]:
         """Fetch and return a job's profile lines from all nodes that ran its phases, including this one.
 
         The nodes then forget them. A node that does not answer gets a line that says so.
         """
-        lines: list[str] = []
+        profiles: list[Profile] = []
         queries = list(list_queries(plan.update if isinstance(plan, KeyUpdatePlan) else plan))
         queries += [subplan.plan for query in queries for subplan in query.subplans]
         phases = [phase for query in queries for part in list_all_forms(query) for phase in part.phases]
@@ -92,11 +108,25 @@ class Profiles:
                     node_id, PROFILE, Profile(job_id), reply_type=Profile, timeout_s=limits.JOB_MESSAGE_TIMEOUT_S
                 )
             except (PeerUnavailable, RequestTimeout, CrateError):
-                lines.append(f"Node {node_id} gave no figures")
-            else:
-                lines += reply.lines
-        return [*lines, *self._take(job_id).lines]
+                reply = Profile(job_id, (f"Node {node_id} gave no figures",))
+            profiles.append(reply)
+        profiles.append(self._take(job_id))
+        return [*(line for profile in profiles for line in profile.lines), *_describe_processor_times(profiles)]
 
     def _take(self, job_id: str) -> Profile:
         """Remove and return this node's profile of the job."""
-        return Profile(job_id, tuple(self._lines.pop(job_id, ())))
+        if (record := self._records.pop(job_id, None)) is None:
+            return Profile(job_id)
+        return Profile(job_id, tuple(record.lines), record.node_name, record.processor_ms)
+
+
+def _describe_processor_times(profiles: Sequence[Profile]) -> list[str]:
+    """Return the lines that show how the work was divided, or none unless several nodes have measured theirs."""
+    used = {profile.node_name: profile.processor_ms for profile in profiles if profile.processor_ms}
+    if len(used) < 2:
+        return []
+    busiest = max(used, key=used.__getitem__)
+    return [
+        "Processor time: " + ", ".join(f"{name}={used[name]:.1f} ms" for name in sorted(used)),
+        f"Busiest node: {busiest}, share={used[busiest] / sum(used.values()):.0%}",
+    ]

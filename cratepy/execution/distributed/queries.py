@@ -9,7 +9,7 @@ A query over few rows skips all this: it runs in the caller's task and returns i
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +18,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import (
+    BroadcastTooLarge,
     CrateError,
     JobKilled,
     NodeUnavailable,
@@ -165,6 +166,9 @@ class QueryRunner:
                         if plan.rollups:
                             plan = await self.rollup_reads.bind(plan, context, state_version)
                         state = self._cluster.state
+                        if plan.fallback_phases and _find_backoff(plan).should_skip():
+                            note_path(AccessPath.TABLE_SIZES, context, "a broadcast has recently had too many rows")
+                            plan = msgspec.structs.replace(plan, phases=plan.fallback_phases, fallback_phases=())
                         phases = plan.phases if plan.snapshots else prune_phases(plan.phases, state, context)
                         if (rounds := plan_rounds(phases, state, context)) is not None:
                             result = await self._run_rounds(job, plan, rounds, context, state_version)
@@ -187,7 +191,7 @@ class QueryRunner:
             if allow_tuple_rows and result.rows is not None:
                 return Result(columns=columns, rows=result.rows)
             return Result(columns=columns, batches=result.as_batches(columns) or [])
-        stream = self._start_stream(job, query, state_version, on_end)
+        stream = self._start_stream(job, plan, query, state_version, on_end)
         first = await stream.receive()
         if first is None:
             return Result(columns=columns)
@@ -198,14 +202,16 @@ class QueryRunner:
         await self._copies.wait_until_replicated(query.shards.values())
         return await self._short_queries.try_run(job, query, state_version)
 
-    def _start_stream(self, job: Job, query: QueryContext, state_version: int, on_end: OnEnd) -> QueryStream:
+    def _start_stream(
+        self, job: Job, plan: QueryPlan, query: QueryContext, state_version: int, on_end: OnEnd
+    ) -> QueryStream:
         """Start the task of an execution, and return its stream. ``on_end`` is called even if this raises."""
         if self._nursery is None:
             error = JobKilled("Job killed. The node is shutting down")
             on_end(error, 0)
             raise error
         stream = QueryStream(on_end)
-        self._nursery.start_soon(self._run_query_task, job, query, state_version, stream)
+        self._nursery.start_soon(self._run_query_task, job, plan, query, state_version, stream)
         return stream
 
     async def _run_rounds(
@@ -221,7 +227,7 @@ class QueryRunner:
                 for batch in result.as_batches(plan.columns) or ():
                     rounds.add(batch)
                 continue
-            stream = self._start_stream(job, query, state_version, lambda _error, _rows: None)
+            stream = self._start_stream(job, plan, query, state_version, lambda _error, _rows: None)
             while (received := await stream.receive()) is not None:
                 rounds.add(received)
                 if rounds.is_too_large:
@@ -343,7 +349,7 @@ class QueryRunner:
         plan: QueryPlan,
         phases: tuple[Phase, ...],
         context: StatementContext,
-        materialized: dict[int, MaterializedRows],
+        materialized: Mapping[int, MaterializedRows],
     ) -> QueryContext:
         """Create the state for one execution of the pruned phases: look up the local shards, and adapt the plan to the
         oldest node.
@@ -369,18 +375,38 @@ class QueryRunner:
             materialized=materialized,
         )
 
-    async def _run_query_task(self, job: Job, query: QueryContext, state_version: int, stream: QueryStream) -> None:
+    async def _run_query_task(
+        self, job: Job, plan: QueryPlan, query: QueryContext, state_version: int, stream: QueryStream
+    ) -> None:
         """Run a query as a task, and end its stream with the outcome."""
         error: Exception | None = JobKilled("Job killed. The node is shutting down")
         try:
             with stream.scope, job.scope():
-                await self._execute(query, state_version, stream)
+                await self._execute_or_fall_back(job, plan, query, state_version, stream)
             error = None
         except Exception as raised:
             error = self._to_client_error(raised, job)
             drop_tracebacks(raised)  # The client may never read the stream again.
         finally:
             stream.end(error)
+
+    async def _execute_or_fall_back(
+        self, job: Job, plan: QueryPlan, query: QueryContext, state_version: int, stream: QueryStream
+    ) -> None:
+        """Run an execution of a plan. If one of its broadcasts is too large, run its fallback phases instead."""
+        try:
+            await self._execute(query, state_version, stream)
+        except BroadcastTooLarge:
+            assert not stream.rows, "every row of the result waits for all broadcasts"
+        else:
+            if plan.fallback_phases:
+                _find_backoff(plan).record_success()
+            return
+        _find_backoff(plan).record_failure()
+        context = query.plan.context
+        note_path(AccessPath.TABLE_SIZES, context, "a broadcast had more rows than estimated, or than fit in memory")
+        phases = prune_phases(plan.fallback_phases, self._cluster.state, context)
+        await self._execute(self._new_execution(job, plan, phases, context, query.materialized), state_version, stream)
 
     async def _execute(self, query: QueryContext, state_version: int, stream: QueryStream) -> None:
         """Run the query's phases on all nodes, deliver its rows to ``stream``, and raise its error if it fails."""
@@ -424,6 +450,11 @@ class QueryRunner:
             nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
+
+
+def _find_backoff(plan: QueryPlan) -> Backoff:
+    """Return the recent failures of a plan's broadcasts. Its phases outlive the copies that executions make of it."""
+    return derive(plan.fallback_phases[-1].relation, Backoff)
 
 
 async def _try_lookups(

@@ -172,7 +172,10 @@ async def _apply_step(step: _Step, operator: Relation, steps: PreExecution) -> R
         inputs[first] = await _apply_step(step, inputs[first], steps)
         operator = with_children(operator, inputs)
     if step.kind in (None, type(operator)):
-        operator = await _attempt_step(step, operator, steps) or operator
+        replacement = await _attempt_step(step, operator, steps) or operator
+        if isinstance(operator, Join) and replacement is operator.left:  # It was a key filter, and has done its work.
+            return await _apply_step(step, replacement, steps)
+        operator = replacement
     if len(inputs) < 2:
         return operator
     inputs = [

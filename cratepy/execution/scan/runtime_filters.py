@@ -1,17 +1,16 @@
 """Runtime filters: uses the keys of one side of a join to filter the scans below the other side.
 
 Keys are integers, or strings that have a dictionary. A filter may keep rows that have no join partner, because the join
-still runs. It is pushed only through operators whose output for other key values does not change when the rows with
-some key values are removed from their input.
+still runs. :mod:`cratepy.plan_analysis.key_columns` says how far down it may be pushed.
 
 In ``sales JOIN shops ON sales.shop = shops.id WHERE shops.city = 'Rome'``, ``filter_probe_side`` can find the ids of
-the shops in Rome first. The other columns of ``sales`` are then read only for the rows with those ids.
+the shops in Rome first. The other columns of ``sales`` are then read only for the rows with those ids. If the shops are
+in another phase, the planner has added a semi join with their keys (:mod:`cratepy.sql.plan.distribute.key_filters`).
 """
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sequence, Set
 from functools import partial
 from typing import Final
 
@@ -24,7 +23,7 @@ from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.dictionaries import build_scan_dictionary
 from cratepy.execution.scan.indexes.dictionary_filters import RowTest, apply_row_tests, mask_by_codes
 from cratepy.execution.scan.pre_execution import PreExecution, list_inputs
-from cratepy.model.plan.expressions import Call, Column, Expression, conjuncts
+from cratepy.model.plan.expressions import Call, Column, conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
     DROPS_LEFT,
@@ -34,17 +33,15 @@ from cratepy.model.plan.relations import (
     Filter,
     Join,
     Limit,
-    Project,
     Relation,
     ScanColumn,
-    SetOperation,
-    Sort,
+    children,
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import operators, output_ids, subexpressions
+from cratepy.model.plan.walk import operators, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, Declined, note_path, pays
-from cratepy.plan_analysis.can_raise import strip_widening
+from cratepy.plan_analysis.key_columns import find_equal_columns, trace_keys_to_children
 from cratepy.storage.operations import ColumnRange
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TypeKind
@@ -75,17 +72,40 @@ async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Decli
         return Declined("the smaller side is too large to keep")
     sides[built] = kept = steps.add_batches(output_columns(sides[built]), batches)
     steps.filtered.add(kept.phase)
-    for key, number, column_id in targets:
-        if blocks := steps.blocks(number):
-            column = next(column for column in blocks[0].columns if column.id == column_id)
-            keys = [batch[f"c{key}"] for batch in batches]
-            blocks, test = await steps.workers.compute(_build_key_test, keys, blocks, column, steps.context)
-            passing = await apply_row_tests(blocks, [test], steps) if tests_rows and blocks and test else None
-            if passing is None and len(blocks) == len(steps.blocks(number)):
-                note_path(AccessPath.JOIN_FILTERS, steps.context, "the keys do not rule out enough rows of a scan")
-            else:
-                steps.replace_blocks(number, blocks if passing is None else passing)
+    are_applied = [
+        await _apply_keys([batch[f"c{key}"] for batch in batches], number, column_id, steps, tests_rows=tests_rows)
+        for key, number, column_id in targets
+    ]
+    if join.is_key_filter and all(are_applied) and _is_scan(join.left):
+        steps.filtered.update(number for _, number, _ in targets)
+        return join.left  # The engine would only test the same keys again.
     return with_children(join, sides)
+
+
+async def _apply_keys(
+    keys: Sequence[pa.Array], number: int, column_id: int, steps: PreExecution, *, tests_rows: bool
+) -> bool:
+    """Narrow an input to the blocks that may have one of the keys in a column, and if it pays to the rows that do.
+
+    Return True if no row with another value is left.
+    """
+    if not (listed := steps.blocks(number)):
+        return True
+    column = next(column for column in listed[0].columns if column.id == column_id)
+    blocks, test = await steps.workers.compute(_build_key_test, keys, listed, column, steps.context)
+    passing = await apply_row_tests(blocks, [test], steps) if tests_rows and blocks and test else None
+    if passing is None and len(blocks) == len(listed):
+        note_path(AccessPath.JOIN_FILTERS, steps.context, "the keys do not rule out enough rows of a scan")
+        return False
+    steps.replace_blocks(number, blocks if passing is None else passing)
+    return passing is not None or not blocks
+
+
+def _is_scan(relation: Relation) -> bool:
+    """Return True for an input with only its filters above it."""
+    while isinstance(relation, Filter) or (isinstance(relation, Join) and relation.is_key_filter):
+        relation = children(relation)[0]
+    return isinstance(relation, ExchangeInput)
 
 
 def _find_objection(join: Join, side: Relation, steps: PreExecution) -> str:
@@ -107,7 +127,7 @@ def _should_test_rows(join: Join, targets: Sequence[int], steps: PreExecution) -
     the join checks for cancellation after every batch.
     """
     equalities = sum(isinstance(part, Call) and part.function == "op_=" for part in conjuncts(join.condition))
-    if not join.follows_key or equalities > 1:
+    if join.is_key_filter or not join.follows_key or equalities > 1:
         return True
     if any(steps.blocks(number)[0].positions is not None for number in targets):
         return True
@@ -150,57 +170,23 @@ def runtime_filter_targets(join: Join, *, by_right: bool) -> Iterator[tuple[int,
     building, filtered = (join.right, join.left) if by_right else (join.left, join.right)
     if join.kind in (DROPS_LEFT if by_right else DROPS_RIGHT):
         for key, partner in find_equal_columns(join, building, filtered):
-            yield from ((key, *found) for found in _trace_to_inputs(filtered, {partner}))
+            if is_integer_or_text(key):
+                yield from ((key.id, *found) for found in _trace_to_inputs(filtered, {partner.id}))
 
 
-def _trace_to_inputs(relation: Relation, ids: set[int]) -> Iterator[tuple[int, int]]:
-    """Trace key columns down the plan, and yield (input number, column id) for each input that a filter on them can be
-    pushed to.
-    """
-    ids = ids & output_ids(relation)
-    match relation:
-        case _ if not ids:
-            return
-        case ExchangeInput():
-            yield from ((relation.phase, column_id) for column_id in sorted(ids))
-        case Filter() | Sort():
-            yield from _trace_to_inputs(relation.child, ids)
-        case Project(items=items) | Aggregation(keys=items):
-            passed = [_key_column(item.expression) for item in items if item.id in ids]
-            yield from _trace_to_inputs(relation.child, {passed_id for passed_id in passed if passed_id is not None})
-        case SetOperation(kind="union_all"):
-            for branch in relation.children:
-                pairs = zip(relation.columns, output_columns(branch), strict=True)
-                yield from _trace_to_inputs(
-                    branch, {source.id for column, source in pairs if column.id in ids and source.type == column.type}
-                )
-        case Join(kind=kind, left=left, right=right) if kind in DROPS_RIGHT:
-            # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.
-            ids = ids if kind == "inner" else ids & output_ids(left)
-            ids = ids.union(*(pair for pair in find_equal_columns(relation, left, right) if ids.intersection(pair)))
-            yield from _trace_to_inputs(left, ids)
-            yield from _trace_to_inputs(right, ids)
+def is_integer_or_text(column: Column) -> bool:
+    """Return True if the values of a key column can be tested without the engine."""
+    return column.type.is_integer or column.type.kind is TypeKind.TEXT
 
 
-def find_equal_columns(join: Join, side: Relation, other_side: Relation) -> Iterator[tuple[int, int]]:
-    """Yield the pairs of column ids, from ``side`` and from ``other_side``, that the join requires to be equal."""
-    for part in conjuncts(join.condition):
-        if isinstance(part, Call) and part.function == "op_=":
-            for first, second in itertools.permutations(map(_key_column, part.arguments)):
-                if first in output_ids(side) and second in output_ids(other_side):
-                    yield first, second
-
-
-def _key_column(expression: Expression) -> int | None:
-    """Return the id of the integer or text column that the expression is, looking through a safe integer
-    cast, or None.
-    """
-    expression = strip_widening(expression)
-    return (
-        expression.id
-        if isinstance(expression, Column) and (expression.type.is_integer or expression.type.kind is TypeKind.TEXT)
-        else None
-    )
+def _trace_to_inputs(relation: Relation, ids: Set[int]) -> Iterator[tuple[int, int]]:
+    """Yield (input number, column id) for each input to which a filter on these key columns can be pushed."""
+    if isinstance(relation, ExchangeInput):
+        yield from ((relation.phase, column_id) for column_id in sorted(ids))
+        return
+    for child, child_ids in zip(children(relation), trace_keys_to_children(relation, ids), strict=True):
+        if child_ids:
+            yield from _trace_to_inputs(child, child_ids)
 
 
 def _build_key_test(

@@ -330,7 +330,9 @@ def local_shards(scan: Scan, phase: Phase, sources: LocalSources) -> list[Shard]
     return [
         sources.shards[source.table_uuid, number]
         for source in phase.shards
-        if source.node_id == sources.node_id and source.scanned_uuid == scan.table_uuid
+        if source.node_id == sources.node_id
+        and source.scanned_uuid == scan.table_uuid
+        and source.is_whole_table == scan.reads_whole_table
         for number in source.shards
     ]
 

@@ -21,11 +21,12 @@ from cratepy import limits
 from cratepy.execution.engine.inputs import FragmentInput, unread_bytes
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.pre_execution import PreExecution
-from cratepy.execution.scan.runtime_filters import find_equal_columns
+from cratepy.execution.scan.runtime_filters import is_integer_or_text
 from cratepy.model.plan.relations import ExchangeInput, Join, Relation
 from cratepy.model.plan.unique_keys import UniqueKeyProver
 from cratepy.model.plan.walk import map_relations, operators
 from cratepy.model.settings.access_paths import Declined, pays
+from cratepy.plan_analysis.key_columns import find_equal_columns
 
 #: Rows of a join's input whose keys are compared to prove that they are unique.
 UNDECLARED_KEY_ROWS_MAX: Final = 2_000_000
@@ -71,7 +72,9 @@ async def mark_key_joins(relation: Relation, steps: PreExecution) -> Relation | 
 
 def _find_equated_ids(join: Join) -> set[int]:
     """Return the ids of the integer and text columns, of both sides, that the join compares for equality."""
-    return {id_ for pair in find_equal_columns(join, join.left, join.right) for id_ in pair}
+    return {
+        key.id for pair in find_equal_columns(join, join.left, join.right) for key in pair if is_integer_or_text(key)
+    }
 
 
 def _is_unique_input(given: FragmentInput, blocks: Sequence[BlockRows], key: Sequence[int], rows_max: int) -> bool:

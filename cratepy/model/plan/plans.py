@@ -61,7 +61,7 @@ class Gather(msgspec.Struct, frozen=True, tag_field="$", tag="gather"):
 
 
 class JoinFilter(msgspec.Struct, frozen=True, tag_field="$", tag="filter"):
-    """The keys that phase ``source`` sends to a join filter the rows that phase ``target`` sends to it."""
+    """Phase ``target`` may wait for the keys of phase ``source``. Only release 0.6.0 and earlier ones plan this."""
 
     source: int
     target: int
@@ -86,6 +86,13 @@ class TopGroups(msgspec.Struct, frozen=True, tag_field="$", tag="top"):
 KeySummary = JoinFilter | SkewedKeys | TopGroups
 
 
+class ShardLayout(msgspec.Struct, frozen=True):
+    """Where a routing value leads: the number of hash slots, and the node that reads each shard."""
+
+    routing_shards: int
+    nodes: tuple[str, ...]
+
+
 class HashPartition(msgspec.Struct, frozen=True, tag_field="$", tag="hash"):
     """An exchange that sends each row to the node chosen by the hash of its key columns, so equal keys go to the same
     node.
@@ -96,12 +103,26 @@ class HashPartition(msgspec.Struct, frozen=True, tag_field="$", tag="hash"):
     phase: int
     keys: tuple[int, ...]
     summary: KeySummary | None = None
+    #: If set, the keys are routing values, and each row goes to the node that reads their shard.
+    layout: ShardLayout | None = None
+    #: True if the rows are on the right nodes already. The exchange then exists only so that they are computed first.
+    is_in_place: bool = False
 
 
 class Broadcast(msgspec.Struct, frozen=True, tag_field="$", tag="broadcast"):
     """An exchange that sends all rows to every node of the receiving phase."""
 
     phase: int
+    #: If set, the planner has only estimated that the rows are few. A sender that exceeds its share of this number, or
+    #: of the memory for an exchange, raises BroadcastTooLarge.
+    rows_max: int | None = None
+
+
+class KeyOutput(msgspec.Struct, frozen=True):
+    """Sends the distinct values of an output column to every node of another phase, where they filter rows."""
+
+    phase: int
+    column: int
 
 
 Output = Gather | HashPartition | Broadcast
@@ -116,6 +137,8 @@ class ShardSource(msgspec.Struct, frozen=True):
     shards: tuple[int, ...]
     #: For a partition, the uuid of its table.
     part_of: str = ""
+    #: True if these are all shards of the table, for the scans with ``reads_whole_table``.
+    is_whole_table: bool = False
 
     @property
     def scanned_uuid(self) -> str:
@@ -134,6 +157,7 @@ class Phase(msgspec.Struct, frozen=True, kw_only=True):
     relation: Relation
     output: Output | None
     shards: tuple[ShardSource, ...] = ()
+    key_outputs: tuple[KeyOutput, ...] = ()
 
 
 #: The kind of a subplan that evaluates a materialized WITH query; its ``slot`` is that query's number.
@@ -191,7 +215,7 @@ class KeyedQuery(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
 
 class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only=True, dict=True):
-    """The physical plan of a query. Each phase comes after the phases that it reads from.
+    """The physical plan of a query. Each phase comes after the phases whose rows it reads.
 
     ``columns`` are the output of the last phase. ``tables`` are the uuids of the tables read, for checking privileges
     and staleness.
@@ -210,6 +234,8 @@ class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only
     #: If subplans read the first rows of tables with cold partitions: the phases that do without those subplans. They
     #: run in place of ``phases`` if the subplans would keep too many rows, or would spare no cold partition.
     uncut_phases: tuple[Phase, ...] = ()
+    #: If a broadcast relies on an estimate: the phases that rely on none. They run if it turns out too large.
+    fallback_phases: tuple[Phase, ...] = ()
     #: This runs in place of the phases, unless there are too many keys or the primaries cannot be asked.
     by_key: KeyedQuery | None = None
     #: This runs in place of the phases, unless there are too many keys. It sees the same rows as they do.

@@ -129,6 +129,8 @@ class Scan(msgspec.Struct, frozen=True, tag_field="$", tag="scan", kw_only=True,
     partition_columns: tuple[PartitionColumn, ...] = ()
     #: The source of the routing column or of a series' target, if the filter's conditions on it may select shards.
     routing_source: str = ""
+    #: True if each node of the phase reads the whole table, from its own copies of all shards.
+    reads_whole_table: bool = False
 
 
 class KeyRead(msgspec.Struct, frozen=True, tag_field="$", tag="key", kw_only=True, dict=True):
@@ -302,6 +304,8 @@ class Join(msgspec.Struct, frozen=True, tag_field="$", tag="join", dict=True):
     #: True if the equalities cover a unique key of one side, so the join has no more pairs than the other side has
     #: rows.
     follows_key: bool = False
+    #: True for a *key filter*: a semi join that only drops rows early which a later join would drop.
+    is_key_filter: bool = False
 
     @property
     def builds_right(self) -> bool:
@@ -491,6 +495,8 @@ class ExchangeInput(msgspec.Struct, frozen=True, tag_field="$", tag="ex", dict=T
 
     phase: int
     columns: tuple[OutputColumn, ...]
+    #: True if these are not the phase's rows, but the distinct values of one of its columns, for a key filter.
+    is_keys: bool = False
 
 
 Relation = (

@@ -220,9 +220,8 @@ class AccessPath(StrEnum):
         "All pairs with equal keys are tested.",
     )
     JOIN_FILTERS = (
-        "join_filters", _READS, "execution.scan.runtime_filters, execution.distributed.key_summaries",
-        "Runtime filters for scans below a join whose other side is small, and for the larger side of a partitioned "
-        "join before it is sent",
+        "join_filters", _READS, "execution.scan.runtime_filters, sql.plan.distribute.key_filters",
+        "The keys of a join's smaller side filter the scans of its other side, on whichever nodes those run",
         "The join drops the rows.",
     )
     UNDECLARED_KEYS = (
@@ -273,7 +272,8 @@ class AccessPath(StrEnum):
     )
     REPLICA_READS = (
         "replica_reads", _READS, "sql.plan.distribute.placement",
-        "Scans of tables with replicas, which read the nearest copies or those that spread the load",
+        "Scans of tables with replicas, which read the nearest copies or those that spread the load, and joins with "
+        "a table that has a copy on every node",
         "The primaries are read.",
     )
     SHARD_PRUNING = (
@@ -283,7 +283,8 @@ class AccessPath(StrEnum):
     )
     COLOCATION = (
         "colocation", _READS, "sql.plan.distribute.locality",
-        "GROUP BY, DISTINCT, windows and joins on the routing columns, which run on the nodes that hold the rows",
+        "GROUP BY, DISTINCT, windows, set operations and joins on the routing columns, which run on the nodes that "
+        "hold the rows",
         "Rows or partial groups are exchanged.",
     )
     SKEWED_KEYS = (

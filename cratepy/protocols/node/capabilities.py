@@ -125,6 +125,7 @@ class Capability(IntEnum):
     VERSION_STYLE = 29  # Obeys the setting ``version_style`` of a user.
     INVALID_INDEXES = 29  # Keeps ``SortedIndexDefinition.failure``, and does not build such an index.
     FOURTH_REVISION = 29  # Obeys the comment ``revised rules 4`` in stored SQL, and has the functions of those rules.
+    PLACED_JOINS = 29  # Sends rows to the nodes of shards, sends and applies key filters, and reads whole copies.
 
 
 #: The protocol level of this node.

@@ -36,7 +36,6 @@ from cratepy.model.plan.plans import (
     Broadcast,
     Gather,
     HashPartition,
-    JoinFilter,
     KeySummary,
     Phase,
     QueryPlan,
@@ -167,7 +166,8 @@ def operator_text(relation: Relation) -> str:
             stage = "partial | " if relation.is_partial else "final | " if relation.spreads else ""
             return f"PromQL[{stage}{relation.text} | {_join_names(relation.columns)}]"
         case ExchangeInput():
-            return f"Receive[phase {relation.phase} | {_join_names(relation.columns)}]"
+            source = f"keys of phase {relation.phase}" if relation.is_keys else f"phase {relation.phase}"
+            return f"Receive[{source} | {_join_names(relation.columns)}]"
         case _:
             assert_never(relation)
 
@@ -192,7 +192,8 @@ def _scan_text(scan: Scan | SystemScan) -> str:
             f"FileCollect[{mask_secrets(', '.join(scan.origin.uris))} | [{_join_names(scan.columns)}] | "
             f"{condition}{limit}]"
         )
-    return f"Collect[{scan.table} | [{_join_names(scan.columns)}] | {condition}{limit}]"
+    whole = " | whole table on each node" if isinstance(scan, Scan) and scan.reads_whole_table else ""
+    return f"Collect[{scan.table} | [{_join_names(scan.columns)}] | {condition}{limit}{whole}]"
 
 
 def _condition_text(scan: Scan | SystemScan) -> str:
@@ -219,6 +220,8 @@ def _join_text(join: Join) -> str:
     kind = join.kind.upper()
     if join.condition is None:
         return f"NestedLoopJoin[{kind}]"
+    if join.is_key_filter:
+        return f"KeyFilter[{expression_text(join.condition)}]"
     if join.kind == ASOF:
         return f"AsofJoin[{expression_text(join.condition)}]"
     name = "HashJoin" if find_equi_join_keys(join) else "NestedLoopJoin"
@@ -378,9 +381,11 @@ def _output_text(phase: Phase) -> str:
         case HashPartition():
             names = {column.id: column.name for column in output_columns(phase.relation)}
             keys = ", ".join(names[key] for key in phase.output.keys)
-            return f"hash by {keys} to phase {phase.output.phase}{_summary_text(phase.id, phase.output.summary)}"
-        case Broadcast():
-            return f"broadcast to phase {phase.output.phase}"
+            way = f"hash by {keys}" if phase.output.layout is None else f"route by {keys}"
+            way = "keep in place" if phase.output.is_in_place else way
+            return f"{way} to phase {phase.output.phase}{_summary_text(phase.id, phase.output.summary)}"
+        case Broadcast(rows_max=rows_max):
+            return f"broadcast to phase {phase.output.phase}" + (f", up to {rows_max} rows" if rows_max else "")
         case _:
             assert_never(phase.output)
 
@@ -388,8 +393,6 @@ def _output_text(phase: Phase) -> str:
 def _summary_text(phase: int, summary: KeySummary | None) -> str:
     """Describe how a summary of keys changes the rows that a phase sends."""
     match summary:
-        case JoinFilter(source) if source != phase:
-            return f", filtered by the keys of phase {source}"
         case SkewedKeys(source):
             return ", frequent keys to any node" if source == phase else ", frequent keys to all nodes"
         case TopGroups():

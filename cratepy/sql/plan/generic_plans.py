@@ -196,6 +196,7 @@ def _prune_shards(plan: QueryPlan, state: ClusterState) -> QueryPlan:
         plan,
         phases=prune_phases(plan.phases, state),
         uncut_phases=prune_phases(plan.uncut_phases, state),
+        fallback_phases=prune_phases(plan.fallback_phases, state),
         subplans=tuple(map(prune, plan.subplans)),
         by_key=by_key and KeyedQuery(steps=tuple(map(prune, by_key.steps)), rest=_prune_shards(by_key.rest, state)),
     )

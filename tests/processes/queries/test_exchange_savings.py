@@ -49,7 +49,9 @@ def _bytes_sent(profile: str) -> int:
     [
         (
             "join_filters",
-            "SELECT count(*), sum(c.page) FROM savings.clicks c JOIN savings.pages p ON p.id = c.n WHERE p.kind = 3",
+            # An inner join would broadcast the pages.
+            """SELECT count(*), sum(c.page) FROM savings.pages p LEFT JOIN savings.clicks c ON p.id = c.n
+            WHERE p.kind = 3""",
         ),
         (
             "top_groups",
@@ -69,9 +71,11 @@ def test_path_sends_a_fraction_of_the_bytes(session: Session, path: str, sql: st
 def test_frequent_join_key_is_spread_over_the_nodes(session: Session) -> None:
     sql = """SELECT count(*), sum(p.kind) FROM savings.clicks c
         LEFT JOIN savings.pages p ON p.id = CASE n % 10 WHEN 0 THEN n ELSE 42 END"""
-    (rows, profile), (wanted, plain) = _run(session, sql, ""), _run(session, sql, "skewed_keys")
+    # If the planner knew their number, it would broadcast the pages.
+    rows, profile = _run(session, sql, "table_sizes")
+    wanted, plain = _run(session, sql, "table_sizes, skewed_keys")
     assert rows == wanted
-    spread, skewed = (max(map(int, re.findall(r"Phase 2 on .* read=(\d+)", one))) for one in (profile, plain))
+    spread, skewed = (max(map(int, re.findall(r"Phase \d on .* read=(\d+)", one))) for one in (profile, plain))
     assert spread < 80_000
     assert skewed > 120_000
 

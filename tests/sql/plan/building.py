@@ -28,6 +28,7 @@ from cratepy.model.plan.relations import (
     Sort,
     output_columns,
 )
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, TEXT, DataType
 
@@ -47,11 +48,20 @@ def definition(name: str) -> TableDefinition:
     )
 
 
-def state(nodes: int = 3, shards: int = 6, *, only_on: str | None = None) -> ClusterState:
+def state(nodes: int = 3, shards: int = 6, *, only_on: str | None = None, level: int = PROTOCOL_LEVEL) -> ClusterState:
     """Return a cluster of nodes n1, n2, …, with each table's shards spread over them or all on ``only_on``."""
     names = [f"n{i + 1}" for i in range(nodes)]
     infos = {
-        name: NodeInfo(id=name, name=name, ephemeral_id="e", host="h", transport_port=1, http_port=2, psql_port=3)
+        name: NodeInfo(
+            id=name,
+            name=name,
+            ephemeral_id="e",
+            host="h",
+            transport_port=1,
+            http_port=2,
+            psql_port=3,
+            protocol_level=level,
+        )
         for name in names
     }
 

@@ -14,7 +14,7 @@ import duckdb
 
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import full_definition, tables_with_shards
-from cratepy.model.cluster.routing import document_id, key_text, routing_column, shard_of
+from cratepy.model.cluster.routing import composite_id, document_id, key_text, routing_column, routing_hash, shard_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import (
     Aggregate,
@@ -31,7 +31,7 @@ from cratepy.model.plan.expressions import (
     SubqueryValue,
     Window,
 )
-from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Phase, QueryPlan
+from cratepy.model.plan.plans import Broadcast, HashPartition, KeyOutput, Phase, QueryPlan, SkewedKeys
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
@@ -55,6 +55,7 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
+from cratepy.model.plan.walk import operators
 from cratepy.types.data_types import DataType
 from tests.sql.plan.building import TABLES
 
@@ -311,33 +312,15 @@ class Cluster:
 
     def answer(self, relation: Relation) -> list[Row]:
         """Return the rows of the relation, evaluated as a whole."""
-        return self.oracle.run(relation, lambda leaf: self._table(leaf, None))
+        return self.oracle.run(relation, lambda leaf: self.table(leaf, None))
 
     def execute(self, plan: QueryPlan) -> list[Row]:
         """Return the rows of the plan, evaluated phase by phase."""
         for subplan in plan.subplans:
             self.oracle.values[subplan.slot] = _subquery_value(subplan.kind, self.execute(subplan.plan))
-        #: The rows that have been delivered, by (sending phase, receiving node).
-        inbox: dict[tuple[int, str], list[Row]] = {}
-        rows: list[Row] = []
-        for phase in plan.phases:
-            for node in phase.nodes:
-                rows = self._run(phase, node, inbox)
-                if phase.output is not None:
-                    self._send(phase, plan.phases[phase.output.phase].nodes, rows, inbox)
-        return rows
+        return _Execution(self, plan.phases).compute(plan.phases[-1].id)[plan.phases[-1].nodes[0]]
 
-    def _run(self, phase: Phase, node: str, inbox: dict[tuple[int, str], list[Row]]) -> list[Row]:
-        def source(leaf: Relation) -> str:
-            if isinstance(leaf, ExchangeInput):
-                return self.oracle.table(leaf.columns, inbox.get((leaf.phase, node), []))
-            assert isinstance(leaf, Scan)
-            here = [s for s in phase.shards if s.node_id == node and s.scanned_uuid == leaf.table_uuid]
-            return self._table(leaf, [(source.table_uuid, number) for source in here for number in source.shards])
-
-        return self.oracle.run(phase.relation, source)
-
-    def _table(self, leaf: Relation, shards: Sequence[tuple[str, int]] | None) -> str:
+    def table(self, leaf: Relation, shards: Sequence[tuple[str, int]] | None) -> str:
         assert isinstance(leaf, Scan)
         if shards is None:
             uuids = set(tables_with_shards(self.state, leaf.table_uuid))
@@ -347,24 +330,81 @@ class Cluster:
         rows = [tuple(row[i] for i in at) for shard in shards for row in self._stored.get(shard, ())]
         return self.oracle.table(output_columns(leaf), rows)
 
-    def _send(
-        self, phase: Phase, receivers: tuple[str, ...], rows: list[Row], inbox: dict[tuple[int, str], list[Row]]
-    ) -> None:
-        ids = [column.id for column in output_columns(phase.relation)]
-        for row in rows:
-            match phase.output:
-                case Gather():
-                    (target,) = receivers
-                    targets: Sequence[str] = [target]
-                case Broadcast():
-                    targets = receivers
-                case HashPartition(keys=keys):
-                    key = tuple(row[ids.index(column)] for column in keys)
-                    targets = [receivers[hash(key) % len(receivers)]]
-                case None:
-                    raise AssertionError("the last phase sends to the client")
-            for node in targets:
-                inbox.setdefault((phase.id, node), []).append(row)
+
+class _Execution:
+    """Runs each phase after those that it waits for, and fails if some wait for each other."""
+
+    def __init__(self, cluster: Cluster, phases: Sequence[Phase]) -> None:
+        self._cluster, self._phases = cluster, phases
+        #: The rows of each phase by node, or None while it waits.
+        self._results: dict[int, dict[str, list[Row]] | None] = {}
+
+    def compute(self, number: int) -> dict[str, list[Row]]:
+        if number not in self._results:
+            phase, self._results[number] = self._phases[number], None
+            if isinstance(summary := getattr(phase.output, "summary", None), SkewedKeys) and summary.target == number:
+                self.compute(summary.source)
+            for leaf in operators(phase.relation):
+                if isinstance(leaf, ExchangeInput):
+                    self.compute(leaf.phase)
+            self._results[number] = {node: self._run(phase, node) for node in phase.nodes}
+        assert self._results[number] is not None, f"phase {number} waits for itself"
+        return self._results[number]
+
+    def _run(self, phase: Phase, node: str) -> list[Row]:
+        def source(leaf: Relation) -> str:
+            if isinstance(leaf, ExchangeInput):
+                rows = self._list_keys(leaf, phase) if leaf.is_keys else self._receive(leaf, phase, node)
+                return self._cluster.oracle.table(leaf.columns, rows)
+            assert isinstance(leaf, Scan)
+            here = [
+                (source.table_uuid, number)
+                for source in phase.shards
+                if (source.node_id, source.scanned_uuid) == (node, leaf.table_uuid)
+                and source.is_whole_table == leaf.reads_whole_table
+                for number in source.shards
+            ]
+            return self._cluster.table(leaf, here)
+
+        return self._cluster.oracle.run(phase.relation, source)
+
+    def _list_keys(self, leaf: ExchangeInput, reader: Phase) -> list[Row]:
+        sender, (column,) = self._phases[leaf.phase], leaf.columns
+        assert KeyOutput(reader.id, column.id) in sender.key_outputs
+        position = output_columns(sender.relation).index(column)
+        return [(row[position],) for rows in self.compute(sender.id).values() for row in rows]
+
+    def _receive(self, leaf: ExchangeInput, reader: Phase, node: str) -> list[Row]:
+        sender = self._phases[leaf.phase]
+        assert sender.output.phase == reader.id
+        return [
+            row
+            for origin, rows in self.compute(sender.id).items()
+            for number, row in enumerate(rows)
+            if node in _choose_receivers(sender, origin, reader.nodes, row, number)
+        ]
+
+
+def _choose_receivers(sender: Phase, origin: str, receivers: Sequence[str], row: Row, number: int) -> Sequence[str]:
+    """Return the nodes that get a row. With SkewedKeys, the key 1 counts as frequent."""
+    output = sender.output
+    if not isinstance(output, HashPartition):
+        assert isinstance(output, Broadcast) or len(receivers) == 1
+        return receivers
+    columns = {column.id: (column, value) for column, value in zip(output_columns(sender.relation), row, strict=True)}
+    keys = [columns[key] for key in output.keys]
+    if isinstance(output.summary, SkewedKeys) and keys[0][1] in (1, "1"):
+        return [receivers[number % len(receivers)]] if output.summary.source == sender.id else receivers
+    if output.is_in_place:
+        node = origin
+    elif output.layout is None:
+        node = receivers[hash(tuple(value for _, value in keys)) % len(receivers)]
+    else:
+        texts = ["" if value is None else key_text(value, column.type) for column, value in keys]
+        slot = routing_hash(texts[0] if len(texts) == 1 else composite_id(texts, None)) % output.layout.routing_shards
+        node = output.layout.nodes[slot * len(output.layout.nodes) // output.layout.routing_shards]
+    assert node in receivers
+    return [node]
 
 
 def _route(row: Row, generated_id: str, table: TableDefinition) -> int:

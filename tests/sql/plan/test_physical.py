@@ -11,7 +11,7 @@ import pytest
 from cratepy.errors import ShardUnavailable
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Call
-from cratepy.model.plan.plans import QueryPlan
+from cratepy.model.plan.plans import KeyOutput, QueryPlan
 from cratepy.model.plan.relations import (
     ExchangeInput,
     Join,
@@ -66,7 +66,9 @@ def test_phases_fit_together(name: str) -> None:
         for phase in query.phases:
             assert phase.id == query.phases.index(phase)
             for node in operators(phase.relation):
-                if isinstance(node, ExchangeInput):
+                if isinstance(node, ExchangeInput) and node.is_keys:
+                    assert KeyOutput(phase.id, node.columns[0].id) in query.phases[node.phase].key_outputs
+                elif isinstance(node, ExchangeInput):
                     assert node.phase < phase.id
                     assert node.phase not in read
                     read[node.phase] = phase.id
@@ -88,10 +90,20 @@ def test_small_side_is_broadcast(golden: Callable[[str, str], None]) -> None:
     golden("physical_broadcast_join", shown(equi_join("inner")(Builder()), state(3), rows))
 
 
-def test_a_larger_side_is_broadcast_only_if_that_saves_much() -> None:
-    for small, large, is_broadcast in ((80_000, 3_000_000, True), (80_000, 300_000, False), (300_000, 10**9, False)):
-        phases = shown(equi_join("inner")(Builder()), state(3), {"uuid-ta": small, "uuid-tb": large})
-        assert ("broadcast" in phases) == is_broadcast
+@pytest.mark.parametrize(
+    ("small", "large", "nodes", "is_broadcast"),
+    [
+        (80_000, 3_000_000, 3, True),
+        (300_000, 10**9, 12, True),
+        (200_000, 300_000, 12, False),  # Each node would receive more than its share of the large side.
+        (5_000_000, 10**9, 3, False),  # The copies would not fit in memory.
+    ],
+)
+def test_a_larger_side_is_broadcast_only_if_that_saves_much(
+    small: int, large: int, nodes: int, is_broadcast: bool
+) -> None:
+    phases = shown(equi_join("inner")(Builder()), state(nodes, 12), {"uuid-ta": small, "uuid-tb": large})
+    assert ("broadcast" in phases) == is_broadcast
 
 
 def test_small_left_side_of_left_join_is_not_broadcast() -> None:

@@ -116,10 +116,10 @@ class Estimates:
         key = [] if table is None else [get_key_column(table.definition, part) for part in table.definition.primary_key]
         return bool(key) and {part.source for part in key} <= {c.source for c in scan.columns if c.id in ids}
 
-    def is_small(self, relation: Relation, *, factor: int = 1) -> bool:
+    def is_small(self, relation: Relation) -> bool:
         """Return True if the relation is known to be small enough to broadcast to every node or to gather on one."""
         rows = self.rows(relation)
-        return rows is not None and rows <= factor * BROADCAST_ROWS_MAX
+        return rows is not None and rows <= BROADCAST_ROWS_MAX
 
     def should_spread(self, scan: Scan) -> bool:
         """Return True if the table is, or may be, so large that several nodes read it faster than one."""

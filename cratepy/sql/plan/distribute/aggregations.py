@@ -28,6 +28,7 @@ from cratepy.model.plan.relations import Aggregation, Item, Project
 from cratepy.model.settings.access_paths import AccessPath, is_forced, may_try, note_path
 from cratepy.plan_analysis.join_readers import reads_range_join
 from cratepy.sql.plan.cost.cardinality import SMALL_GROUP_ROWS, has_small_groups
+from cratepy.sql.plan.cost.exchange_costs import estimate_width
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, add_computed_columns, extend_fragment
 from cratepy.sql.plan.distribute.locality import group_apart_from_nulls
 from cratepy.sql.plan.join_keys import is_partitionable
@@ -65,7 +66,8 @@ def distribute_aggregation(
         is_many = not estimates.is_small(aggregation.child)
     elif aggregation.likely_rows:
         # Each node may send each group, so the handler node's work would grow with the cluster.
-        is_many = aggregation.likely_rows * max(len(fragment.nodes) / _GATHERING_NODES, 1) > limits.GATHERED_GROUPS_MAX
+        size = aggregation.likely_rows * max(estimate_width(aggregation), 1)
+        is_many = size * max(len(fragment.nodes) / _GATHERING_NODES, 1) > limits.GATHERED_GROUPS_MAX
     else:
         # DISTINCT often keeps most of its rows, whereas queries with aggregates usually reduce them.
         is_many = not (aggregation.aggregates or estimates.is_small(aggregation.child))

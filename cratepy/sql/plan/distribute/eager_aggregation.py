@@ -47,8 +47,8 @@ from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality, estimate_key_values
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.aggregations import pass_through_keys, split_aggregates
-from cratepy.sql.plan.distribute.routing_columns import find_routing_columns
 from cratepy.sql.plan.join_keys import find_equi_join_keys, is_partitionable
+from cratepy.sql.plan.routing_columns import find_routing_columns
 
 #: Eager aggregation groups the larger side of a join first only if it has at least this many rows.
 EARLY_GROUPING_ROWS_MIN: Final = 20_000

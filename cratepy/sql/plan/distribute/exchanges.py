@@ -30,7 +30,7 @@ def prune_exchange_columns(phases: tuple[Phase, ...]) -> tuple[Phase, ...]:
         relation = with_output(relation, output_columns(phase.relation))
         narrowed[at] = msgspec.structs.replace(phase, relation=relation)
         for node in operators(relation):
-            if isinstance(node, ExchangeInput):
+            if isinstance(node, ExchangeInput) and not node.is_keys:
                 source = narrowed[node.phase]
                 sending = with_output(source.relation, node.columns)
                 narrowed[node.phase] = msgspec.structs.replace(source, relation=sending)
@@ -41,7 +41,7 @@ def _keep_partition_keys(relation: Relation, phases: Sequence[Phase]) -> Relatio
     """If the operator is an exchange input, add back its hash partitioning columns, which the sender needs even if
     unread.
     """
-    if not isinstance(relation, ExchangeInput):
+    if not isinstance(relation, ExchangeInput) or relation.is_keys:
         return relation
     source = phases[relation.phase]
     if not isinstance(source.output, HashPartition):

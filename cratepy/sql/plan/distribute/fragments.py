@@ -16,21 +16,23 @@ import msgspec
 
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column, Expression
-from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, KeySummary, Output, Phase, ShardSource
+from cratepy.model.plan.plans import (
+    Broadcast,
+    Gather,
+    HashPartition,
+    KeySummary,
+    Output,
+    Phase,
+    ShardLayout,
+    ShardSource,
+)
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Item, Project, Relation, output_columns
 from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, note_path
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.placement import Placement
 from cratepy.support.records import dataclass
-
-
-@dataclass(frozen=True, slots=True)
-class ShardLayout:
-    """Where a routing value leads: the number of hash slots, and the node that reads each shard."""
-
-    routing_shards: int
-    nodes: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +92,21 @@ class FragmentBuilder:
     estimates: Estimates
     new_id: Callable[[], int]
     placement: Placement
+    #: True if a join's side may be broadcast because it is estimated to be small.
+    may_trust_estimates: bool = False
     phases: list[Phase] = field(default_factory=list)
+
+    @property
+    def has_placed_joins(self) -> bool:
+        """True if all nodes can send rows to the nodes of shards, keep them in place, and apply key filters."""
+        return self.state.all_nodes_have(Capability.PLACED_JOINS)
+
+    def can_send_to(self, fragment: Fragment) -> bool:
+        """Return True if an exchange can partition other rows in the way that this fragment's rows are."""
+        if fragment.is_single_node or fragment.partitioning is None:
+            return False
+        layout = fragment.partitioning.layout
+        return layout is None or (isinstance(layout, ShardLayout) and self.has_placed_joins)
 
     def note_colocation(self, fragment: Fragment) -> None:
         """Note that an operator runs where the fragment's rows are, if it is their routing that allows this."""
@@ -110,7 +126,7 @@ class FragmentBuilder:
             shards=fragment.shards,
         )
         for node in operators(fragment.relation):
-            if isinstance(node, ExchangeInput):
+            if isinstance(node, ExchangeInput) and not node.is_keys:
                 source = self.phases[node.phase]
                 assert source.output is not None
                 addressed = msgspec.structs.replace(source.output, phase=phase.id)
@@ -144,18 +160,42 @@ class FragmentBuilder:
         """
         return fragment if fragment.is_single_node else self.move_to_handler(fragment)
 
-    def repartition(self, fragment: Fragment, keys: Sequence[int], nodes: tuple[str, ...]) -> Fragment:
+    def repartition(
+        self, fragment: Fragment, keys: Sequence[int], nodes: tuple[str, ...], layout: ShardLayout | None = None
+    ) -> Fragment:
         """Add an exchange that hash-partitions the rows by the columns ``keys`` over ``nodes``, and return the
-        receiving fragment.
+        receiving fragment. With a ``layout``, each row goes to the node of the shard that its keys are routed to.
         """
-        sent = self._send(fragment, HashPartition(_UNASSIGNED_PHASE, tuple(keys)))
-        return Fragment(relation=sent, nodes=nodes, partitioning=Partitioning(tuple(frozenset({key}) for key in keys)))
+        sent = self._send(fragment, HashPartition(_UNASSIGNED_PHASE, tuple(keys), layout=layout))
+        partitioning = Partitioning(tuple(frozenset({key}) for key in keys), layout)
+        return Fragment(relation=sent, nodes=nodes, partitioning=partitioning)
 
     def repartition_by(self, fragment: Fragment, keys: Sequence[Expression], nodes: tuple[str, ...]) -> Fragment:
         """Hash-partition a fragment over ``nodes`` by expressions, first computing those that are not columns."""
+        return self.repartition(*self._compute_keys(fragment, keys), nodes)
+
+    def repartition_like(self, fragment: Fragment, keys: Sequence[Expression], other: Fragment) -> Fragment:
+        """Send each row to the node where ``other`` has the same values in its partitioning keys."""
+        assert other.partitioning is not None
+        layout = other.partitioning.layout
+        assert not isinstance(layout, str), "can_send_to has ruled out partitions with different layouts"
+        self.note_colocation(other)
+        return self.repartition(*self._compute_keys(fragment, keys), other.nodes, layout)
+
+    def compute_first(self, fragment: Fragment, nodes: tuple[str, ...], keys: Sequence[Expression] = ()) -> Fragment:
+        """Make a fragment a phase of its own on ``nodes``, whose rows stay where they are, and return its reader.
+
+        Other phases can then learn about its keys before they run.
+        """
+        keyed, ids = self._compute_keys(replace(fragment, nodes=nodes), keys)
+        sent = self._send(keyed, HashPartition(_UNASSIGNED_PHASE, tuple(ids), is_in_place=True))
+        return Fragment(relation=sent, nodes=fragment.nodes, partitioning=fragment.partitioning)
+
+    def _compute_keys(self, fragment: Fragment, keys: Sequence[Expression]) -> tuple[Fragment, list[int]]:
+        """Return the fragment with a column for each key, and the ids of those columns."""
         ids = [key.id if isinstance(key, Column) else self.new_id() for key in keys]
         items = [Item(new, "key", key) for new, key in zip(ids, keys, strict=True) if not isinstance(key, Column)]
-        return self.repartition(add_computed_columns(fragment, items), ids, nodes)
+        return add_computed_columns(fragment, items), ids
 
     def set_key_summary(self, summary: KeySummary, *phases: int) -> None:
         """Make these hash-partitioned phases exchange a summary of their keys."""
@@ -164,11 +204,9 @@ class FragmentBuilder:
             output = msgspec.structs.replace(phase.output, summary=summary)
             self.phases[phase.id] = msgspec.structs.replace(phase, output=output)
 
-    def broadcast(self, fragment: Fragment) -> ExchangeInput:
-        """Add an exchange that sends all rows to every node of the receiving fragment, and return its
-        input operator.
-        """
-        return self._send(fragment, Broadcast(_UNASSIGNED_PHASE))
+    def broadcast(self, fragment: Fragment, rows_max: int | None = None) -> Fragment:
+        """Add an exchange that sends all rows to every node of the receiving fragment, and return that fragment."""
+        return Fragment(relation=self._send(fragment, Broadcast(_UNASSIGNED_PHASE, rows_max)), nodes=())
 
 
 #: The placeholder for the id of a receiving phase that is not closed yet.
@@ -200,7 +238,7 @@ def _map_partitioning(partitioning: Partitioning | None, relation: Relation) -> 
 def merge_shard_sources(fragments: Sequence[Fragment]) -> tuple[ShardSource, ...]:
     """Return the shards that any of the fragments reads, without duplicates and in a fixed order."""
     found = {source for fragment in fragments for source in fragment.shards}
-    return tuple(sorted(found, key=lambda source: (source.node_id, source.table_uuid)))
+    return tuple(sorted(found, key=lambda source: (source.node_id, source.table_uuid, source.is_whole_table)))
 
 
 def add_computed_columns(fragment: Fragment, items: Sequence[Item]) -> Fragment:

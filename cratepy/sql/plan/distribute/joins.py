@@ -2,198 +2,192 @@
 - in place, if both sides are on the same node or partitioned alike by the join keys, by their routing or by an
   earlier exchange;
 - at one side, if the other can be computed anywhere;
-- by broadcasting a small side to the nodes of the other;
+- by broadcasting a side to the nodes of the other, if that costs less than partitioning (``join_costs``);
+- by sending one side to the other, if that is partitioned by the join keys already;
 - by hash-partitioning both sides on the equality keys;
 - without an equality, by broadcasting if the join kind allows it, and otherwise by gathering both sides.
 
-A side may be replicated to every node only if the join never returns its unmatched rows, since each node would return
-them. That holds for the right side of inner, left, semi and anti joins, and the left side of inner and right joins.
+The smaller side's keys then filter the phases of the other side (``key_filters``). If they do not, a partitioned join
+spreads its frequent keys (``skewed_keys``). It cannot do both, because each makes one side wait for the other.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from dataclasses import replace
+from typing import Final, NamedTuple
 
 import msgspec
 
 from cratepy.model.plan.expressions import Column, Expression
-from cratepy.model.plan.relations import ASOF, Join, Relation
+from cratepy.model.plan.relations import Join, children
+from cratepy.model.settings.access_paths import AccessPath, run_path
 from cratepy.plan_analysis.restrictions import find_plain_column
-from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, Partitioning, merge_shard_sources
+from cratepy.sql.plan.distribute.join_costs import count_rows_worth_broadcasting
+from cratepy.sql.plan.distribute.join_sides import REPLICABLE, Side, Sides, find_smaller_side
+from cratepy.sql.plan.distribute.key_filters import add_key_filters
+from cratepy.sql.plan.distribute.skewed_keys import spread_frequent_keys
 from cratepy.sql.plan.join_keys import KeyPair, find_equi_join_keys
 
-#: A side may exceed the usual limit of a broadcast by this factor if that sends this many times fewer rows.
-_BROADCAST_GAIN_MIN: Final = 4
-REPLICABLE_RIGHT: Final = frozenset({"inner", "cross", "left", "semi", "anti", ASOF})
-REPLICABLE_LEFT: Final = frozenset({"inner", "cross", "right"})
-#: The join kinds whose left (right) columns are never NULL-extended.
-_LEFT_NEVER_NULL_EXTENDED: Final = frozenset({"inner", "cross", "left", "semi", "anti", ASOF})
-_RIGHT_NEVER_NULL_EXTENDED: Final = frozenset({"inner", "cross", "right"})
+#: A broadcast that relies on an estimate is given up at this many times the rows up to which it pays. Starting again
+#: has its cost too, and the senders may have unequal shares.
+_BROADCAST_SLACK: Final = 4
+
+
+class _Placed(NamedTuple):
+    """The sides of a join, once each node has the rows that it needs."""
+
+    sides: Sides
+    #: If exchanges have partitioned some sides for this join: those sides, and the keys.
+    moved: tuple[Side, ...] = ()
+    keys: tuple[KeyPair, ...] = ()
 
 
 def distribute_join(join: Join, left: Fragment, right: Fragment, builder: FragmentBuilder) -> Fragment:
     """Return the fragment that joins two fragments, adding exchanges where they are needed."""
-    in_place = _join_in_place(join, left, right, builder)
-    if in_place is not None:
-        return in_place
-    # A side that could run anywhere but must not be replicated runs on the handler node.
-    left, right = (builder.move_to_handler(side) if side.is_anywhere else side for side in (left, right))
+    sides, moved, keys = _bring_together(join, Sides(left, right), builder)
+    paths = builder.placement.paths
+    if filtered := run_path(AccessPath.JOIN_FILTERS, paths, add_key_filters, join, sides, builder):
+        return _join_sides(join, filtered)
+    if moved and (
+        skewed := run_path(AccessPath.SKEWED_KEYS, paths, spread_frequent_keys, join, sides, moved, keys, builder)
+    ):
+        return replace(_join_sides(join, skewed), partitioning=None)
+    return _join_sides(join, sides)
+
+
+def _bring_together(join: Join, sides: Sides, builder: FragmentBuilder) -> _Placed:
+    """Add the exchanges that the join needs."""
     pairs = find_equi_join_keys(join)
-    small = _choose_broadcast_side(join, builder)
-    if small == "right":
-        return _join_with_replicated_side(join, left, _broadcast_side(right, builder))
-    if small == "left":
-        return _join_with_replicated_side(join, _broadcast_side(left, builder), right)
+    if _are_together(join, sides, pairs, builder):
+        return _Placed(sides)
+    # A side that could run anywhere but must not be replicated runs on the handler node.
+    sides = Sides(*(builder.move_to_handler(side) if side.is_anywhere else side for side in sides))
+    if (broadcast := _broadcast_small_side(join, sides, pairs, builder)) is not None:
+        return _Placed(broadcast)
     if pairs:
-        return _join_by_partitioning(join, left, right, pairs, builder)
-    if join.kind in REPLICABLE_RIGHT:
-        return _join_with_replicated_side(join, left, _broadcast_side(right, builder))
-    if join.kind in REPLICABLE_LEFT:
-        return _join_with_replicated_side(join, _broadcast_side(left, builder), right)
-    return _join_on_one_node(join, builder.move_to_handler(left), builder.move_to_handler(right))
+        return _partition(join, sides, pairs, builder)
+    for side in (Side.RIGHT, Side.LEFT):
+        if join.kind in REPLICABLE[side]:
+            return _Placed(sides.replacing(side, builder.broadcast(sides[side])))
+    return _Placed(Sides(*map(builder.move_to_handler, sides)))
 
 
-def _join_in_place(join: Join, left: Fragment, right: Fragment, builder: FragmentBuilder) -> Fragment | None:
-    """Return the join as a fragment if it can run without moving any rows, otherwise None."""
-    if left.is_anywhere and right.is_anywhere:
-        return Fragment(relation=_join_relations(join, left, right), nodes=())
-    if right.is_anywhere and (join.kind in REPLICABLE_RIGHT or left.is_single_node):
-        return _join_with_replicated_side(join, left, right)
-    if left.is_anywhere and (join.kind in REPLICABLE_LEFT or right.is_single_node):
-        return _join_with_replicated_side(join, left, right)
+def _are_together(join: Join, sides: Sides, pairs: list[KeyPair], builder: FragmentBuilder) -> bool:
+    """Return True if the join can run without moving any rows."""
+    for side in Side:
+        if sides[side].is_anywhere and (join.kind in REPLICABLE[side] or sides[side.other].is_single_node):
+            return True
+    left, right = sides
     if left.nodes != right.nodes:
-        return None
+        return False
     if left.is_single_node:
-        return _join_on_one_node(join, left, right)
-    if _is_copartitioned(left.partitioning, right.partitioning, find_equi_join_keys(join)):
-        builder.note_colocation(left)
-        return _join_copartitioned(join, left, right)
+        return True
+    if left.partitioning is None or right.partitioning is None or left.partitioning.layout != right.partitioning.layout:
+        return False
+    keys = _find_partitioning_pairs(left, Side.LEFT, pairs)
+    if keys is None or keys != _find_partitioning_pairs(right, Side.RIGHT, pairs):
+        return False
+    builder.note_colocation(left)
+    return True
+
+
+def _broadcast_small_side(join: Join, sides: Sides, pairs: list[KeyPair], builder: FragmentBuilder) -> Sides | None:
+    """Broadcast a side that is certain to be small, or else one that is likely to be. Return None if neither is."""
+    smaller = find_smaller_side(join)
+    replicable = [side for side in (smaller, smaller.other) if join.kind in REPLICABLE[side]]
+    for side in replicable:
+        if builder.estimates.is_small(children(join)[side]):
+            return sides.replacing(side, builder.broadcast(sides[side]))
+        if (rows_max := _limit_estimated_broadcast(join, side, sides, pairs, builder)) is not None:
+            return sides.replacing(side, builder.broadcast(sides[side], rows_max))
     return None
 
 
-def _broadcast_side(fragment: Fragment, builder: FragmentBuilder) -> Fragment:
-    """Broadcast a fragment's rows, and return a fragment that receives them on any node."""
-    return Fragment(relation=builder.broadcast(fragment), nodes=())
-
-
-def _join_relations(join: Join, left: Fragment, right: Fragment) -> Join:
-    """Return the join with the relations of the two fragments as its inputs."""
-    return msgspec.structs.replace(join, left=left.relation, right=right.relation)
-
-
-def _join_on_one_node(join: Join, left: Fragment, right: Fragment) -> Fragment:
-    """Join two fragments that are on the same single node."""
-    return Fragment(
-        relation=_join_relations(join, left, right), nodes=left.nodes, shards=merge_shard_sources([left, right])
-    )
-
-
-def _join_with_replicated_side(join: Join, left: Fragment, right: Fragment) -> Fragment:
-    """Join on the nodes of one side. The other side has no nodes of its own and is available on all of them."""
-    assert left.is_anywhere != right.is_anywhere
-    stays = right if left.is_anywhere else left
-    return Fragment(
-        relation=_join_relations(join, left, right),
-        nodes=stays.nodes,
-        shards=stays.shards,
-        partitioning=stays.partitioning,
-    )
-
-
-def _choose_broadcast_side(join: Join, builder: FragmentBuilder) -> str | None:
-    """Choose the side to broadcast, ``left`` or ``right``: the smaller of those that are small and may be replicated,
-    or None.
-    """
-    sides = {
-        "right": (join.kind in REPLICABLE_RIGHT, join.right, join.left),
-        "left": (join.kind in REPLICABLE_LEFT, join.left, join.right),
-    }
-    small = [
-        (builder.estimates.rows(relation) or 0, name)
-        for name, (may_be, relation, other) in sides.items()
-        if may_be and _is_worth_broadcasting(relation, other, builder)
-    ]
-    return min(small, key=lambda pair: pair[0])[1] if small else None
-
-
-def _is_worth_broadcasting(side: Relation, other: Relation, builder: FragmentBuilder) -> bool:
-    """Return True for a small side, and for a somewhat larger one whose copies are far fewer rows than the other."""
-    estimates = builder.estimates
-    if estimates.is_small(side):
-        return True
-    if (rows := estimates.rows(side)) is None or not estimates.is_small(side, factor=_BROADCAST_GAIN_MIN):
-        return False
-    copies = rows * (len(builder.state.nodes) - 1)
-    return copies * _BROADCAST_GAIN_MIN <= (estimate_cardinality(other, estimates) or 0)
-
-
-# --- equal keys ------------------------------------------------------------------------------------------------------
-
-
-def _join_by_partitioning(
-    join: Join, left: Fragment, right: Fragment, pairs: list[KeyPair], builder: FragmentBuilder
-) -> Fragment:
-    """Join by hash-partitioning on the key pairs. A side that is already partitioned suitably is not moved."""
-    nodes = tuple(sorted({*left.nodes, *right.nodes}))
-    left_keys, right_keys = [left_key for left_key, _ in pairs], [other for _, other in pairs]
-    if (order := _exchange_order(left, left_keys)) is not None:
-        right = builder.repartition_by(right, [right_keys[i] for i in order], left.nodes)
-    elif (order := _exchange_order(right, right_keys)) is not None:
-        left = builder.repartition_by(left, [left_keys[i] for i in order], right.nodes)
-    else:
-        left, right = builder.repartition_by(left, left_keys, nodes), builder.repartition_by(right, right_keys, nodes)
-    return _join_copartitioned(join, left, right)
-
-
-def _exchange_order(side: Fragment, keys: list[Expression]) -> list[int] | None:
-    """Return the indexes of the join keys by which an exchange has already spread this side, or None if none has."""
-    if side.is_single_node or side.partitioning is None or side.partitioning.layout is not None:
+def _limit_estimated_broadcast(
+    join: Join, side: Side, sides: Sides, pairs: list[KeyPair], builder: FragmentBuilder
+) -> int | None:
+    """Return the rows up to which a side may be broadcast, or None if by its estimate it should not be."""
+    if not builder.may_trust_estimates or not builder.has_placed_joins:
         return None
-    return _pair_order(side.partitioning, keys)
+    if join.likely_rows is None or not pairs or sides[side.other].is_single_node:
+        return None
+    if _can_stay(sides, side.other, pairs, builder):
+        return None  # Partitioning this side needs one exchange too, and sends each row only once.
+    is_placed = _can_stay(sides, side, pairs, builder)
+    rows_max = count_rows_worth_broadcasting(join, side, sides, builder, is_placed=is_placed)
+    if join.likely_rows[side] > rows_max or builder.placement.reads_rollups:
+        return None
+    return round(_BROADCAST_SLACK * rows_max)
 
 
-def _pair_order(partitioning: Partitioning, keys: list[Expression]) -> list[int] | None:
-    """Return, for each partitioning key, the index of the join key that it equals. Return None if one equals none."""
-    # Routing hashes a value's digits, so it does not depend on the width of an integer. An exchange's hash may.
-    found = keys if partitioning.layout is None else [find_plain_column(key) for key in keys]
-    order: list[int] = []
-    for columns in partitioning.keys:
-        at = next((i for i, key in enumerate(found) if isinstance(key, Column) and key.id in columns), None)
-        if at is None:
+def _partition(join: Join, sides: Sides, pairs: list[KeyPair], builder: FragmentBuilder) -> _Placed:
+    """Partition both sides alike by the join keys. A side that is partitioned suitably stays, the larger one first."""
+    larger = find_smaller_side(join).other
+    for stays in (larger, larger.other):
+        moves = stays.other
+        # A small table on few nodes must not draw a large one from many.
+        has_enough_nodes = stays is larger or len(sides[stays].nodes) >= len(sides[moves].nodes)
+        if has_enough_nodes and _can_stay(sides, stays, pairs, builder):
+            keys = _find_partitioning_pairs(sides[stays], stays, pairs) or ()
+            moved = builder.repartition_like(sides[moves], [pair[moves] for pair in keys], sides[stays])
+            return _Placed(sides.replacing(moves, moved), (moves,), keys)
+    nodes = tuple(sorted({*sides.left.nodes, *sides.right.nodes}))
+    hashed = Sides(*(builder.repartition_by(sides[side], [pair[side] for pair in pairs], nodes) for side in Side))
+    return _Placed(hashed, tuple(Side), tuple(pairs))
+
+
+def _can_stay(sides: Sides, side: Side, pairs: list[KeyPair], builder: FragmentBuilder) -> bool:
+    """Return True if a side is partitioned by keys of the join, in a way that an exchange can repeat."""
+    return builder.can_send_to(sides[side]) and _find_partitioning_pairs(sides[side], side, pairs) is not None
+
+
+def _find_partitioning_pairs(fragment: Fragment, side: Side, pairs: list[KeyPair]) -> tuple[KeyPair, ...] | None:
+    """Return, for each partitioning key of a side, the pair of join keys that has it, or None if one is in no pair."""
+    partitioning = fragment.partitioning
+    assert partitioning is not None
+
+    def find_column(key: Expression) -> Expression | None:
+        # Routing hashes a value's digits, so it does not depend on the width of an integer. An exchange's hash may.
+        return key if partitioning.layout is None else find_plain_column(key)
+
+    found = []
+    for ids in partitioning.keys:
+        matching = (pair for pair in pairs if isinstance(key := find_column(pair[side]), Column) and key.id in ids)
+        if (pair := next(matching, None)) is None:
             return None
-        order.append(at)
-    return order
+        found.append(pair)
+    return tuple(found)
 
 
-def _is_copartitioned(left: Partitioning | None, right: Partitioning | None, pairs: list[KeyPair]) -> bool:
-    """Return True if both sides are partitioned in the same way by the same join key pairs, in the same order."""
-    if left is None or right is None or left.layout != right.layout:
-        return False
-    left_order = _pair_order(left, [left_key for left_key, _ in pairs])
-    return left_order is not None and left_order == _pair_order(right, [other for _, other in pairs])
-
-
-def _join_copartitioned(join: Join, left: Fragment, right: Fragment) -> Fragment:
-    """Join two fragments that are partitioned in the same way, so that each node joins its own rows."""
-    assert left.nodes == right.nodes
-    assert left.partitioning is not None
-    assert right.partitioning is not None
-    keys: list[frozenset[int]] = []
-    for of_left, of_right in zip(left.partitioning.keys, right.partitioning.keys, strict=True):
-        kept: frozenset[int] = frozenset()
-        if join.kind in _LEFT_NEVER_NULL_EXTENDED:
-            kept |= of_left
-        if join.kind in _RIGHT_NEVER_NULL_EXTENDED:
-            kept |= of_right
-        keys.append(kept)
-    # A row with a NULL key has no partner, so only a join that returns unmatched rows keeps it.
-    preserved = right.partitioning if join.kind == "right" else left.partitioning
-    has_stray_nulls = preserved.has_stray_nulls and join.kind not in ("inner", "semi")
+def _join_sides(join: Join, sides: Sides) -> Fragment:
+    """Return the join of two fragments that need no further exchange."""
+    left, right = sides
+    if left.is_anywhere or right.is_anywhere:
+        partitioning = left.partitioning if right.is_anywhere else right.partitioning
+    else:
+        assert left.nodes == right.nodes
+        partitioning = None if left.is_single_node else _merge_partitionings(join, sides)
     return Fragment(
-        relation=_join_relations(join, left, right),
-        nodes=left.nodes,
-        shards=merge_shard_sources([left, right]),
-        # In a full join, the unmatched rows of the two sides share no key column.
-        partitioning=Partitioning(tuple(keys), preserved.layout, has_stray_nulls) if all(keys) else None,
+        relation=msgspec.structs.replace(join, left=left.relation, right=right.relation),
+        nodes=left.nodes or right.nodes,
+        shards=merge_shard_sources(sides),
+        partitioning=partitioning,
     )
+
+
+def _merge_partitionings(join: Join, sides: Sides) -> Partitioning | None:
+    """Return how the result of a join is partitioned if both its sides are partitioned alike."""
+    left, right = (side.partitioning for side in sides)
+    assert left is not None
+    assert right is not None
+    # If one side may be on every node, the join never pads the other side's columns with NULLs.
+    never_padded = [
+        known for side, known in zip(Side, (left, right), strict=True) if join.kind in REPLICABLE[side.other]
+    ]
+    if not never_padded:
+        return None  # In a full join, the unmatched rows of the two sides share no key column.
+    keys = tuple(frozenset().union(*ids) for ids in zip(*(known.keys for known in never_padded), strict=True))
+    # A row with a NULL key has no partner, so only a join that returns unmatched rows keeps it.
+    has_stray_nulls = never_padded[0].has_stray_nulls and join.kind not in ("inner", "semi")
+    return Partitioning(keys, left.layout, has_stray_nulls)

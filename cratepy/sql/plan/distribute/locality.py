@@ -21,7 +21,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import partition_columns
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Call, Column
-from cratepy.model.plan.plans import ShardSource
+from cratepy.model.plan.plans import ShardLayout, ShardSource
 from cratepy.model.plan.relations import (
     NEAREST,
     Aggregation,
@@ -36,9 +36,9 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.renumbering import renumber_columns
 from cratepy.model.plan.walk import column_ids, map_relations, operators
-from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, Partitioning, ShardLayout
-from cratepy.sql.plan.distribute.routing_columns import find_key_columns, find_pruning_columns, find_routing_columns
+from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, Partitioning
 from cratepy.sql.plan.predicates import merge_predicates
+from cratepy.sql.plan.routing_columns import find_key_columns, find_pruning_columns, find_routing_columns
 from cratepy.sql.plan.rules.filters import rejects_nulls
 from cratepy.types.data_types import BOOLEAN
 

@@ -5,12 +5,12 @@ Rows are moved only where an operator needs rows from several nodes:
 - Scans run on the nodes that hold the shards, system tables on the handler node or on every node, and reads by key on
   the handler node.
 - Filters, projections and set-returning functions run where their input is.
-- Aggregations, joins and window functions are placed by ``aggregations.py``, ``joins.py`` and ``windows.py``. They stay
-  where their input is if its routing allows that (``locality.py``).
+- Aggregations, joins, window functions and set operations are placed by the modules of those names. They stay where
+  their input is if its routing allows that (``locality.py``).
 - ``ORDER BY … LIMIT n`` and ``LIMIT n`` run on every node and again on the handler node. A sort without a limit runs on
   the handler node.
-- UNION ALL stays on the nodes of its branches if they are simple scans. Other set operations, recursive queries and
-  remaining Apply subqueries run on the handler node, over the results of their independent subtrees.
+- Recursive queries and remaining Apply subqueries run on the handler node, over the results of their independent
+  subtrees.
 
 If all rows are on one node, no exchange is added; on the handler node this gives a plan with a single phase. Modelled
 on CrateDB's ``ExecutionPlan`` building (``Merge.ensureOnHandler``, ``GroupHashAggregate``, ``HashJoin``).
@@ -29,7 +29,7 @@ import msgspec
 from cratepy.errors import StatementTooComplex
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column, SortKey
-from cratepy.model.plan.plans import MATERIALIZED, Gather, KeyedQuery, Phase, QueryPlan, SubPlan, TopGroups
+from cratepy.model.plan.plans import MATERIALIZED, Broadcast, Gather, KeyedQuery, Phase, QueryPlan, SubPlan, TopGroups
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
@@ -68,7 +68,7 @@ from cratepy.model.plan.walk import (
     unused_ids,
     with_output,
 )
-from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
+from cratepy.model.settings.access_paths import AccessPath, PlanningScope, is_closed, may_try
 from cratepy.plan_analysis.older_forms import without_refinements
 from cratepy.plan_analysis.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.plan_analysis.shard_pruning import prune_phases
@@ -81,19 +81,22 @@ from cratepy.sql.plan.distribute.aggregations import distribute_aggregation
 from cratepy.sql.plan.distribute.common_subplans import mark_common_aggregations
 from cratepy.sql.plan.distribute.eager_aggregation import apply_eager_aggregation
 from cratepy.sql.plan.distribute.exchanges import prune_exchange_columns
+from cratepy.sql.plan.distribute.filtered_sizes import apply_filtered_sizes
 from cratepy.sql.plan.distribute.first_rows import split_first_rows
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, extend_fragment, merge_shard_sources
-from cratepy.sql.plan.distribute.join_exchanges import add_key_summary
 from cratepy.sql.plan.distribute.joins import distribute_join
 from cratepy.sql.plan.distribute.locality import derive_partitioning, mark_routing_filter
 from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
 from cratepy.sql.plan.distribute.placement import Placement, system_nodes
 from cratepy.sql.plan.distribute.series import distribute_series
+from cratepy.sql.plan.distribute.set_operations import distribute_set_operation
+from cratepy.sql.plan.distribute.whole_tables import distribute_sides
 from cratepy.sql.plan.distribute.windows import distribute_nearest_rows, distribute_window, find_nearest_rows
 from cratepy.sql.plan.join_rules.rewriting import rewrite_joins
 from cratepy.sql.plan.lookups.joins import split_lookups
 from cratepy.sql.plan.lookups.parts import KeySplit, Part
 from cratepy.sql.plan.optimizer import Optimized, Step
+from cratepy.sql.plan.rules.join_order import order_joins
 from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.sql.plan.subqueries import is_self_contained
 
@@ -128,28 +131,50 @@ def plan_query(
             return phase
         return msgspec.structs.replace(phase, relation=map_all_expressions(phase.relation, without_refinements))
 
-    def phases_of(relation: Relation, wanted: tuple[OutputColumn, ...], estimates: Estimates) -> QueryPlan:
+    def cut_into_phases(
+        relation: Relation, wanted: tuple[OutputColumn, ...], estimates: Estimates, *, may_trust_estimates: bool
+    ) -> tuple[Phase, ...]:
+        builder = FragmentBuilder(
+            state=state,
+            handler_id=handler_id,
+            estimates=estimates,
+            new_id=unused_ids(relation).__next__,
+            placement=Placement(relation, state, handler_id, estimates, paths),
+            may_trust_estimates=may_trust_estimates,
+        )
+        last = builder.move_to_handler(distribute(relation, builder))
+        builder.close(replace(last, relation=with_output(last.relation, wanted)), None)
+        return prune_phases(prune_exchange_columns(tuple(map(adapt_to_nodes, builder.phases))), state, paths=paths)
+
+    def phases_of(
+        relation: Relation, wanted: tuple[OutputColumn, ...], estimates: Estimates, *, may_fall_back: bool = True
+    ) -> QueryPlan:
+        if len(state.nodes) > 1 and (ordered := order_joins(relation, estimates, nodes=len(state.nodes))) != relation:
+            steps.append(Step("order_joins_for_cluster", relation := ordered))
         relation = rewrite_joins(relation, estimates, paths, steps)
         new_id = unused_ids(relation).__next__
         relation = split_mixed_distinct(relation, estimates, new_id, is_single_node=len(state.nodes) == 1)
         relation = add_size_hints(apply_eager_aggregation(relation, estimates, new_id), estimates)
-        placement = Placement(relation, state, handler_id, estimates, paths)
-        builder = FragmentBuilder(
-            state=state, handler_id=handler_id, estimates=estimates, new_id=new_id, placement=placement
-        )
-        last = builder.move_to_handler(distribute(relation, builder))
-        builder.close(replace(last, relation=with_output(last.relation, wanted)), None)
-        phases = prune_exchange_columns(tuple(map(adapt_to_nodes, builder.phases)))
-        return QueryPlan(phases=prune_phases(phases, state, paths=paths), columns=wanted)
+        if len(state.nodes) > 1 and not is_closed(AccessPath.JOIN_FILTERS, paths):
+            relation = apply_filtered_sizes(relation, estimates, nodes=len(state.nodes))
+        phases = cut_into_phases(relation, wanted, estimates, may_trust_estimates=may_fall_back)
+        if not any(isinstance(phase.output, Broadcast) and phase.output.rows_max is not None for phase in phases):
+            return QueryPlan(phases=phases, columns=wanted)
+        with count_steps_apart():
+            fallback = cut_into_phases(relation, wanted, estimates, may_trust_estimates=False)
+        return QueryPlan(phases=phases, columns=wanted, fallback_phases=fallback)
 
     def plan_scans(relation: Relation, wanted: tuple[OutputColumn, ...], estimates: Estimates) -> QueryPlan:
         rest, parts = (relation, {}) if slots is None else split_first_rows(relation, state, paths, slots)
+        if not parts:
+            return phases_of(rest, wanted, estimates)
         first = tuple(
             SubPlan(slot=slot, kind=MATERIALIZED, plan=phases_of(part, output_columns(part), estimates))
             for slot, part in parts.items()
         )
-        uncut = phases_of(relation, wanted, estimates).phases if parts else ()
-        return msgspec.structs.replace(phases_of(rest, wanted, estimates), subplans=first, uncut_phases=uncut)
+        uncut = phases_of(relation, wanted, estimates, may_fall_back=False).phases
+        plan = phases_of(rest, wanted, estimates, may_fall_back=False)
+        return msgspec.structs.replace(plan, subplans=first, uncut_phases=uncut)
 
     def plan_lookups(
         relation: Relation, wanted: tuple[OutputColumn, ...], estimates: Estimates, named: Collection[str]
@@ -239,15 +264,14 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
         case WindowCalculation():
             return distribute_window(relation, distribute(relation.child, builder), builder)
         case Join():
-            left, right = distribute(relation.left, builder), distribute(relation.right, builder)
-            joined = _pin_if_volatile(distribute_join(relation, left, right, builder), relation, builder)
-            return add_key_summary(relation, joined, builder)
+            left, right = distribute_sides(relation, partial(distribute, builder=builder), builder)
+            return _pin_if_volatile(distribute_join(relation, left, right, builder), relation, builder)
         case Sort():
             return _apply_on_single_node(relation, builder.move_to_one_node(distribute(relation.child, builder)))
         case Limit():
             return _distribute_limit(relation, builder)
         case SetOperation():
-            return _distribute_set_operation(relation, builder)
+            return distribute_set_operation(relation, [distribute(c, builder) for c in relation.children], builder)
         case SeriesEvaluation():
             return distribute_series(relation, [distribute(child, builder) for child in relation.children], builder)
         case Apply() | RecursiveQuery():
@@ -307,27 +331,6 @@ def _distribute_limit(limit: Limit, builder: FragmentBuilder) -> Fragment:
             child = extend_fragment(child, limited(child.relation, Limit(child.relation, wanted)))
         child = builder.move_to_handler(child)
     return replace(extend_fragment(child, limited(child.relation, limit)), is_row_local=False)
-
-
-def _distribute_set_operation(operation: SetOperation, builder: FragmentBuilder) -> Fragment:
-    """Place a set operation: on its branches' nodes if no rows need to move, and otherwise on the handler node."""
-    branches = [distribute(child, builder) for child in operation.children]
-    fixed = [branch for branch in branches if not branch.is_anywhere]
-    is_plain = operation.kind == "union_all" and all(branch.is_row_local for branch in branches)
-    if not is_plain and len({branch.nodes for branch in fixed}) <= 1 and all(b.is_single_node for b in fixed):
-        nodes = fixed[0].nodes if fixed else ()
-    elif is_plain:
-        # A node without shards of a table reads no rows of it.
-        nodes = tuple(sorted({node for branch in branches for node in branch.nodes}))
-    else:
-        branches = [builder.move_to_handler(branch) for branch in branches]
-        nodes = (builder.handler_id,)
-    return Fragment(
-        relation=with_children(operation, [branch.relation for branch in branches]),
-        nodes=nodes,
-        shards=merge_shard_sources(branches),
-        is_row_local=is_plain,
-    )
 
 
 def _run_on_handler(relation: Relation, builder: FragmentBuilder) -> Fragment:

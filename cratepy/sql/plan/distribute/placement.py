@@ -11,7 +11,8 @@ allow it (:mod:`cratepy.sql.plan.distribute.locality`).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Iterable, Iterator, Sequence, Set
+from functools import cached_property
 from operator import attrgetter
 from typing import Final
 
@@ -35,13 +36,14 @@ from cratepy.model.plan.relations import (
     SeriesEvaluation,
     WindowCalculation,
 )
-from cratepy.model.plan.walk import column_ids, operators
+from cratepy.model.plan.rollup_reads import as_placeholder
+from cratepy.model.plan.walk import column_ids, expressions_of, operators, output_ids, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try, note_path, take_path
 from cratepy.plan_analysis.partition_pruning import remaining_partitions
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.sql.plan.cost.cardinality import is_lookup
 from cratepy.sql.plan.cost.estimates import Estimates
-from cratepy.sql.plan.distribute.routing_columns import find_series_routing
+from cratepy.sql.plan.routing_columns import find_series_routing
 
 
 class Placement:
@@ -59,6 +61,7 @@ class Placement:
         self._state, self._handler_id, self._busy = state, handler_id, estimates.busy_nodes
         steps = list(operators(relation)) if len(state.nodes) > 1 else []
         scans = [step for step in steps if isinstance(step, Scan) and step.table_uuid in state.tables]
+        self._steps = steps
         self._primaries_only = bool(scans) and not may_try(AccessPath.REPLICA_READS, paths)
         read = [step for step in operators(relation) if isinstance(step, Scan)]
         if scans or len(read) > 1:  # On one node, sizes decide only the order of joins.
@@ -97,6 +100,34 @@ class Placement:
         if len(self._state.nodes) > 1 and any(map(self._reads_replica, sources)):
             note_path(AccessPath.REPLICA_READS, self.paths)
         return sources
+
+    @cached_property
+    def reads_rollups(self) -> bool:
+        """True if the query combines a rollup with its table. It then pins one copy of each shard, for one plan."""
+        parts = (part for step in self._steps for top in expressions_of(step) for part in subexpressions(top))
+        return any(as_placeholder(part) is not None for part in parts)
+
+    def find_later_keys(self, relation: Relation) -> Set[int]:
+        """Return the columns by which operators outside a part of the query join, group or partition their rows."""
+        return (
+            self.key_uses - Counter(column for step in operators(relation) for column in _find_key_ids(step))
+        ).keys()
+
+    def find_later_columns(self, relation: Relation) -> Set[int]:
+        """Return the columns that operators outside a part of the query use, or that the query returns."""
+        return (self._column_uses - _count_column_uses(operators(relation))).keys() | output_ids(self._steps[0])
+
+    @cached_property
+    def _column_uses(self) -> Counter[int]:
+        return _count_column_uses(self._steps)
+
+    def list_nodes_with_all_shards(self, scan: Scan) -> set[str]:
+        """Return the nodes that can read all shards of the scan's table. A partitioned table has none."""
+        table = self._state.tables.get(scan.table_uuid)
+        if table is None or table.definition.partitioned_by or self._primaries_only:
+            return set()
+        holders = ({copy.node_id for copy in shard.copies if copy.state == "started"} for shard in table.routing)
+        return set(self._state.nodes).intersection(*holders)
 
     def _reads_replica(self, source: ShardSource) -> bool:
         routing = self._state.tables[source.table_uuid].routing
@@ -177,6 +208,10 @@ def _find_key_ids(step: Relation) -> frozenset[int]:
             windows = [item.expression for item in step.items if isinstance(item.expression, Window)]
             return column_ids(*(key for window in windows for key in window.partition_by))
     return frozenset()
+
+
+def _count_column_uses(steps: Iterable[Relation]) -> Counter[int]:
+    return Counter(column for step in steps for column in column_ids(*expressions_of(step)))
 
 
 def _is_routed_by(scan: Scan, ids: Set[int], state: ClusterState) -> bool:

@@ -28,7 +28,7 @@ from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, is_closed
 from cratepy.plan_analysis.time_buckets import as_time_bucket
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, merge_shard_sources
-from cratepy.sql.plan.distribute.routing_columns import find_series_routing
+from cratepy.sql.plan.routing_columns import find_series_routing
 from cratepy.sql.plan.rules.filters import is_empty_relation
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT, array_of
 

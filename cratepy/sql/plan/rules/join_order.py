@@ -9,17 +9,21 @@ The written order is kept unless the new one has fewer cross products or much le
 estimates and the user may have chosen the order on purpose. Outer, semi and anti joins are members and are never taken
 apart. A semi or anti join that tests only one member of the joins below it moves down to that member, if it has no more
 rows there.
+
+For a cluster, the joins are ordered once more when their columns are final. The work of an order then includes its
+exchanges, so tables that lie together are joined early, and wide rows late.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import islice
 from typing import Final
 
 from cratepy.model.plan.expressions import Call, Expression, conjuncts
-from cratepy.model.plan.relations import Join, Relation, children, output_columns, with_children
+from cratepy.model.plan.relations import Filter, Join, Project, Relation, Scan, children, output_columns, with_children
 from cratepy.model.plan.walk import (
     column_ids,
     output_ids,
@@ -36,13 +40,18 @@ from cratepy.sql.plan.cost.cardinality import (
     estimate_cardinality,
 )
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
+from cratepy.sql.plan.cost.exchange_costs import Rows, estimate_move_cost, estimate_width
+from cratepy.sql.plan.cost.row_locations import LocatedRows, Location, Meeting, choose_meeting
 from cratepy.sql.plan.predicates import merge_predicates
+from cratepy.sql.plan.routing_columns import find_routing_columns
 from cratepy.support.records import dataclass
 
 #: Joins are reordered only if the estimated cost falls by at least this factor.
 JOIN_ORDER_GAIN_MIN: Final = 1.5
 #: Candidate pairs for the next join, which keeps planning time linear in the number of joins.
 JOIN_CANDIDATES_MAX: Final = 100
+#: Sending a narrow row to another node takes about as long as passing this many rows through a join.
+_EXCHANGE_WORK: Final = 6
 
 Members = frozenset[int]
 
@@ -72,17 +81,23 @@ class _JoinTree:
     work: float = 0.0
     #: Its cross products, and its joins that lack a key which a later join tests.
     products: int = 0
+    #: The nodes whose exchanges count as work, or 1 if none do. Only with several are the other two fields set.
+    nodes: int = 1
+    width: float = 0.0
+    location: Location = Location()
 
 
-def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
+def order_joins(relation: Relation, estimates: Estimates = UNKNOWN, *, nodes: int = 1) -> Relation:
     """Reorder the inner joins of a relation where that removes a cross product or greatly reduces the
-    estimated work.
+    estimated work, which on several ``nodes`` includes the exchanges.
     """
     if isinstance(relation, Join) and relation.kind in ("semi", "anti"):
         relation = _push_semi_join_down(relation, estimates)
     if not _is_inner(relation):
-        return with_children(relation, [order_joins(child, estimates) for child in children(relation)])
-    written = _with_members(relation, (order_joins(member, estimates) for member in _join_inputs(relation)))
+        return with_children(relation, [order_joins(child, estimates, nodes=nodes) for child in children(relation)])
+    written = _with_members(
+        relation, (order_joins(member, estimates, nodes=nodes) for member in _join_inputs(relation))
+    )
     members = list(_join_inputs(written))  # An input whose semi join has moved down is now an inner join too.
     if len(members) < 3:
         return written
@@ -90,6 +105,10 @@ def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
     if len(sizes) < len(members):
         sizes, estimates = [1.0] * len(members), UNKNOWN
     subtrees = [_JoinTree(member, frozenset((i,)), sizes[i]) for i, member in enumerate(members)]
+    if nodes > 1:
+        if estimates is UNKNOWN or sum(not estimates.is_small(member) for member in members) < 2:
+            return written  # In any order, only small tables would move.
+        subtrees = [_locate_member(subtree, estimates, nodes) for subtree in subtrees]
     conditions = _collect_conditions(written, members, estimates)
     before = _cost_written_order(written, iter(subtrees), iter(conditions))
     after = _order_greedily(subtrees, conditions)
@@ -141,6 +160,17 @@ def _with_members(relation: Relation, members: Iterator[Relation]) -> Relation:
     if _is_inner(relation):
         return with_children(relation, [_with_members(child, members) for child in children(relation)])
     return next(members)
+
+
+def _locate_member(member: _JoinTree, estimates: Estimates, nodes: int) -> _JoinTree:
+    """Return a member with its width, and with its table's routing columns if it only scans one."""
+    rows, location = member.relation, Location()
+    while isinstance(rows, Filter | Project) or (isinstance(rows, Join) and rows.kind in ("semi", "anti")):
+        rows = children(rows)[0]
+    if isinstance(rows, Scan) and (table := estimates.tables.get(rows.table_uuid)) is not None:
+        keys = tuple(frozenset({column.id}) for column in find_routing_columns(rows, table.definition))
+        location = Location(keys, table.definition.shards)
+    return replace(member, nodes=nodes, width=estimate_width(member.relation), location=location)
 
 
 def _collect_conditions(relation: Relation, members: Sequence[Relation], estimates: Estimates) -> list[_Condition]:
@@ -214,11 +244,13 @@ def _choose_next_pair(subtrees: Sequence[_JoinTree], conditions: Sequence[_Condi
     owners = {member: index for index, subtree in enumerate(subtrees) for member in subtree.members}
     #: For each pair of subtree indexes: whether an equality connects them, and the combined selectivity.
     links: dict[tuple[int, int], tuple[bool, float]] = {}
+    linking: dict[tuple[int, int], list[_Condition]] = {}
     for condition in conditions:
         indexes = sorted({owners[member] for member in condition.members})
         if len(indexes) != 2 or not condition.is_early:
             continue
         pair = indexes[0], indexes[1]
+        linking.setdefault(pair, []).append(condition)
         is_equal, selectivity = links.get(pair, (False, 1.0))
         links[pair] = (
             is_equal or _equates(condition, subtrees[pair[0]], subtrees[pair[1]]),
@@ -229,7 +261,13 @@ def _choose_next_pair(subtrees: Sequence[_JoinTree], conditions: Sequence[_Condi
 
     def rank(pair: tuple[int, int]) -> tuple[bool, float, tuple[int, int]]:
         is_equal, selectivity = links[pair]
-        return not is_equal, subtrees[pair[0]].rows * subtrees[pair[1]].rows * selectivity, pair
+        left, right = subtrees[pair[0]], subtrees[pair[1]]
+        rows = left.rows * right.rows * selectivity
+        if left.nodes == 1:
+            return not is_equal, rows, pair
+        # The result will probably have to move too.
+        later_cost = estimate_move_cost(Rows(rows, left.width + right.width), nodes=left.nodes)
+        return not is_equal, _choose_meeting(left, right, linking[pair], rows).cost + later_cost, pair
 
     if links:
         left, right = min(links, key=rank)
@@ -260,13 +298,25 @@ def _join_subtrees(left: _JoinTree, right: _JoinTree, conditions: Sequence[_Cond
         and _is_offset(condition.expression)
         for condition in conditions
     )
+    meeting = _choose_meeting(left, right, conditions, rows) if left.nodes > 1 else Meeting(0, Location())
+    exchange_work = meeting.cost * left.nodes * _EXCHANGE_WORK
     return _JoinTree(
         relation=Join("cross" if on is None else "inner", left.relation, right.relation, on),
         members=left.members | right.members,
         rows=rows,
-        work=left.work + right.work + left.rows + right.rows + (0.0 if has_equality else pairs),
+        work=left.work + right.work + left.rows + right.rows + (0.0 if has_equality else pairs) + exchange_work,
         products=left.products + right.products + (on is None or lacks_key),
+        nodes=left.nodes,
+        width=left.width + right.width,
+        location=meeting.location,
     )
+
+
+def _choose_meeting(left: _JoinTree, right: _JoinTree, conditions: Sequence[_Condition], rows: float) -> Meeting:
+    """Return the cheapest exchange for a join of two subtrees that has this many result rows."""
+    equalities = [column_ids(condition.expression) for condition in conditions if _equates(condition, left, right)]
+    first, second = (LocatedRows(Rows(max(1.0, tree.rows), tree.width), tree.location) for tree in (left, right))
+    return choose_meeting((first, second), equalities, rows, nodes=left.nodes)
 
 
 def _is_offset(expression: Expression) -> bool:

@@ -2,123 +2,28 @@
 
 from __future__ import annotations
 
-import random
-from collections.abc import Callable, Mapping, Sequence
-
 import pytest
 from msgspec.structs import replace
 
-from cratepy.cluster.metadata.commands import apply
-from cratepy.model.cluster.commands import CreatePartitions, NewPartition
 from cratepy.model.cluster.routing import shard_of
-from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, TableState
 from cratepy.model.plan.plans import NO_STATEMENT, Gather, HashPartition, QueryPlan
 from cratepy.model.plan.relations import Aggregation, Join, Limit, Relation, WindowCalculation
 from cratepy.model.plan.walk import operators
-from cratepy.model.settings.access_paths import CLOSED_PATHS, PlanningScope
 from cratepy.plan_analysis.shard_pruning import prune_phases
-from cratepy.sql.analyzed_statements import AnalyzedQuery
-from cratepy.sql.plan.cost.estimates import Estimates
-from cratepy.sql.plan.planner import PlannerContext, plan_analyzed_query
-from tests.sql.analyze.helpers import analysis, with_tables
-from tests.sql.plan import building
-from tests.sql.plan.planning import unfolded
-from tests.sql.plan.simulation import Cluster, Row, multiset
-
-#: Each table has the columns k, v and p. ``parts`` has three partitions.
-TABLES = {
-    "keyed": "(k int PRIMARY KEY, v int, p int) CLUSTERED INTO 4 SHARDS",
-    "strict": "(k bigint NOT NULL, v int, p int) CLUSTERED BY (k) INTO 4 SHARDS",
-    "nullable": "(k int, v int, p int) CLUSTERED BY (k) INTO 4 SHARDS",
-    "fewer": "(k int, v int, p int) CLUSTERED BY (k) INTO 3 SHARDS",
-    "pairs": "(k int, v int, p int, PRIMARY KEY (k, v)) CLUSTERED INTO 4 SHARDS",
-    "parts": "(k int NOT NULL, v int, p int) CLUSTERED BY (k) INTO 4 SHARDS PARTITIONED BY (p)",
-    "texts": "(k varchar(9), v int, p int) CLUSTERED BY (k) INTO 4 SHARDS",
-    "floats": "(k double NOT NULL, v int, p int) CLUSTERED BY (k) INTO 4 SHARDS",
-    "made": "(k int GENERATED ALWAYS AS v + 1, v int, p int) CLUSTERED BY (k) INTO 4 SHARDS",
-}
-UUIDS = {name: f"table-{number}" for number, name in enumerate(TABLES)}
-PARTITIONS = tuple(NewPartition(f"part-{number}", (str(number),)) for number in range(3))
-CATALOG = apply(
-    with_tables(*(f"CREATE TABLE {name} {rest}" for name, rest in TABLES.items())),
-    CreatePartitions(table_uuid=UUIDS["parts"], partitions=PARTITIONS),
+from tests.sql.plan.distribute.clusters import (
+    ALIGNED,
+    LARGE,
+    REPLICATED,
+    RESIZED,
+    ROWS,
+    SCATTERED,
+    UUIDS,
+    analyze,
+    in_turn,
+    place,
+    plan_of,
 )
-LARGE = dict.fromkeys(UUIDS.values(), 9_000_000)
-
-#: Returns the nodes that hold a shard of a table or partition, with the primary first.
-Holders = Callable[[str, int], Sequence[str]]
-
-
-def _place(holders: Holders, counts: Mapping[str, tuple[int, int]] = {}) -> ClusterState:
-    """Return a cluster of three nodes. ``counts`` changes the shards and the routing shards of some tables."""
-    tables = {}
-    for uuid, table in CATALOG.tables.items():
-        shards, slots = counts.get(uuid, (table.definition.shards, table.definition.routing_shards))
-        routing = []
-        for shard in range(0 if table.definition.partitioned_by else shards):
-            copies = [
-                ShardCopy(allocation_id=node, node_id=node, is_primary=not index, state="started")
-                for index, node in enumerate(holders(uuid, shard))
-            ]
-            routing.append(ShardRouting(shard=shard, primary_term=1, in_sync=(), copies=tuple(copies)))
-        tables[uuid] = TableState(replace(table.definition, shards=shards, routing_shards=slots), tuple(routing))
-    return replace(building.state(3), tables=tables)
-
-
-def _in_turn(_: str, shard: int) -> list[str]:
-    return [f"n{shard % 3 + 1}"]
-
-
-def _at_random(copies: int) -> Holders:
-    return lambda uuid, shard: random.Random(f"{uuid}/{shard}").sample(["n1", "n2", "n3"], copies)
-
-
-def _relocating(state: ClusterState) -> ClusterState:
-    """Return the state with a recovering copy of each shard on each node that has none."""
-
-    def add_copies(routing: ShardRouting) -> ShardRouting:
-        others = sorted(state.nodes.keys() - {copy.node_id for copy in routing.copies})
-        new = (ShardCopy(allocation_id=node, node_id=node, is_primary=False, state="initializing") for node in others)
-        return replace(routing, copies=(*routing.copies, *new))
-
-    tables = {uuid: replace(one, routing=tuple(map(add_copies, one.routing))) for uuid, one in state.tables.items()}
-    return replace(state, tables=tables)
-
-
-ALIGNED = _place(_in_turn)
-REPLICATED = _place(_at_random(2))
-SCATTERED = _relocating(_place(_at_random(1)))
-#: The shards are on the same nodes, but have other shares of the hashes.
-RESIZED = _place(_in_turn, {"part-1": (8, 1024), UUIDS["strict"]: (4, 12)})
-
-
-def _make_rows(name: str, count: int = 30) -> list[Row]:
-    convert = {"texts": str, "floats": float}.get(name, int)
-    has_nulls = name in ("nullable", "fewer", "texts")
-    rows = [(number if name == "keyed" else number % 11, number, number % 3) for number in range(count)]
-    return [(None if has_nulls and k in (4, 9) else convert(k), v, p) for k, v, p in rows]
-
-
-ROWS = {uuid: _make_rows(name) for name, uuid in UUIDS.items() if name != "parts"} | {
-    f"part-{number}": [row for row in _make_rows("parts") if row[2] == number] for number in range(3)
-}
-
-
-def _analyze(sql: str) -> AnalyzedQuery:
-    statement = analysis(sql, CATALOG).statement
-    assert isinstance(statement, AnalyzedQuery)
-    return statement
-
-
-def _plan(sql: str, state: ClusterState, rows: Mapping[str, int] = LARGE, closed: str = "key_reads") -> QueryPlan:
-    context = PlannerContext(
-        state=state,
-        handler_id="n1",
-        fold=unfolded,
-        estimates=Estimates(rows, state.tables),
-        paths=PlanningScope({CLOSED_PATHS: closed}),
-    )
-    return plan_analyzed_query(_analyze(sql), context).plan
+from tests.sql.plan.simulation import Cluster, multiset
 
 
 def _count_in_first_phase(plan: QueryPlan, kind: type[Relation]) -> tuple[int, int]:
@@ -183,9 +88,9 @@ OTHERS = (
 
 @pytest.mark.parametrize("sql", IN_PLACE + EXCHANGED + OTHERS)
 def test_rows_do_not_depend_on_where_the_shards_are(sql: str) -> None:
-    wanted = multiset(Cluster(ALIGNED, ROWS).answer(_analyze(sql).relation))
+    wanted = multiset(Cluster(ALIGNED, ROWS).answer(analyze(sql).relation))
     for state, sizes in ((ALIGNED, LARGE), (REPLICATED, {}), (SCATTERED, LARGE), (RESIZED, LARGE)):
-        plan = _plan(sql, state, sizes)
+        plan = plan_of(sql, state, sizes)
         for source in (source for phase in plan.phases for source in phase.shards):
             for number in source.shards:
                 copies = state.tables[source.table_uuid].routing[number].copies
@@ -195,28 +100,28 @@ def test_rows_do_not_depend_on_where_the_shards_are(sql: str) -> None:
 
 @pytest.mark.parametrize("sql", IN_PLACE)
 def test_work_on_the_routing_column_needs_no_exchange(sql: str) -> None:
-    assert _is_finished_in_place(_plan(sql, ALIGNED))
-    assert not _is_finished_in_place(_plan(sql, ALIGNED, closed="colocation"))
+    assert _is_finished_in_place(plan_of(sql, ALIGNED))
+    assert not _is_finished_in_place(plan_of(sql, ALIGNED, closed="colocation"))
 
 
 @pytest.mark.parametrize("sql", EXCHANGED)
 def test_rows_that_may_be_on_several_nodes_are_exchanged(sql: str) -> None:
-    assert not _is_finished_in_place(_plan(sql, ALIGNED))
+    assert not _is_finished_in_place(plan_of(sql, ALIGNED))
 
 
 def test_copies_are_chosen_so_that_equal_shards_meet() -> None:
     sql = "SELECT a.v, b.v FROM keyed a JOIN strict b ON a.k = b.k"
-    assert _is_finished_in_place(_plan(sql, REPLICATED))
-    assert not _is_finished_in_place(_plan(sql, REPLICATED, closed="replica_reads"))
+    assert _is_finished_in_place(plan_of(sql, REPLICATED))
+    assert not _is_finished_in_place(plan_of(sql, REPLICATED, closed="replica_reads"))
 
 
 def test_partitions_with_different_layouts_are_grouped_in_place_only_with_their_partition_column() -> None:
-    assert _is_finished_in_place(_plan("SELECT k, p, count(*) FROM parts GROUP BY k, p", RESIZED))
-    assert not _is_finished_in_place(_plan("SELECT k, count(*) FROM parts GROUP BY k", RESIZED))
+    assert _is_finished_in_place(plan_of("SELECT k, p, count(*) FROM parts GROUP BY k, p", RESIZED))
+    assert not _is_finished_in_place(plan_of("SELECT k, count(*) FROM parts GROUP BY k", RESIZED))
 
 
 def test_only_the_null_group_of_a_nullable_routing_column_is_exchanged_and_each_node_cuts() -> None:
-    nulls, rest, _ = _plan("SELECT k, count(*) FROM nullable GROUP BY k ORDER BY 2 LIMIT 3", ALIGNED).phases
+    nulls, rest, _ = plan_of("SELECT k, count(*) FROM nullable GROUP BY k ORDER BY 2 LIMIT 3", ALIGNED).phases
     assert isinstance(nulls.output, HashPartition)
     assert "op_isnull" in repr(nulls.relation)
     assert rest.shards == nulls.shards
@@ -226,40 +131,40 @@ def test_only_the_null_group_of_a_nullable_routing_column_is_exchanged_and_each_
 @pytest.mark.parametrize("key", range(6))
 def test_filter_on_the_routing_column_reaches_one_node(key: int) -> None:
     shard = shard_of(str(key), ALIGNED.tables[UUIDS["strict"]].definition)
-    (node,) = _in_turn("", shard)
+    (node,) = in_turn("", shard)
     sql = "SELECT p, count(*) FROM strict WHERE k = {} GROUP BY p ORDER BY p"
-    generic = _plan(sql.format("$1"), ALIGNED).phases
+    generic = plan_of(sql.format("$1"), ALIGNED).phases
     assert generic[0].nodes == ("n1", "n2", "n3")
     with_parameter = prune_phases(generic, ALIGNED, replace(NO_STATEMENT, parameters=(key,)))
-    for phases in (_plan(sql.format(key), ALIGNED).phases, with_parameter):
+    for phases in (plan_of(sql.format(key), ALIGNED).phases, with_parameter):
         assert [phase.nodes for phase in phases] == [(one,) for one in dict.fromkeys((node, "n1"))]
         assert [source.shards for source in phases[0].shards] == [(shard,)]
 
 
 @pytest.mark.parametrize("condition", ["NOT k <> 3", "k = 3.0", "(3 = k) IS TRUE", "k IN (1, 2, 3) AND k > 2"])
 def test_other_spellings_of_a_routing_value_reach_the_same_shard(condition: str) -> None:
-    found, wanted = (_plan(f"SELECT v FROM strict WHERE {one}", ALIGNED).phases[0] for one in (condition, "k = 3"))
+    found, wanted = (plan_of(f"SELECT v FROM strict WHERE {one}", ALIGNED).phases[0] for one in (condition, "k = 3"))
     assert found.shards == wanted.shards
 
 
 def test_parameter_that_selects_a_partition_leaves_out_the_other_nodes() -> None:
-    state = _place(lambda uuid, _: [{"part-0": "n2", "part-1": "n3"}.get(uuid, "n1")])
-    generic = _plan("SELECT v FROM parts WHERE p = $1", state).phases
+    state = place(lambda uuid, _: [{"part-0": "n2", "part-1": "n3"}.get(uuid, "n1")])
+    generic = plan_of("SELECT v FROM parts WHERE p = $1", state).phases
     assert prune_phases(generic, state, replace(NO_STATEMENT, parameters=(1,)))[0].nodes == ("n3",)
 
 
 @pytest.mark.parametrize("table", ["made", "floats"])
 def test_routing_columns_that_do_not_determine_the_shard_prune_nothing(table: str) -> None:
-    assert len(_plan(f"SELECT v FROM {table} WHERE k = 0", ALIGNED).phases[0].shards) == 3
+    assert len(plan_of(f"SELECT v FROM {table} WHERE k = 0", ALIGNED).phases[0].shards) == 3
 
 
 @pytest.mark.parametrize("sql", [OTHERS[-4], OTHERS[-3]])
 def test_several_distinct_aggregates_are_spread_by_their_arguments(sql: str) -> None:
-    first = _plan(sql, ALIGNED).phases[0]
+    first = plan_of(sql, ALIGNED).phases[0]
     assert isinstance(first.output, HashPartition)
     assert len(first.output.keys) >= 2
 
 
 def test_each_window_is_spread_by_its_own_keys() -> None:
-    outputs = [type(phase.output) for phase in _plan(OTHERS[-1], ALIGNED).phases]
+    outputs = [type(phase.output) for phase in plan_of(OTHERS[-1], ALIGNED).phases]
     assert outputs == [HashPartition, HashPartition, Gather, type(None)]

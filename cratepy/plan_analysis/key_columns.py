@@ -1,0 +1,78 @@
+"""Traces the key columns of a join down a plan, to the places where a filter by the other side's keys is valid.
+
+A filter passes through an operator if removing the input rows with some key values leaves the operator's output for all
+other key values unchanged. That holds for a GROUP BY on the key, for example, but not for a LIMIT.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Set
+from typing import Final
+
+from cratepy.model.plan.expressions import Call, Column, Expression, conjuncts
+from cratepy.model.plan.relations import (
+    DROPS_RIGHT,
+    Aggregation,
+    Filter,
+    Join,
+    Project,
+    Relation,
+    SetOperation,
+    Sort,
+    children,
+    output_columns,
+)
+from cratepy.model.plan.walk import output_ids
+from cratepy.plan_analysis.can_raise import strip_widening
+from cratepy.types.data_types import IDENTICAL_KINDS, TypeKind
+
+#: The kinds whose values are equal only if they are stored alike.
+_KEY_KINDS: Final = IDENTICAL_KINDS | {TypeKind.UUID}
+
+
+def find_key_column(expression: Expression) -> Column | None:
+    """Return the column that an expression is, also behind a cast to a wider integer, if keys can filter it."""
+    expression = strip_widening(expression)
+    return expression if isinstance(expression, Column) and expression.type.kind in _KEY_KINDS else None
+
+
+def find_equal_columns(join: Join, side: Relation, other_side: Relation) -> Iterator[tuple[Column, Column]]:
+    """Yield the pairs of key columns, from ``side`` and from ``other_side``, that the join requires to be equal."""
+    for part in conjuncts(join.condition):
+        if isinstance(part, Call) and part.function == "op_=":
+            for first, second in itertools.permutations(map(find_key_column, part.arguments)):
+                if first is None or second is None or not _are_comparable(first, second):
+                    continue
+                if first.id in output_ids(side) and second.id in output_ids(other_side):
+                    yield first, second
+
+
+def _are_comparable(first: Column, second: Column) -> bool:
+    return first.type.kind == second.type.kind or (first.type.is_integer and second.type.is_integer)
+
+
+def trace_keys_to_children(relation: Relation, ids: Set[int]) -> list[Set[int]]:
+    """Return, for each child of an operator, the columns to which a filter on its output columns ``ids`` can move."""
+    match relation:
+        case Filter() | Sort():
+            return [ids]
+        case Project(items=items) | Aggregation(keys=items):
+            passed = (find_key_column(item.expression) for item in items if item.id in ids)
+            return [{column.id for column in passed if column is not None}]
+        case SetOperation(kind="union_all", columns=columns):
+            return [
+                {
+                    source.id
+                    for column, source in zip(columns, output_columns(branch), strict=True)
+                    if column.id in ids and source.type == column.type
+                }
+                for branch in relation.children
+            ]
+        case Join(kind=kind, left=left, right=right) if kind in DROPS_RIGHT:
+            # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.
+            traced = set(ids if kind == "inner" else ids & output_ids(left))
+            pairs = [{first.id, second.id} for first, second in find_equal_columns(relation, left, right)]
+            traced.update(*[pair for pair in pairs if traced & pair])
+            return [traced & output_ids(left), traced & output_ids(right)]
+    return [set() for _ in children(relation)]
