@@ -46,6 +46,15 @@ QUERIES = [
         for operation in ("UNION", "INTERSECT", "EXCEPT", "INTERSECT ALL")
         for first, second in ("cv", "vc", "ct")
     ),
+    # PostgreSQL's INTERSECT shows the values of the operand that it expects to be smaller.
+    *(
+        f"SELECT {first} FROM padded WHERE id IN (1, 2, 4) {operation} SELECT {second} FROM padded ORDER BY 1"
+        for operation in ("INTERSECT", "EXCEPT", "INTERSECT ALL", "EXCEPT ALL")
+        for first, second in ("cv", "cd", "dc", ("c, id", "u, 1"))
+    ),
+    "SELECT c FROM padded INTERSECT SELECT v FROM padded INTERSECT SELECT d FROM padded ORDER BY 1",
+    "SELECT c FROM padded EXCEPT SELECT v FROM padded EXCEPT SELECT d FROM padded ORDER BY 1",
+    "SELECT ARRAY[c] FROM padded INTERSECT SELECT ARRAY[d] FROM padded ORDER BY 1",
     "SELECT count(*) FROM (SELECT c AS k FROM padded) a JOIN (SELECT u AS k FROM padded) b USING (k)",
     "WITH w AS MATERIALIZED (SELECT u AS k FROM padded UNION SELECT v FROM padded) SELECT count(*) FROM w, padded "
     "WHERE k = c",
@@ -89,6 +98,22 @@ def test_cratedb_and_earlier_definitions_keep_their_answers(session, connect):
     assert cratedb.execute("TABLE padded_new").fetchall() == revised
     assert session.execute("TABLE padded_old").fetchall() == earlier
     assert "follows the rules of an earlier version" in session.told[0]
+
+
+@pytest.mark.parametrize(("hint", "code"), [("", "EUR"), (" /* cratepy table: CLUSTERED INTO 1 SHARDS */", "E  ")])
+def test_a_restore_keeps_the_constants_of_postgres_whole_and_our_own_tables_as_they_were(connect, hint, code):
+    restoring, session = connect(options="-c dump_mode=restore"), connect(options=POSTGRES)
+    restoring.execute(
+        f"CREATE TABLE padded_prices (id integer{hint}, code character(3) DEFAULT 'EUR'::bpchar, "
+        "CONSTRAINT known CHECK ((code = ANY (ARRAY['EUR'::bpchar, 'USD'::bpchar]))))"
+    )
+    restoring.execute("CREATE VIEW padded_euros AS SELECT id FROM padded_prices WHERE (code = 'EUR'::bpchar)")
+    try:
+        assert session.execute("INSERT INTO padded_prices VALUES (1) RETURNING code").fetchall() == [(code,)]
+        session.execute("REFRESH TABLE padded_prices")
+        assert session.execute("TABLE padded_euros").fetchall() == ([] if hint else [(1,)])
+    finally:
+        session.execute("DROP VIEW padded_euros; DROP TABLE padded_prices")
 
 
 def test_a_bpchar_is_stored_as_text_and_in_rollups(session):

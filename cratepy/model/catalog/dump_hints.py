@@ -53,6 +53,11 @@ def format_hint(kind: str, text: str) -> str:
     return f" /* cratepy {kind}: {escaped} */"
 
 
+def has_hints(sql: str) -> bool:
+    """Return True if a statement has a hint, which shows that it is from a dump of cratepy."""
+    return _HINT.search(sql) is not None
+
+
 def read_hints(sql: str) -> dict[str, str]:
     """Return the texts of the hints at the end of a piece of SQL, by kind."""
     hints: dict[str, str] = {}

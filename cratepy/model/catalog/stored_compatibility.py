@@ -41,6 +41,13 @@ _NEUTRAL: Final = re.compile(
     r"|\b(?:and|or|not|is|null|in|between|like|true|false|now|current_timestamp|current_date|length)\b)*",
     re.IGNORECASE,
 )
+#: PostgreSQL prints this cast after every constant that meets a ``char(n)``. Before revision 4, it kept one character.
+_CUTTING_CAST: Final = re.compile(r"(?<![^']'[^']')::bpchar\b(?!\()")
+
+
+def needs_whole_bpchar(sql: str) -> bool:
+    """Return True if SQL that PostgreSQL has printed has a cast that would cut a string before revision 4."""
+    return _CUTTING_CAST.search(sql) is not None
 
 
 def is_postgres_sql(sql: str, *, default: bool = False) -> bool:

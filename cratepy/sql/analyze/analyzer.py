@@ -18,6 +18,7 @@ import msgspec
 from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown
 from cratepy.limits import PARAMETERS_MAX
 from cratepy.model.catalog.catalog_objects import user_types_in
+from cratepy.model.catalog.dump_hints import has_hints
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.settings.session_settings import CATALOG_SPELLING, DUMP, POSTGRES, RESTORE
 from cratepy.resources.work_budget import leave_event_loop
@@ -162,6 +163,7 @@ def _analyze_statement(
     if parsed.parameter_places:
         raise ValuesWanted
     context.require(node)
+    context.restores_own_table = context.dump_mode == RESTORE and has_hints(parsed.text)
     statement, tag = _analyze_by_kind(context, node, parsed)
     if isinstance(statement, AnalyzedDirect):
         context.require(statement.plan)

@@ -24,6 +24,7 @@ from cratepy.model.catalog.stored_compatibility import (
     LATEST_REVISION,
     allows_unknown_keys,
     is_postgres_sql,
+    needs_whole_bpchar,
     read_revision,
 )
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
@@ -206,6 +207,8 @@ class Context:
         self.text_parameters: dict[int, Expression] = {}
         #: True once an expression has the type ``bpchar``.
         self.has_bpchar = False
+        #: True for a statement that creates a table or materialized view of a dump of cratepy.
+        self.restores_own_table = False
         #: The tables of the statement whose objects may hold values of other types than their keys, by uuid.
         self.tables_with_conflicts: dict[str, TableDefinition] = {}
         #: The types of the statement's objects in which any key is text, such as the labels of PromQL's series.
@@ -278,9 +281,13 @@ class Context:
             self.allows_unknown_keys = before
 
     def begin_definition(self, stored: Stored, sql: str) -> None:
-        """Choose the rules of a new definition: the revised ones, unless it is from a dump or a node lacks them."""
+        """Choose the rules of a new definition: the revised ones, unless it is from a dump or a node lacks them.
+
+        A dump of PostgreSQL needs the revised rules for ``'EUR'::bpchar``. A table from our own dump keeps the earlier
+        ones even then, because its rows may violate a corrected check.
+        """
         revision = read_revision(sql)
-        if self.dump_mode != RESTORE:
+        if self.dump_mode != RESTORE or (needs_whole_bpchar(sql) and not self.restores_own_table):
             revision = max(revision, self.target.revision)
         self.semantics = replace(self.semantics, stored=stored, revision=revision)
 

@@ -12,6 +12,7 @@ compared, grouped or sorted.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -201,8 +202,7 @@ def adopts_bpchar(context: Context) -> bool:
 def ignore_padding(context: Context, query: Relation) -> Relation:
     """Return a query in which the trailing spaces of a ``bpchar`` neither divide groups nor affect an order."""
 
-    def trim(value: Expression) -> Expression:
-        return pad(context, value, BPCHAR) if _has_uneven_spaces(value) else value
+    trim, group = partial(_trim, context), partial(group_without_padding, context)
 
     def trim_call(call: Expression) -> Expression:
         if isinstance(call, Aggregate | Window):
@@ -218,18 +218,6 @@ def ignore_padding(context: Context, query: Relation) -> Relation:
         columns = output_columns(rows)
         return Project(rows, tuple(Item(context.next_id(), c.name, trim(reference(c))) for c in columns))
 
-    def group(groups: Aggregation) -> Relation:
-        uneven = [key for key in groups.keys if _has_uneven_spaces(key.expression)]
-        if not uneven:
-            return groups
-        # A group shows the longest form that its rows have.
-        keys = [
-            Item(context.next_id(), key.name, trim(key.expression)) if key in uneven else key for key in groups.keys
-        ]
-        shown = [replace(key, expression=_any_form(key.expression)) for key in uneven]
-        grouped = replace(groups, keys=tuple(keys), aggregates=(*shown, *groups.aggregates))
-        return Project(grouped, identity_items(output_columns(groups)))
-
     def change(step: Relation) -> Relation:
         match step:
             case Sort():
@@ -238,9 +226,9 @@ def ignore_padding(context: Context, query: Relation) -> Relation:
                 return replace(step, items=map_items(step.items, trim_call))
             case Aggregation():
                 return group(replace(step, aggregates=map_items(step.aggregates, trim_call)))
-            case SetOperation(kind="union") if any(_has_uneven_spaces(reference(column)) for column in step.columns):
+            case SetOperation(kind="union") if has_bpchar_column(step):
                 return group(Aggregation(replace(step, kind="union_all"), identity_items(step.columns), ()))
-            case SetOperation(kind="intersect" | "except") | RecursiveQuery(is_distinct=True):
+            case RecursiveQuery(is_distinct=True):
                 return with_children(step, list(map(trim_rows, children(step))))
         return step
 
@@ -251,5 +239,28 @@ def _has_uneven_spaces(value: Expression) -> bool:
     return innermost(value.type) == BPCHAR and not (isinstance(value, Call) and value.function == _PAD)
 
 
-def _any_form(key: Expression) -> Aggregate:
-    return Aggregate("max" if key.type == BPCHAR else "any_value", (key,), key.type)
+def _trim(context: Context, value: Expression) -> Expression:
+    return pad(context, value, BPCHAR) if _has_uneven_spaces(value) else value
+
+
+def has_bpchar_column(operation: SetOperation) -> bool:
+    """Return True if a set operation compares strings whose trailing spaces must not count."""
+    return any(_has_uneven_spaces(reference(column)) for column in operation.columns)
+
+
+def group_without_padding(context: Context, groups: Aggregation, *, shown: Expression | None = None) -> Relation:
+    """Group by each ``bpchar`` without its spaces. A group has the longest form of the rows that satisfy ``shown``."""
+    uneven = [key for key in groups.keys if _has_uneven_spaces(key.expression)]
+    if not uneven:
+        return groups
+    keys = [
+        Item(context.next_id(), key.name, _trim(context, key.expression)) if key in uneven else key
+        for key in groups.keys
+    ]
+    forms = [replace(key, expression=_any_form(key.expression, shown)) for key in uneven]
+    grouped = replace(groups, keys=tuple(keys), aggregates=(*forms, *groups.aggregates))
+    return Project(grouped, identity_items(output_columns(groups)))
+
+
+def _any_form(key: Expression, shown: Expression | None) -> Aggregate:
+    return Aggregate("max" if key.type == BPCHAR else "any_value", (key,), key.type, filter=shown)

@@ -19,11 +19,15 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import identity_items, reference
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.padded_strings import group_without_padding
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER
 
 
-def keep_duplicates(context: Context, operation: SetOperation) -> Relation:
-    """Rewrite an INTERSECT or EXCEPT as its ALL form, with the same output columns."""
+def count_duplicates(context: Context, operation: SetOperation, *, is_all: bool) -> Relation:
+    """Rewrite an INTERSECT or EXCEPT as a count of each operand's rows, with the same output columns.
+
+    The ALL form needs that, and so does a ``bpchar``, which has to keep the spaces that it has in the first operand.
+    """
     branch = OutputColumn(context.next_id(), "branch", INTEGER)
     numbers = [Literal(number, INTEGER) for number in range(len(operation.children))]
     branches = tuple(
@@ -45,6 +49,14 @@ def keep_duplicates(context: Context, operation: SetOperation) -> Relation:
     )
     found: tuple[Expression, ...] = tuple(Column(item.id, item.name, BIGINT) for item in counts)
     copies, start = Call("least" if is_intersection else "op_-", found, BIGINT), Literal(1, BIGINT)
-    kept = Filter(Aggregation(rows, identity_items(operation.columns), counts), Call("op_>=", (copies, start), BOOLEAN))
+    is_first = Call("op_=", (reference(branch), numbers[0]), BOOLEAN)
+    groups = group_without_padding(
+        context, Aggregation(rows, identity_items(operation.columns), counts), shown=is_first
+    )
+    if not is_all and not is_intersection:
+        return Project(Filter(groups, Call("op_<", (found[1], start), BOOLEAN)), identity_items(operation.columns))
+    kept = Filter(groups, Call("op_>=", (copies, start), BOOLEAN))
+    if not is_all:
+        return Project(kept, identity_items(operation.columns))
     repeated = ProjectSet(kept, (Item(context.next_id(), "copy", Call("generate_series", (start, copies), BIGINT)),))
     return Project(repeated, identity_items(operation.columns))

@@ -52,12 +52,12 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, Pendi
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.operand_types import choose_operand_type
 from cratepy.sql.analyze.expression.ordered_types import can_order
-from cratepy.sql.analyze.expression.padded_strings import ignore_padding, note_sources
+from cratepy.sql.analyze.expression.padded_strings import has_bpchar_column, ignore_padding, note_sources
 from cratepy.sql.analyze.expression.scales import has_derived_scale, note_scales
 from cratepy.sql.analyze.expression.timestamp_precision import operand_type
 from cratepy.sql.analyze.query.applies import empty_row, with_applies
 from cratepy.sql.analyze.query.materialization import WithReaders
-from cratepy.sql.analyze.query.multisets import keep_duplicates
+from cratepy.sql.analyze.query.multisets import count_duplicates
 from cratepy.sql.analyze.query.scope import Scope, WithBinding, as_outer
 from cratepy.sql.analyze.query.ties import limit_with_ties
 from cratepy.sql.parse import tree
@@ -212,10 +212,10 @@ def _analyze_set_operation(
     # EXCEPT is not associative, but a flat list of children is evaluated from left to right.
     results = [analyze_body(context, body, parent=parent, with_names=with_names) for body in _flatten_operands(node)]
     result = build_set_operation(context, kind, results, node.kind)
-    if not node.is_all or kind == "union_all":
-        return result
     assert isinstance(result.relation, SetOperation)
-    return QueryRelation(keep_duplicates(context, result.relation), result.columns)
+    if node.kind == "union" or not (node.is_all or has_bpchar_column(result.relation)):
+        return result
+    return QueryRelation(count_duplicates(context, result.relation, is_all=node.is_all), result.columns)
 
 
 def build_set_operation(context: Context, kind: str, results: list[QueryRelation], shown: str) -> QueryRelation:
