@@ -7,6 +7,7 @@ its rows as the model says, whatever decides the shard of a row, and also across
 from __future__ import annotations
 
 from contextlib import nullcontext, suppress
+from itertools import count
 from random import Random
 from typing import Final, NamedTuple
 from unittest import mock
@@ -14,8 +15,8 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy.errors import ColumnValidation, DuplicateKey, OperationOnInaccessibleRelation
-from cratepy.model.catalog import row_placement
+from cratepy.errors import ColumnValidation, DuplicateKey
+from cratepy.model.catalog import row_placement, unique_placement
 from cratepy.sql.analyze.ddl import unique_constraints
 from tests import effort
 from tests.simulation.nodes.ledger import Violation
@@ -215,7 +216,8 @@ def test_a_resize_keeps_each_row_once_while_its_routing_value_changes(shards: in
     run_script(script)
 
 
-def test_the_writers_of_a_node_take_turns_in_a_table_of_0_6_0_and_old_duplicates_are_reported() -> None:
+@pytest.mark.parametrize("change", ["SET (number_of_shards = 1)", "ADD COLUMN other int UNIQUE"])
+def test_writers_take_turns_in_a_table_of_0_6_0_and_old_duplicates_are_reported(change: str) -> None:
     async def script(node: Process) -> None:
         async def rename(number: int) -> None:
             with suppress(DuplicateKey):
@@ -233,7 +235,7 @@ def test_the_writers_of_a_node_take_turns_in_a_table_of_0_6_0_and_old_duplicates
         with mock.patch("cratepy.execution.writes.routing.router.has_scattered_keys", return_value=False):
             for number in range(10):
                 await rename(number)
-        await node.sql("ALTER TABLE t SET (number_of_shards = 1)")
+        await node.sql(f"ALTER TABLE t {change}")
         with pytest.raises(DuplicateKey, match="has duplicates"):
             await node.sql("REINDEX TABLE t")
         assert await fetch(node, _FAILED_CHECKS) == [(141,)]
@@ -241,18 +243,70 @@ def test_the_writers_of_a_node_take_turns_in_a_table_of_0_6_0_and_old_duplicates
     run_script(script)
 
 
-def test_partitions_keep_the_single_shard_that_a_constraint_needs() -> None:
-    async def script(node: Process) -> None:
+async def rename_all(nodes: tuple[Process, ...], numbers: range, address: str) -> None:
+    """Try to give several rows one address at the same time, through all nodes."""
+
+    async def rename(number: int) -> None:
+        with suppress(DuplicateKey):
+            await nodes[number % len(nodes)].sql(f"UPDATE t SET e = '{address}' WHERE n = {number}")
+
+    async with trio.open_nursery() as nursery:
+        for number in numbers:
+            nursery.start_soon(rename, number)
+
+
+@pytest.mark.parametrize("is_partitioned", [False, True])
+def test_no_key_is_taken_twice_by_several_nodes_while_a_table_gets_more_shards(is_partitioned: bool) -> None:
+    async def script(*nodes: Process) -> None:
+        node, layout = nodes[0], "PARTITIONED BY (p)" if is_partitioned else ""
         await node.sql(
-            "CREATE TABLE t (p int, e text, k text AS lower(e), UNIQUE (k, p)) CLUSTERED BY (k) PARTITIONED BY (p)"
+            f"CREATE TABLE t (n int, p int, e text, k text AS lower(e), UNIQUE (k, p)) CLUSTERED BY (k) {layout}"
         )
-        await node.sql("INSERT INTO t (p, e) VALUES (1, 'a')")
-        for subject in ("t", "t PARTITION (p = 1)"):
-            with pytest.raises(OperationOnInaccessibleRelation, match="needs one shard"):
-                await node.sql(f"ALTER TABLE {subject} SET (number_of_shards = 2)")
+        await node.sql("INSERT INTO t (n, p, e) SELECT n, 1, 'a' || n FROM generate_series(0, 29) n")
+        await node.sql("REFRESH TABLE t")
         assert await fetch(node, _FAILED_CHECKS) == []
 
-    run_script(script)
+        async def resize(shards: int, done: trio.Event) -> None:
+            await node.sql(f"ALTER TABLE t {'PARTITION (p = 1)' * is_partitioned} SET (number_of_shards = {shards})")
+            done.set()
+
+        for shards in (4, 6):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(resize, shards, done := trio.Event())
+                for turn in count():
+                    is_last, first = done.is_set(), turn * 6 % 30
+                    await rename_all(nodes, range(first, first + 6), f"b{shards}-{turn}")
+                    await node.sql("REFRESH TABLE t")
+                    assert await fetch(node, "SELECT count(*), count(DISTINCT k) FROM t") == [(30, 30)]
+                    if is_last:
+                        break
+        await node.sql("REINDEX TABLE t")
+        assert await fetch(node, _FAILED_CHECKS) == [(140,)]
+
+    run_script(script, nodes=3)
+
+
+@pytest.mark.parametrize("layout", ["", "PARTITIONED BY (p)"])
+def test_a_table_that_cannot_be_shrunk_keeps_its_shards_for_a_new_constraint(layout: str) -> None:
+    async def script(node: Process) -> None:
+        await node.sql(
+            f"CREATE TABLE t (n int, p int, e text, k text AS lower(e)) CLUSTERED BY (k) INTO 4 SHARDS {layout}"
+        )
+        await node.sql("INSERT INTO t (n, p, e) SELECT n, 1, 'a' || n FROM generate_series(0, 9) n")
+        await node.sql("REFRESH TABLE t")
+        for number in range(1, 6):  # Most of these rows are on another shard than the first one.
+            await node.sql(f"UPDATE t SET e = 'A0' WHERE n = {number}")
+            with pytest.raises(DuplicateKey, match="could not create"):
+                await node.sql("ALTER TABLE t ADD UNIQUE (k, p)")
+            await node.sql(f"DELETE FROM t WHERE n = {number}")
+        await node.sql("ALTER TABLE t ADD UNIQUE (k, p)")
+        await rename_all((node,), range(10), "b")
+        await node.sql("REFRESH TABLE t")
+        assert await fetch(node, "SELECT count(*), count(DISTINCT k) FROM t") == [(5, 5)]
+        assert await fetch(node, "SELECT count(DISTINCT id) FROM sys.shards WHERE table_name = 't'") == [(4,)]
+
+    with mock.patch.object(unique_placement, "SHRINK_ROWS_MAX", 2):
+        run_script(script)
 
 
 def test_both_zeros_conflict_in_a_primary_key_that_is_also_unique_even_across_partitions() -> None:

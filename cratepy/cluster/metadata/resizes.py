@@ -91,6 +91,8 @@ def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[
 
 def _doubt_scattered_indexes(state: ClusterState, entry: TableDefinition) -> ClusterState:
     """Record that the shards which a resize merges may have had equal keys, until a REINDEX has ruled that out."""
+    if entry.shards == 1:
+        return state
     table = state.tables[entry.uuid if entry.partition is None else entry.partition.table_uuid].definition
     numbers = [index.number for index in list_scattered_indexes(table) if table.is_verified(index)]
     return with_definitions(state, (table.mark_duplicates(numbers, are_possible=True),)) if numbers else state
@@ -176,6 +178,9 @@ def begin_rewrite(state: ClusterState, command: BeginRewrite, avoided: Collectio
         raise VersionConflict(f"Another statement is adding a unique constraint to '{target.name}'")
     target = version_new_indexes(state, target, table.definition)
     check_enforceable(target, before=table.definition)
+    if target.shards < table.definition.shards:  # As in a resize, the shards that are merged may have had equal keys.
+        scattered = [index.number for index in list_scattered_indexes(table.definition)]
+        target = target.mark_duplicates(scattered, are_possible=True)
     retention_policy(target)
     refuse_broken_views(state, table.definition, target)
     resize = Resize(mirror_uuid=command.mirror_uuid, shards=target.shards, started_ms=command.started_ms)

@@ -74,7 +74,7 @@ def end_verification(state: ClusterState, command: EndVerification, avoided: Col
         table = replace(table.without_constraint(ended.constraint), rewrite=rewrite)
     state = with_definitions(state, (table,))
     if command.is_verified:
-        check_enforceable(table, before=table.without_constraint(ended.constraint))
+        check_enforceable(table, before=table)
         return state
     return _grow_back(state, table, ended, avoided)
 

@@ -26,7 +26,7 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
-from cratepy.model.catalog.unique_placement import can_enforce, lacks_remedy
+from cratepy.model.catalog.unique_placement import can_enforce, may_scatter
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.partitions import check_all_blocks, tables_with_shards
 from cratepy.model.cluster.state import ClusterState
@@ -180,14 +180,17 @@ class DuplicateSearch:
 def _get_current(
     state: ClusterState, table: TableDefinition, index: SortedIndexDefinition
 ) -> tuple[TableDefinition, SortedIndexDefinition]:
-    """Return a table and its index as they are now. Raise an error if a search of each shard would prove nothing."""
+    """Return a table and its index as they are now. Raise an error if the table lacks the one shard that it needs.
+
+    For an index that may scatter, the statement that adds it also compares the shards with each other.
+    """
     entry = state.current(table.uuid)
     indexes = () if entry is None else entry.definition.unique_indexes
     current = {(known.number, known.constraint_id): known for known in indexes}.get((index.number, index.constraint_id))
     if entry is None or current is None:
         raise VersionConflict(f"The new constraint of '{table.name}' was removed while its rows were checked")
     table = entry.definition
-    if not can_enforce(table, current) and not lacks_remedy(table, current):
+    if not can_enforce(table, current) and not may_scatter(table, current):
         reason = table.resize.failure if table.resize else "its resize was cancelled"
         raise ResizeFailed(f'{table.name} could not get the one shard that "{index.name}" needs: {reason}')
     check_all_blocks(state, table, "READ")

@@ -36,7 +36,7 @@ def follows_routing(table: TableDefinition, index: SortedIndexDefinition) -> boo
 def has_routing_columns(table: TableDefinition, index: SortedIndexDefinition) -> bool:
     """Return True if the keys of an index include the routing and partition columns.
 
-    A table accepts such an index whatever its number of shards. If these columns do not decide the shard, it gets one.
+    A table accepts such an index whatever its number of shards. If they do not decide the shard, one is faster.
     """
     return bool(list_routing_paths(table)) and not (_list_missing_columns(table, index) or _routes_nulls(table, index))
 
@@ -44,15 +44,16 @@ def has_routing_columns(table: TableDefinition, index: SortedIndexDefinition) ->
 def list_scattered_indexes(table: TableDefinition) -> list[SortedIndexDefinition]:
     """Return the unique indexes whose equal keys may be on several shards, which every write therefore has to ask.
 
-    Release 0.6.0 has left such tables. The number of shards of a partitioned table says nothing about older partitions.
+    The number of shards of a partitioned table says nothing about its older partitions.
     """
     if table.shards == 1 and not table.partitioned_by:
         return []
-    return [
-        index
-        for index in table.unique_indexes
-        if index.is_ready and has_routing_columns(table, index) and not follows_routing(table, index)
-    ]
+    return [index for index in table.unique_indexes if index.is_ready and may_scatter(table, index)]
+
+
+def may_scatter(table: TableDefinition, index: SortedIndexDefinition) -> bool:
+    """Return True if an index is best served by one shard, but can also be checked across several."""
+    return has_routing_columns(table, index) and not follows_routing(table, index)
 
 
 def is_implied_by_key(table: TableDefinition, index: SortedIndexDefinition) -> bool:
@@ -76,28 +77,31 @@ def has_only_primary_key(table: TableDefinition, index: SortedIndexDefinition) -
 
 
 def find_single_shard_index(table: TableDefinition) -> SortedIndexDefinition | None:
-    """Return a unique index that holds only while the table has one shard, or None."""
+    """Return a unique index whose equal keys meet only while the table has one shard, or None."""
     indexes = (index for index in table.unique_indexes if not lacks_remedy(table, index))
     return next((index for index in indexes if not follows_routing(table, index)), None)
 
 
 def check_may_have_shards(table: TableDefinition) -> None:
     """Raise OperationOnInaccessibleRelation if a unique index needs one shard in a table or in its partitions."""
-    if (index := find_single_shard_index(table)) is not None:
+    index = next((index for index in table.unique_indexes if not has_routing_columns(table, index)), None)
+    if index is not None:
         raise OperationOnInaccessibleRelation(
             f'The number of shards of "{table.name}" cannot be changed: the unique constraint "{index.name}" needs one '
-            "shard. Drop it, or replace it with one that includes routing columns which decide the shard"
+            "shard. Drop it, or replace it with one that includes the routing columns"
         )
 
 
 def check_enforceable(table: TableDefinition, *, before: TableDefinition | None = None) -> None:
     """Raise UnsupportedFeature if a table's new definition would put equal keys of a unique index on two shards.
 
-    An index does not prevent a change if its keys were already scattered in the definition ``before``, or if it has the
+    An index does not prevent a change if its keys could already scatter in the definition ``before``, or if it has the
     primary key. Writes check such an index on all shards if need be.
     """
     resized = table if table.running_resize is None else replace(table, shards=table.running_resize.shards)
-    scattered = () if before is None else [index.number for index in list_scattered_indexes(before)]
+    scattered = (
+        () if before is None else [index.number for index in before.unique_indexes if may_scatter(before, index)]
+    )
     for index in filter(table.is_verified, table.unique_indexes):
         if (index.number in scattered and has_routing_columns(table, index)) or has_primary_key(table, index):
             continue
@@ -116,9 +120,13 @@ def lacks_remedy(table: TableDefinition, index: SortedIndexDefinition) -> bool:
     return has_primary_key(table, index) and not follows_partitions(table)
 
 
+def is_too_large_to_shrink(rows: int) -> bool:
+    return rows > SHRINK_ROWS_MAX
+
+
 def check_shrinkable(table: TableDefinition, index: SortedIndexDefinition, *, rows: int) -> None:
     """Raise UnsupportedFeature if a table has too many rows to be copied to one shard for an index."""
-    if rows > SHRINK_ROWS_MAX:
+    if is_too_large_to_shrink(rows):
         raise UnsupportedFeature(
             f'UNIQUE "{index.name}" needs one shard, and {table.name} is not shrunk automatically because it has '
             f"more than {SHRINK_ROWS_MAX} rows. {describe_remedies(table, index)}"
@@ -144,6 +152,14 @@ def describe_remedies(table: TableDefinition, index: SortedIndexDefinition) -> s
     name = format_identifier(table.name.schema, table.name.name)
     single = f"ALTER TABLE {name} SET (number_of_shards = 1)" if table.oid else "CLUSTERED INTO 1 SHARDS"
     return f"Either {routed}, or give the table one shard: {single}"
+
+
+def describe_scattering(table: TableDefinition, index: SortedIndexDefinition) -> str:
+    """Return the warning for a table that keeps its shards although they do not bring equal keys together."""
+    return (
+        f'each write of "{table.name}" has to check "{index.name}" on several shards, which is slow. Its routing value '
+        "can change, or has equal forms such as 0 and -0, and so does not decide a shard"
+    )
 
 
 def describe_single_shard(table: TableDefinition, index: SortedIndexDefinition) -> str:

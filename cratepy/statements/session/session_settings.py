@@ -7,7 +7,8 @@ set. The behaviour follows captured output of CrateDB's SessionSettingRegistry.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any, Final
 
 import msgspec
@@ -308,6 +309,16 @@ class SessionSettings:
         if name != self._request_zone:
             self._request_zone = name
             self._on_change()
+
+    @contextmanager
+    def in_utc(self) -> Iterator[None]:
+        """Use UTC for the statements of the block, whatever the zone of the session or the request is."""
+        before = self._request_zone
+        self.use_request_zone(UTC.name)
+        try:
+            yield
+        finally:
+            self.use_request_zone(before)
 
     @property
     def _zone_name(self) -> str:

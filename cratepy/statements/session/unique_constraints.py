@@ -5,7 +5,8 @@
    state, the master begins to shrink the table if the index needs one shard.
 3. After both, the index becomes *ready*, and primaries refuse new duplicates.
 4. Once the earlier writes have ended, the primaries search their rows for duplicates
-   (:mod:`cratepy.execution.commands.duplicates`). Only then does the index become valid.
+   (:mod:`cratepy.execution.commands.duplicates`). If equal keys may be on several shards, a query compares those too.
+   Only then does the index become valid.
 
 If the statement ends in any other way, the master removes the index and gives the table its former number of shards.
 """
@@ -44,15 +45,18 @@ from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.unique_placement import (
     can_enforce,
     check_shrinkable,
+    describe_scattering,
     describe_single_shard,
     follows_routing,
+    is_too_large_to_shrink,
+    list_scattered_indexes,
+    may_scatter,
 )
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CommandPlan, CompiledStatement, UniquePlan
 from cratepy.statements.session.nested_statements import run_text
 from cratepy.storage.index.unique_keys import SHOWN_VALUE_CHARS_MAX
-from cratepy.types.time_zones import UTC
 
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
@@ -81,30 +85,45 @@ async def add_unique(session: Session, compiled: CompiledStatement, _parameters:
         return result
 
 
-async def _check_beforehand(session: Session, table: TableDefinition) -> None:
-    """Raise an error if the user may not read the table, or if it should not be shrunk for its last index."""
+async def _check_beforehand(session: Session, table: TableDefinition) -> bool:
+    """Return True if a table may be shrunk for its last index, and False if it keeps its shards.
+
+    Raise an error if the user may not read the table, or if the index cannot be added.
+    """
     index = table.sorted_indexes[-1]
     await _refresh(session, table)  # This takes DQL, and whether there are duplicates tells something about the rows.
+    if table.partitioned_by:
+        return False
     if can_enforce(table, index):
-        return
+        return True
     rows = await session.services.execution.count_rows(table.uuid, table.name)
+    if may_scatter(table, index) and is_too_large_to_shrink(rows):
+        return False
     check_shrinkable(table, index, rows=rows)
-    # An index computes its expressions in UTC.
-    has_expressions = any(key and key.expression for key in (*index.keys, index.condition))
-    if rows < 2 or (has_expressions and session.settings.zone != UTC):
-        return
-    with contextlib.suppress(CircuitBreaking, SQLParseError, UnsupportedFeature):  # The primaries will decide.
+    if rows > 1:
+        # The primaries will decide.
+        with contextlib.suppress(CircuitBreaking, SQLParseError, UnsupportedFeature):
+            await _compare_shards(session, table, index)
+    return True
+
+
+async def _compare_shards(session: Session, table: TableDefinition, index: SortedIndexDefinition) -> bool:
+    """Raise DuplicateKey if two queries find the same duplicate. Return False if each finds another one."""
+    seen = None
+    for _ in range(limits.ROUTING_RETRIES_MAX):
         if (duplicate := await _query_duplicate(session, table, index)) is None:
-            return
+            return True
         # Shards are read at different moments, so one query can see a value before and after it moved to another row.
-        await _refresh(session, table)
-        if duplicate == await _query_duplicate(session, table, index):
+        if duplicate == seen:
             raise duplicate_error(index, _describe_key(session, index, duplicate[1:]))
+        seen = duplicate
+        await _refresh(session, table)
+    return False
 
 
 async def _add(session: Session, text: str, *, is_enforced: bool) -> Result:
     """Compile the statement for the table as it is now, and add its index. Start again if the table changes."""
-    is_checked = False
+    is_checked = may_shrink = False
     for _ in range(limits.ROUTING_RETRIES_MAX):
         compiled = await session.compile(text)
         if not isinstance(compiled.plan, UniquePlan):
@@ -114,13 +133,13 @@ async def _add(session: Session, text: str, *, is_enforced: bool) -> Result:
             await _wait_for_verifications(session, table)
             continue
         if is_enforced and not is_checked:
-            await _check_beforehand(session, table)
+            may_shrink = await _check_beforehand(session, table)
             is_checked = True
             continue  # Writers may have added columns meanwhile.
         *others, index = table.sorted_indexes
         with contextlib.suppress(VersionConflict):
             if is_enforced:
-                return await _add_and_verify(session, compiled, table, index)
+                return await _add_and_verify(session, compiled, table, index, may_shrink=may_shrink)
             recorded = replace(table, sorted_indexes=(*others, replace(index, is_enforced=False)))
             return await _change_table(session, compiled, recorded)
     raise VersionConflict("The table was changed by other statements again and again")
@@ -139,12 +158,17 @@ async def _wait_for_verifications(session: Session, table: TableDefinition) -> N
 
 
 async def _add_and_verify(
-    session: Session, compiled: CompiledStatement, table: TableDefinition, index: SortedIndexDefinition
+    session: Session,
+    compiled: CompiledStatement,
+    table: TableDefinition,
+    index: SortedIndexDefinition,
+    *,
+    may_shrink: bool,
 ) -> Result:
     """Publish a definition with a new index, and check the rows once no writer can add a duplicate."""
     # Another statement that has shrunk the table may still fail, and leave it to this one to undo that.
     shards = max([(table.running_resize or table).shards, *(other.former_shards for other in table.unverified)])
-    shrinks = max(shards, table.shards) > 1 and not follows_routing(table, index)
+    shrinks = may_shrink and max(shards, table.shards) > 1 and not follows_routing(table, index)
     verifications = session.services.execution.verifications
     try:
         async with verifications.verify(
@@ -156,13 +180,27 @@ async def _add_and_verify(
             result = await _change_table(session, compiled, _set_ready(table, index, is_ready=False))
             verifications.note_published(verification)
             await _enforce_and_search(session, compiled, table, index)
+            if is_scattered := _is_scattered(session.services.cluster.state, table, index):
+                await _refresh(session, table)
+                if not await _compare_shards(session, table, index):
+                    raise DuplicateKey(f'could not create unique index "{index.name}"', subject=index.name)
     except DuplicateKey:
         with trio.move_on_after(REGROW_WAIT_S):
             await wait_for_shrinking(session.services.cluster, table)
         raise
-    if shrinks:
+    if is_scattered and not table.partitioned_by:  # The analyzer has seen the shards of partitions, and has warned.
+        result.notices += (WarningText(describe_scattering(table, index)),)
+    elif shrinks:
         result.notices += (describe_single_shard(table, index),)
     return result
+
+
+def _is_scattered(state: ClusterState, table: TableDefinition, index: SortedIndexDefinition) -> bool:
+    """Return True if equal keys of an index may be on several shards of a table as it is now."""
+    current = state.current(table.uuid)
+    return current is not None and index.number in (
+        known.number for known in list_scattered_indexes(current.definition)
+    )
 
 
 async def _enforce_and_search(
@@ -218,7 +256,8 @@ async def _query_duplicate(
         f"SELECT max(seq_no), {', '.join(f'{key}::text' for key in keys)} FROM ({rows}) AS indexed WHERE {is_compared} "
         f"GROUP BY {', '.join(f'indexed.{key}' for key in keys)} HAVING count(*) > 1 ORDER BY 1, 2 LIMIT 1"
     )
-    found = await collect_rows(await run_text(session, query))
+    with session.settings.in_utc():  # An index computes its expressions in UTC.
+        found = await collect_rows(await run_text(session, query))
     return found[0] if found else None
 
 

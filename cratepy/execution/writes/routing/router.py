@@ -15,7 +15,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import field, replace
 from functools import partial
 from typing import Final
-from weakref import WeakValueDictionary
 
 import msgspec
 import numpy as np
@@ -42,7 +41,7 @@ from cratepy.execution.writes.routing.pending import (
     pending_local_write,
     pending_remote_write,
 )
-from cratepy.execution.writes.routing.scattered_keys import find_withheld_rows, has_scattered_keys
+from cratepy.execution.writes.routing.scattered_keys import find_withheld_rows, follow_resize, has_scattered_keys
 from cratepy.execution.writes.routing.shard_batches import (
     Kind,
     RowWrites,
@@ -52,6 +51,7 @@ from cratepy.execution.writes.routing.shard_batches import (
     split_by_shard,
     take_rows,
 )
+from cratepy.execution.writes.routing.table_turns import TableTurns
 from cratepy.execution.writes.routing.write_group import SharedStep
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import KeepTable
@@ -133,8 +133,7 @@ class WriteRouter:
         self._clock = clock
         self._requests = WriteRequestBuilder(cluster)
         self._nodes = NodeWriter(cluster=cluster, clock=clock, requests=self._requests)
-        #: The lock under which the writes of a table with scattered keys take turns, by the table's oid.
-        self._turns: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
+        self._turns = TableTurns(cluster=cluster, clock=clock, local=primary.reservations)
 
     def start_local_write(
         self, writes: RowWrites, *, only_if_new: bool = False, has_new_ids: bool = False
@@ -184,7 +183,7 @@ class WriteRouter:
         if may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             await self._cluster.submit(KeepTable(writes.definition.uuid))
         if started is None and has_scattered_keys(writes, self._cluster.state):
-            async with self._turns.setdefault(writes.definition.oid, trio.Lock()):
+            async with self._turns.take(writes.definition.name):
                 return await self._write_scattered(writes)
         batches = await self._start_whole(writes) if started is None else started.batches
         if wants_versions:
@@ -537,6 +536,27 @@ class WriteRouter:
         """Write a batch that the old shards did not accept to the shards of the resized table, and
         record the outcome.
         """
+        writes, state = shard_batch.writes, self._cluster.state
+        if (moved := follow_resize(writes, resized, state)) is None:
+            await self._reroute(shard_batch, resized, report)
+            return
+        # Whatever the old shards have said about the keys, each of the new ones has to be asked.
+        count = len(writes.ids)
+        positions = range(count) if shard_batch.positions is None else shard_batch.positions
+        try:
+            async with self._turns.take(resized.name):
+                withheld = await find_withheld_rows(moved, state, self._run_trial)
+                kept = np.setdiff1d(np.arange(count), [*withheld.refused, *withheld.errors]).astype(np.int64)
+                if len(kept):
+                    rest = ShardBatch(shard_batch.shard, [positions[row] for row in kept], take_rows(writes, kept))
+                    await self._reroute(rest, resized, report)
+        except CrateError as error:
+            _record_error(report, shard_batch, error)
+        else:
+            report.refused |= {positions[row]: reason for row, reason in withheld.refused.items()}
+            report.errors |= {positions[row]: error for row, error in withheld.errors.items()}
+
+    async def _reroute(self, shard_batch: ShardBatch, resized: TableDefinition, report: WriteReport) -> None:
         rows, writes = reroute_after_resize(shard_batch.writes, resized)
         again = WriteReport(versions=[None] * len(rows))
         for new_batch in split_by_shard(writes):

@@ -1,8 +1,8 @@
 """Checks a write against all shards that may have its unique keys, if equal keys do not meet on one shard.
 
 That concerns the tables of :func:`cratepy.model.catalog.unique_placement.list_scattered_indexes`. Each shard checks all
-rows without writing them, and the rows that none of them refuses are written afterwards. The writes of one handler node
-take turns, but two nodes can still take a key at the same moment, which is why ``sys.checks`` names such a table.
+rows without writing them, and the rows that none of them refuses are written afterwards. The writes of such a table
+take turns (:mod:`.table_turns`).
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ import numpy as np
 
 from cratepy.errors import CrateError
 from cratepy.execution.writes.routing.shard_batches import RowWrites
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.unique_placement import follows_partitions, list_scattered_indexes
-from cratepy.model.cluster.partitions import all_shard_keys, list_partition_shard_keys
+from cratepy.model.cluster.partitions import all_shard_keys, list_partition_shard_keys, make_shard_key
 from cratepy.model.cluster.state import ClusterState
 from cratepy.storage.operations import DEFAULT_RULE, KeyRefusal
 from cratepy.support.records import dataclass
@@ -41,6 +42,15 @@ def has_scattered_keys(writes: RowWrites, state: ClusterState) -> bool:
     return not follows_partitions(writes.definition) or any(
         len(list_partition_shard_keys(state, writes.definition, shard)) > 1 for shard in set(map(int, writes.shards))
     )
+
+
+def follow_resize(writes: RowWrites, resized: TableDefinition, state: ClusterState) -> RowWrites | None:
+    """Return a write for :func:`find_withheld_rows` if its table or partition has scattered keys after a resize."""
+    table = resized if resized.partition is None else state.tables[resized.partition.table_uuid].definition
+    if writes.rows is None or resized.shards == 1 or not list_scattered_indexes(table):
+        return None
+    first = make_shard_key(0 if resized.partition is None else resized.oid, 0)
+    return replace(writes, definition=table, shards=np.full(len(writes.ids), first, np.int64))
 
 
 async def find_withheld_rows(writes: RowWrites, state: ClusterState, run_trial: RunTrial) -> WithheldRows:

@@ -32,9 +32,9 @@ from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.catalog.unique_placement import (
     can_enforce,
     describe_remedies,
+    describe_scattering,
     describe_single_shard,
     follows_routing,
-    has_primary_key,
     has_routing_columns,
     is_implied_by_key,
     is_one_shard_enough,
@@ -209,9 +209,7 @@ def _plan_index(
         return _plan_change(table, replace(index, is_enforced=False))
     if is_implied_by_key(table, index):
         return _plan_change(table, index)
-    if not follows_routing(table, index) and not _may_have_one_shard(context, table, index):
-        return _plan_change(table, index)  # It has the primary key, so older rows can differ only in a zero's sign.
-    if table.partitioned_by and not can_enforce(table, index):
+    if table.partitioned_by and not can_enforce(table, index) and _may_have_one_shard(context, table, index):
         context.notices.append(describe_single_shard(table, index))
         table = replace(table, shards=1)
     changed = with_index(table, replace(index, constraint_id=context.new_uuid()))
@@ -271,9 +269,8 @@ def _check_placement(context: Context, table: TableDefinition, index: SortedInde
         reason = "the query of a materialized view decides its rows. Create an index that is not unique"
     elif follows_routing(table, index) or _may_have_one_shard(context, table, index):
         return True
-    elif has_primary_key(table, index):
-        warning = f'"{index.name}" is checked on several shards, so two nodes can store 0 and -0 at the same moment'
-        context.notices.append(WarningText(warning))
+    elif has_routing_columns(table, index):
+        context.notices.append(WarningText(describe_scattering(table, index)))
         return True
     else:
         layout = "is partitioned" if table.partitioned_by else f"has {shards} shards"
