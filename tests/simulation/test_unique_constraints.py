@@ -119,9 +119,10 @@ def test_a_duplicate_is_named_and_the_table_keeps_its_shards_even_if_it_arrives_
     check = unique_constraints._check_beforehand
 
     async def script(node: Process) -> None:
-        async def check_and_insert(*arguments) -> None:
-            await check(*arguments)
+        async def check_and_insert(*arguments) -> bool:
+            may_shrink = await check(*arguments)
             await node.sql("INSERT INTO t VALUES (21, 7)")
+            return may_shrink
 
         await run(node, TABLE, FILL)
         with mock.patch.object(unique_constraints, "_check_beforehand", check_and_insert):
