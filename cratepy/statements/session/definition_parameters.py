@@ -30,7 +30,8 @@ def write_constants(compiled: CompiledStatement, parameters: Sequence[Any]) -> s
 
     Raise ConversionError if a value does not fit its parameter's type, and an error if the text gets too long.
     """
-    pieces, copied_to, length = [], 0, 0
+    pieces: list[str] = []
+    copied_to = length = 0
     for start, end, index in compiled.parameter_places:
         data_type = compiled.parameter_types[index]
         constant = _format_constant(convert_parameter(parameters[index], data_type), data_type)

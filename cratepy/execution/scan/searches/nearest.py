@@ -58,7 +58,8 @@ class NearestSearch:
         """Return True if any row of the shard has a vector in the column, whose length is fixed."""
         assert self._length is not None
         blocks, masks = [rows.block for rows in numbering.blocks], list(map(_to_mask, numbering.blocks))
-        probe, measure = np.ones(self._length, np.float32), self._measure
+        probe: np.ndarray = np.ones(self._length, np.float32)
+        measure = self._measure
         return bool(blocks and find_nearest(blocks, masks, self._source, probe, 1, measure=measure, uses_index=True))
 
     def find(self, numbering: RowNumbering, allowed: list[BlockRows]) -> ScoredRows:
