@@ -24,7 +24,7 @@ import bisect
 import contextlib
 import itertools
 import weakref
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator, Callable
 from contextvars import ContextVar
 from typing import Final, NamedTuple, cast
@@ -57,6 +57,8 @@ class Account:
         self.started = self.deferred = self.abandoned = 0
         self.waited_s = 0.0
         self.last_deferral = ""
+        #: The schema, if this is the account of a table.
+        self.schema = ""
 
     @property
     def waiting(self) -> int:
@@ -247,7 +249,7 @@ class Lane:
     def _dispatch(self) -> None:
         """Start turns while the next one fits. Smaller ones do not pass it, so a large one is not starved."""
         while self._waiting_accounts:
-            account = min(self._waiting_accounts, key=lambda waiting: (waiting.places, waiting.used_s))
+            account = self._choose_account()
             turn = self._choose_turn(account)
             if self.held + turn.places > self.places and not self._has_spare(account):
                 return
@@ -255,6 +257,9 @@ class Lane:
                 account.started += 1
             self._end_wait(turn)
             self._start(turn)
+
+    def _choose_account(self) -> Account:
+        return min(self._waiting_accounts, key=lambda waiting: (waiting.places, waiting.used_s))
 
     def _choose_turn(self, account: Account) -> Turn:
         """Return a user's next turn. New work, which is mostly short, alternates with the oldest long work."""
@@ -362,19 +367,49 @@ def limit_threads(name: str, count: int) -> trio.CapacityLimiter:
     return lane.limiter
 
 
-class TableThreads:
-    """A pool of threads that tables share as users share a lane, so that a slow table cannot hold all of them.
+class TableThreads(Lane):
+    """A pool of threads that tables share as users share a lane, so that slow tables cannot hold all of them.
 
-    Analyzers and the expressions of unique indexes run on these threads, and others wait there for their locks.
+    Analyzers and the expressions of unique indexes run on these threads, and others wait there for their locks. One
+    tenant can create many tables, so a schema that holds no thread has a spare one too.
+
+    With ``patience_s``, there are spare threads only once all running work has taken that long. The owner of such a
+    pool calls :meth:`admit_waiting` regularly.
     """
 
-    def __init__(self, name: str, count: int) -> None:
-        self._lane = Lane(count, spares=limits.SPARE_TURNS)
-        _THREAD_POOLS[name] = weakref.ref(self._lane)
+    def __init__(self, name: str, count: int, *, patience_s: float = 0.0) -> None:
+        super().__init__(count, spares=limits.SPARE_TURNS)
+        self._patience_s = patience_s
+        _THREAD_POOLS[name] = weakref.ref(self)
 
     def for_table(self, table: object) -> trio.CapacityLimiter:
-        """Return the limiter for the work of the table with this name."""
-        return cast("trio.CapacityLimiter", _TableLimiter(self._lane, str(table)))
+        """Return the limiter for the work of the table with this qualified name."""
+        return cast("trio.CapacityLimiter", _TableLimiter(self, str(table)))
+
+    def admit_waiting(self) -> None:
+        """Start the work that has waited for running work to become slow."""
+        self._dispatch()
+
+    def open_account(self) -> Account:
+        account = super().open_account()
+        account.schema = CURRENT_USER.get().partition(".")[0]
+        return account
+
+    def _has_spare(self, account: Account) -> bool:
+        if self._patience_s and self._has_recent_turn():
+            return False
+        schemas = {running.schema for running in self._running_accounts}
+        return super()._has_spare(account) or (account.schema not in schemas and len(schemas) <= self._spares)
+
+    def _has_recent_turn(self) -> bool:
+        recent = trio.current_time() - self._patience_s
+        return any(turn.is_running and turn.since > recent for turn in self._turns.values())
+
+    def _choose_account(self) -> Account:
+        tables = Counter(running.schema for running in self._running_accounts)
+        return min(
+            self._waiting_accounts, key=lambda waiting: (waiting.places, tables.get(waiting.schema, 0), waiting.used_s)
+        )
 
 
 class _TableLimiter(NamedTuple):

@@ -140,3 +140,44 @@ def test_a_table_that_holds_all_threads_of_a_pool_keeps_no_other_table_waiting()
             nursery.cancel_scope.cancel()
 
     simulate(main)
+
+
+def count_running(pool: TableThreads) -> Counter[str]:
+    return +Counter({table: account.running for table, account in pool.accounts.items()})
+
+
+def test_the_slow_tables_of_one_schema_keep_no_other_schema_waiting() -> None:
+    pool = TableThreads("example of schemas", 2)
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            for table in [*(f"slow.t{number}" for number in range(20)), "other.a", "other.b"]:
+                nursery.start_soon(pool.for_table(table).acquire_on_behalf_of, table)
+                await trio.testing.wait_all_tasks_blocked()
+            slow = [f"slow.t{number}" for number in range(limits.SPARE_TURNS + 1)]
+            assert list(count_running(pool)) == [*slow, "other.a"]
+            pool.release_on_behalf_of("other.a")
+            assert list(count_running(pool)) == [*slow, "other.b"]
+            nursery.cancel_scope.cancel()
+
+    simulate(main)
+
+
+def test_a_patient_pool_has_a_spare_thread_only_beside_slow_work() -> None:
+    pool = TableThreads("example of patience", 1, patience_s=10)
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            for holder, table in enumerate(["doc.slow", "doc.slow", "doc.a", "doc.b"]):
+                nursery.start_soon(pool.for_table(table).acquire_on_behalf_of, holder)
+                await trio.sleep(1)
+            pool.admit_waiting()
+            assert count_running(pool) == {"doc.slow": 1}
+            await trio.sleep(10)
+            pool.admit_waiting()
+            assert count_running(pool) == {"doc.slow": 1, "doc.a": 1}
+            pool.release_on_behalf_of(2)
+            assert count_running(pool) == {"doc.slow": 1, "doc.b": 1}
+            nursery.cancel_scope.cancel()
+
+    simulate(main)

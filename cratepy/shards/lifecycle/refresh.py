@@ -17,9 +17,10 @@ general/refresh, sql/statements/create-table "WITH"):
   for ``SHARD_INACTIVE_S`` is flushed so that a restart has little to replay. A shard whose write found the disk
   full is flushed to free its translog's space.
 - ``translog.sync_interval`` (5 s): writes with ``translog.durability`` ASYNC are made durable this often.
-- Small and large merges have one thread each. Small merges run as they come. Large ones run one at a time and are
-  throttled to ``MERGE_BYTES_PER_S``, unless a shard has so many segments that reads suffer. The small segments
-  of a shard without writes for ``SHARD_INACTIVE_S`` are merged however few they are.
+- Small and large merges have one thread each. Small merges run as they come, and pass one of another table that has
+  taken ``SLOW_MERGE_S``. Large ones run one at a time and are throttled to ``MERGE_BYTES_PER_S``, unless a shard has
+  so many segments that reads suffer. The small segments of a shard without writes for ``SHARD_INACTIVE_S`` are merged
+  however few they are.
 - Indexes of expressions that are too slow for a flush or a merge are built on a thread of their own.
 - A partition learns from the others that all its rows are old. It is then merged once more, even if it is idle.
 - A shard that has no such work left and is not used for that time again becomes idle, and is not looked at until it is
@@ -43,7 +44,7 @@ from cratepy import limits
 from cratepy.errors import CopiesBehind, TooManyRequests
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.table_values import read_table_setting
-from cratepy.resources.scheduler import limit_threads
+from cratepy.resources.scheduler import TableThreads, limit_threads
 from cratepy.runtime.background import Pause, Task, TaskSupervisor
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_in_thread, run_stoppable
@@ -72,6 +73,8 @@ UNINDEXED_LINES_S: Final = 5.0
 #: The shortest and the longest interval between two checks.
 _TICK_S_MIN: Final = 0.05
 _TICK_S_MAX: Final = 1.0
+#: A small merge that takes this long, as with a slow analyzer, no longer keeps those of other tables waiting.
+SLOW_MERGE_S: Final = 10.0
 #: The check interval for a replica that is being searched and written to, which is refreshed when its primary was.
 _REPLICA_TICK_S: Final = 0.2
 #: A replica counts as being written to for this long after a write, and until all its rows are visible.
@@ -339,7 +342,7 @@ class Refresher:
         #: The running jobs by (kind, shard), so that a long flush or merge blocks nothing else and is not started
         #: twice.
         self._running: set[tuple[str, int]] = set()
-        self._small_merges = limit_threads("small merges", 1)
+        self._small_merges = TableThreads("small merges", 1, patience_s=SLOW_MERGE_S)
         self._big_merges = limit_threads("large merges", 1)
         self._index_builds = limit_threads("background index builds", 1)
         self._idle_changes = limit_threads("idle copies", 1)
@@ -367,6 +370,7 @@ class Refresher:
     def _run_round(self, schedule: Schedule, nursery: trio.Nursery) -> float:
         """Start the work of all active shards, and return the seconds until one of them needs a check."""
         self._store.share_head_memory()
+        self._small_merges.admit_waiting()
         shards = self._store.active_shards()
         for shard in shards:
             if shard.failure is not None:
@@ -478,7 +482,7 @@ class Refresher:
             return shard.merge(bytes_max=limits.MERGE_SMALL_BYTES_MAX, is_quiet=is_quiet)
 
         # The merged segment may immediately qualify for another merge.
-        while await run_stoppable(merge, limiter=self._small_merges):
+        while await run_stoppable(merge, limiter=self._small_merges.for_table(shard.definition.name)):
             continue
 
     async def _merge_leftovers(self, shard: Shard) -> None:
