@@ -169,6 +169,7 @@ def make_target(level: int) -> Target:
         has_cratedb_queries=level >= Capability.CRATEDB_QUERIES,
         has_plain_scores=level >= Capability.PLAIN_SCORES,
         has_analyzer_versions=level >= Capability.ANALYZER_VERSION_2,
+        records_invalid_indexes=level >= Capability.INVALID_INDEXES,
     )
 
 

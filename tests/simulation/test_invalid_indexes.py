@@ -8,6 +8,8 @@ import pytest
 
 from cratepy.errors import DuplicateKey, IndexTooCostly
 from cratepy.functions import evaluate
+from cratepy.model.cluster.state import ClusterState
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.storage.index import allowances
 from tests.named_limits import limits
 from tests.simulation.cold.archive import Archive
@@ -102,6 +104,28 @@ def test_the_index_of_a_partition_becomes_invalid_in_its_table() -> None:
         await wait_until(lambda: is_recorded(world))
         await cluster.sql("CREATE TABLE copied (LIKE t INCLUDING ALL)")
         assert sorted(await fetch(cluster.node, VALID)) == [(False,), (True,)]
+
+    run_scenario(script, nodes=1)
+
+
+@pytest.mark.parametrize("clause", ["", "PARTITIONED BY (day)"])
+def test_reindex_repairs_an_index_whose_failure_an_older_node_keeps_out_of_the_state(
+    monkeypatch: pytest.MonkeyPatch, clause: str
+) -> None:
+    older = Capability.INVALID_INDEXES - 1
+
+    async def script(world: World) -> None:
+        cluster = Archive(world)
+        monkeypatch.setattr(ClusterState, "all_nodes_have", lambda _state, capability: capability <= older)
+        monkeypatch.setattr(cluster.node.statements.for_sessions.compiler, "protocol_level", lambda *_: older)
+        await cluster.sql(f"CREATE TABLE t (id INT, n INT, day INT) CLUSTERED INTO 1 SHARDS {clause}")
+        await cluster.sql(fill(1, 5, 0), fill(6, 100, 1), "OPTIMIZE TABLE t", f"CREATE INDEX costly ON t ({SLOW})")
+        assert not is_recorded(world)
+        await cluster.sql("REINDEX INDEX costly")
+        assert (await fetch(cluster.node, VALID), count_files(world)) == ([(False,)], {0})
+        await cluster.sql("DELETE FROM t WHERE n > 0", "OPTIMIZE TABLE t WITH (max_num_segments = 1)")
+        await cluster.sql("REINDEX INDEX costly")
+        assert (await fetch(cluster.node, VALID), count_files(world)) == ([(True,)], {1})
 
     run_scenario(script, nodes=1)
 

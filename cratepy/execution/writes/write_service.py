@@ -68,7 +68,7 @@ from cratepy.model.plan.plans import (
 from cratepy.resources.scheduler import TableThreads, limit_threads
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_concurrently, run_in_thread, run_in_turns, run_stoppable
-from cratepy.shards.lifecycle.invalid_indexes import record_failures
+from cratepy.shards.lifecycle.invalid_indexes import record_failures, retry_unrecordable
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing, wait_until_reopened
 from cratepy.shards.primary.remote_writes import RemoteWrites
@@ -354,6 +354,7 @@ class WriteService:
         A copy that fails to do so is no error, because it answers without the index and tries again by itself.
         """
         problems: list[CrateError] = []
+        retry_unrecordable(self._cluster.state, table_uuid)  # This node may have cancelled a build, and have no shard.
 
         async def ask(node_id: str, shards: list[tuple[str, int]]) -> list[tuple[str, int]]:
             request = UpdateIndexes(shards=shards, state_version=self._cluster.state.version)
@@ -562,6 +563,8 @@ class WriteService:
             lambda state: state.version >= request.state_version, timeout_s=limits.ROUTING_WAIT_S
         )
         problems: list[CrateError] = []
+        for table_uuid in {table_uuid for table_uuid, _ in request.shards}:
+            retry_unrecordable(self._cluster.state, table_uuid)
 
         def update(copy: Shard) -> None:
             try:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import RequestTimeout, VersionConflict
 from cratepy.model.cluster.commands import ChangeTable
+from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.background import Pause, Task
 from cratepy.storage.index.allowances import (
@@ -21,6 +22,7 @@ from cratepy.storage.index.allowances import (
     forget_failure,
     identify_index,
     list_unrecorded_failures,
+    retry_failed,
 )
 
 if TYPE_CHECKING:
@@ -51,6 +53,13 @@ async def record_failures(cluster: ClusterService) -> None:
     for index_id in list_unrecorded_failures():
         with contextlib.suppress(VersionConflict):  # The table is being changed, so a later round does it.
             await _record(cluster, index_id)
+
+
+def retry_unrecordable(state: ClusterState, table_uuid: str) -> None:
+    """Let a table or partition try its invalid indexes again if REINDEX has no failure to clear in the state."""
+    if not state.all_nodes_have(Capability.INVALID_INDEXES) and (entry := state.tables.get(table_uuid)) is not None:
+        partition = entry.definition.partition
+        retry_failed(table_uuid if partition is None else partition.table_uuid)
 
 
 async def _record(cluster: ClusterService, index_id: IndexId) -> None:

@@ -154,7 +154,7 @@ class CheckTerms(Terms):
         allowance.failure = reason
         raise LimitExceeded(
             f'The rows cannot be checked against the unique index "{allowance.name}", because {reason}. '
-            "Write fewer rows at a time, or use a simpler expression"
+            "Try again, write fewer rows at a time, or use a simpler expression"
         )
 
 
@@ -277,6 +277,14 @@ def find_failure(table: TableDefinition, index: SortedIndexDefinition) -> str:
 def list_unrecorded_failures() -> list[IndexId]:
     """Return the indexes that have failed on this node, and that :func:`forget_failure` was not called for."""
     return list(_failed)
+
+
+def retry_failed(table_uuid: str) -> None:
+    """Give a new allowance to the indexes of a table whose failures only this node knows."""
+    with _lock:
+        for index_id in [index_id for index_id in _failed if index_id.table_uuid == table_uuid]:
+            allowance = _failed.pop(index_id)
+            allowance.failure, allowance.left_s = "", allowance.spare_s
 
 
 def forget_failure(index_id: IndexId) -> None:

@@ -31,6 +31,9 @@ def reindex(
         # Even if the definition stays as it is, the statement waits for the rebuild that an earlier one has begun.
         changed = _raise_versions(context, changed, text_oids)
         return CommandPlan(command=ChangeTable(definition=changed), awaits_indexes=True)
+    if not context.target.records_invalid_indexes and any(index.expressions for index in indexes):
+        # Only the nodes know which indexes have exceeded their limits, so each is asked to build what it lacks.
+        return CommandPlan(command=ChangeTable(definition=changed), awaits_indexes=True)
     if changed != table:
         return CommandPlan(command=ChangeTable(definition=changed))
     reason = "some nodes are not upgraded" if text_oids else "no index is out of date"
