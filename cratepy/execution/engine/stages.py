@@ -21,6 +21,8 @@ import pyarrow as pa
 
 from cratepy.execution.batches import compact
 from cratepy.execution.engine.kernels import FragmentStatus
+from cratepy.model.plan.expressions import Window
+from cratepy.model.plan.relations import Aggregation, Limit, Relation, Sort, WindowCalculation
 from cratepy.support.records import dataclass
 from cratepy.types.memory_checks import reserve
 
@@ -68,6 +70,23 @@ def is_worth_a_stage(sql: str) -> bool:
             depths.append(depths[-1] + (word != "("))
             deepest = max(deepest, depths[-1])
     return deepest >= STAGE_DEPTH_MAX or (deepest >= STAGE_DEPTH_MIN and deepest * len(sql) > STAGE_COST_MAX)
+
+
+def may_end_input_early(relation: Relation, *, may_end_early: bool) -> bool:
+    """Return True if an operator may stop before its input has ended. ``may_end_early`` says that of its reader.
+
+    A join below it must not become a stage, which would compute all rows of a large table or an endless recursion.
+    """
+    match relation:
+        case Limit() if relation.count is not None:
+            return True
+        case Sort() | Aggregation():
+            return False
+        case WindowCalculation(items=items):
+            windows = (item.expression for item in items if isinstance(item.expression, Window))
+            return may_end_early and not any(window.partition_by or window.order_by for window in windows)
+        case _:
+            return may_end_early
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

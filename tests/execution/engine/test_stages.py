@@ -13,9 +13,9 @@ from cratepy.execution.engine import stages
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.model.plan.expressions import SortKey, Window
-from cratepy.model.plan.relations import Aggregation, Limit, Relation, Sort, WindowCalculation, output_columns
+from cratepy.model.plan.relations import Aggregation, Join, Limit, Relation, Sort, WindowCalculation, output_columns
 from cratepy.model.plan.walk import reference
-from cratepy.types.data_types import BIGINT, TEXT
+from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT
 from tests.execution.engine.tables import CONTEXT, Table, call, item, lit
 from tests.named_limits import limits
 
@@ -63,6 +63,17 @@ def test_no_query_of_a_deep_fragment_is_deep(engine: Engine) -> None:
     queries = engine.explain(relation, [table.given], CONTEXT).split(";\n")
     assert max(query.count("(SELECT ") for query in queries) < limits.STAGE_DEPTH_MAX + 5
     assert [row[0] for row in run(engine, relation, table)] == list(range(20, 180))
+
+
+@pytest.mark.parametrize("is_sorted", [False, True])
+def test_deep_joins_are_no_stages_if_a_limit_needs_only_their_first_rows(engine: Engine, is_sorted: bool) -> None:
+    first, *others = (Table(number, number, (BIGINT,), [(1,), (2,)]) for number in range(1, 60))
+    relation: Relation = first.leaf
+    for other in others:
+        relation = Join("left", relation, other.leaf, call("op_=", first[0], other[0], result=BOOLEAN), None, True)
+    relation = Limit(Sort(relation, (SortKey(first[0]),)) if is_sorted else relation, lit(1, BIGINT), None)
+    sql = engine.explain(relation, [table.given for table in (first, *others)], CONTEXT)
+    assert (stages.name_stage(0) in sql) == is_sorted
 
 
 def test_a_stopped_fragment_plans_no_further_query(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -49,7 +49,7 @@ from cratepy.execution.engine.rewrite.sort_keys import key_columns, with_key_col
 from cratepy.execution.engine.search.collected_rows import IndexResources
 from cratepy.execution.engine.search.join_index import Evaluate
 from cratepy.execution.engine.search.sorted_join import SortedJoin
-from cratepy.execution.engine.stages import ROW_POSITION, Stage, is_worth_a_stage, name_stage
+from cratepy.execution.engine.stages import ROW_POSITION, Stage, is_worth_a_stage, may_end_input_early, name_stage
 from cratepy.execution.engine.window.window_groups import WindowCall, group_by_sort, sort_expressions
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.scalar.engine_casts import arrow_cast
@@ -171,6 +171,8 @@ class Renderer:
         self._key_columns: set[int] = set()
         self._recursive: dict[str, tuple[str, tuple[OutputColumn, ...]]] = {}
         self._recursion_depth = 0
+        #: True while a LIMIT above the current operator may need only its first rows.
+        self._may_end_early = False
         #: The queries that have to run before the rendered one, in this order (:mod:`cratepy.execution.engine.stages`).
         self.stages: list[Stage] = []
 
@@ -309,6 +311,13 @@ class Renderer:
 
     def _build_select(self, relation: Relation) -> _Select:
         """Build the SELECT block for an operator and everything below it."""
+        around = self._may_end_early
+        self._may_end_early = may_end_input_early(relation, may_end_early=around)
+        select = self._render_operator(relation)
+        self._may_end_early = around
+        return select
+
+    def _render_operator(self, relation: Relation) -> _Select:
         match relation:
             case ExchangeInput():
                 return self._table(f"i{relation.phase}", relation.columns)
@@ -541,7 +550,10 @@ class Renderer:
     def _render_join(self, relation: Join) -> _Select:
         checks = self._guard.checks(relation, self._column_ids)
         left = self._render_side(relation.left, checks.left, hides_computed=relation.kind in ("right", "full"))
+        may_end_early = self._may_end_early
+        self._may_end_early = may_end_early and relation.kind not in ("semi", "anti")  # Those read this side whole.
         right = self._render_side(relation.right, checks.right, hides_computed=relation.kind in ("left", "full"))
+        self._may_end_early = may_end_early
         if checks.added_ids:
             left, right = (
                 f"(SELECT *, {checks.added_value} AS c{column_id} FROM {side}) AS {self._new_alias()}"
@@ -586,7 +598,7 @@ class Renderer:
         if hidden := padded & self._key_columns:
             joined_rows = f"SELECT {_hide_constants(columns, hidden)} FROM ({joined_rows}) AS {self._new_alias()}"
         source = f"({joined_rows}) AS {self._new_alias()}"
-        if not checks.pairs:  # A LIMIT may need only a few rows of a join that multiplies them.
+        if not checks.pairs and not self._may_end_early:
             source = self._cut_if_deep(source)
         return _Select(source=source, columns=columns, exposes_order=self._gathers_sides)
 
