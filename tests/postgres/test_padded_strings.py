@@ -116,6 +116,18 @@ def test_a_restore_keeps_the_constants_of_postgres_whole_and_our_own_tables_as_t
         session.execute("DROP VIEW padded_euros; DROP TABLE padded_prices")
 
 
+def test_a_generated_column_and_the_keys_of_an_object_store_a_whole_bpchar(session):
+    session.execute(
+        "CREATE TABLE padded_made (c char(3), k AS coalesce(c, 'none'), ks AS ARRAY[coalesce(c, 'none')]); "
+        "CREATE TABLE padded_keys AS SELECT {k = coalesce(c, 'none'), os = [{k = coalesce(c, 'none')}]} AS o "
+        "FROM padded"
+    )
+    made = session.execute("INSERT INTO padded_made (c) VALUES (NULL) RETURNING k, ks").fetchall()
+    keys = session.execute("INSERT INTO padded_keys VALUES ({k = 'abc', os = [{k = 'de'}]}) RETURNING o").fetchall()
+    session.execute("DROP TABLE padded_made; DROP TABLE padded_keys")
+    assert (made, keys) == ([("none", ["none"])], [({"k": "abc", "os": [{"k": "de"}]},)])
+
+
 def test_a_bpchar_is_stored_as_text_and_in_rollups(session):
     groups = (
         "SELECT date_trunc('day', at) AS day, coalesce(c, 'x') AS k, count(*) AS n FROM padded_events GROUP BY 1, 2"

@@ -16,7 +16,7 @@ from cratepy.sql.analyze.ddl.subcolumn_constraints import walk_declarations
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.key_types import omit_copied_keys
 from cratepy.sql.analyze.expression.naming import format_syntax_node
-from cratepy.sql.analyze.expression.storable import check_storable
+from cratepy.sql.analyze.expression.storable import check_storable, replace_bpchar
 from cratepy.sql.analyze.expression.stored_expressions import (
     as_written,
     cast_to_column,
@@ -78,8 +78,7 @@ def _with_expression(
         # The cast to the column's type may round too.
         has_exact_times = context.uses_exact_times or (innermost(kind).is_timestamp and follows_postgres(context))
     if kind.kind == TypeKind.UNDEFINED:
-        kind = expression.type
-        kind = omit_copied_keys(context, kind)
+        kind = replace_bpchar(omit_copied_keys(context, expression.type))
         check_storable(kind)
     else:
         with as_written(context, text):

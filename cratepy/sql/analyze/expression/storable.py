@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from cratepy.errors import UnsupportedFeature
 from cratepy.limits import ARRAY_DEPTH_MAX
 from cratepy.types.data_types import (
@@ -31,9 +33,20 @@ EARLIER_NUMERIC: Final = numeric(38, 18)
 
 def to_column_type(kind: DataType) -> DataType:
     """Return the type of a column that stores a query's values of this type unchanged. Raise an error if none can."""
-    stored = with_element(kind, TEXT) if innermost(kind) == BPCHAR else unbounded(kind)
+    stored = unbounded(replace_bpchar(kind))
     check_storable(stored)
     return stored
+
+
+def replace_bpchar(kind: DataType) -> DataType:
+    """Return a type with ``text`` for each ``bpchar`` in it, because a column of that type would hold one character."""
+    inner = innermost(kind)
+    if inner == BPCHAR:
+        return with_element(kind, TEXT)
+    if inner.kind != TypeKind.OBJECT:
+        return kind
+    fields = tuple(replace(field, type=replace_bpchar(field.type)) for field in inner.fields)
+    return with_element(kind, replace(inner, fields=fields))
 
 
 def check_storable(kind: DataType) -> None:
