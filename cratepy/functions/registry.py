@@ -395,6 +395,8 @@ def resolve_aggregate(name: str, argument_types: Sequence[DataType], *, shown: s
     binding = _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
     if declaration.name in _MEASURE_MILLISECONDS and binding.parameters[0].has_micros:
         return Resolution(declaration.name, (DOUBLE,), binding.result)
+    if declaration.name == "geometric_mean" and binding.parameters[0].kind == TypeKind.NUMERIC:
+        return Resolution(declaration.name, (DOUBLE,), binding.result)  # Its logarithms are doubles anyway.
     if declaration.name in ("min", "max") and binding.result.kind == TypeKind.CHARACTER:
         return Resolution(declaration.name, binding.parameters, binding.parameters[0])  # A column needs the length.
     result = bounded_result(declaration.name, binding.parameters, binding.result)

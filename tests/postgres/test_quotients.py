@@ -64,6 +64,12 @@ def test_a_statement_that_returns_with_another_constant_gets_its_scale(session):
         assert found == Decimal("0." + "3" * max(zeros, 20))
 
 
+@pytest.mark.parametrize("window", ["", "OVER ()"])
+def test_a_numeric_without_a_precision_has_a_geometric_mean(session, window):
+    values = "SELECT id::text::numeric * id AS x FROM amounts WHERE id IN (1, 3)"
+    assert session.execute(f"SELECT geometric_mean(x) {window} FROM ({values}) q").fetchone() == (pytest.approx(3),)
+
+
 def test_a_copied_column_keeps_its_scale_in_an_update(session):
     session.execute("CREATE TEMP TABLE copied AS SELECT w + 0 AS x FROM amounts WHERE id = 3")
     assert session.execute("UPDATE copied SET x = x / 3 RETURNING x::text").fetchone() == ("333333." + "3" * 18,)
