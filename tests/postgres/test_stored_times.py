@@ -63,7 +63,8 @@ def test_an_upsert_finds_a_partial_index_by_the_time_as_it_was_written(session, 
     session.execute("SET timezone = 'UTC'")
     assert session.execute(upsert.format("'2024-12-31 15:00'")).rowcount == 0
     with pytest.raises(psycopg.errors.InvalidColumnReference):
-        session.execute(upsert.format(start))
+        session.execute(upsert.format("'2025-01-01 00:00+00'"))
+    assert session.execute(upsert.format(start)).rowcount == 0
 
 
 def test_a_definition_without_an_offset_keeps_utc_when_it_is_used_shown_or_restored(session, cluster):

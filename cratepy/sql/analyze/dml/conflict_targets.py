@@ -6,6 +6,9 @@ needs each part of its condition in the WHERE of the target.
 
 from __future__ import annotations
 
+import re
+from typing import Final
+
 import msgspec
 
 from cratepy.errors import ColumnUnknown, InvalidConflictTarget, UnsupportedFeature
@@ -26,7 +29,10 @@ from cratepy.sql.analyze.expression.stored_times import fold_constants
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.statement_tree import OnConflict
 from cratepy.types.data_types import TEXT, TypeKind
-from cratepy.types.time_zones import TimeZone
+from cratepy.types.time_zones import TimeZone, find_iso_zone
+
+#: The offset at the end of a time in stored SQL.
+_OFFSET: Final = re.compile(r"\d([+-]\d\d(?::\d\d)?)'(?<!\d{4}-\d\d-\d\d')")
 
 
 def find_arbiters(
@@ -53,10 +59,10 @@ def find_arbiters(
         is_primary_key = sorted(names) == sorted(table.primary_key)
         if is_primary_key and all(has_one_text(table, path) for path in table.primary_key):
             return (PRIMARY_KEY,)
-        # A time without an offset is in the session's zone in the target, and may be in UTC in the index.
-        zones = dict.fromkeys((None, context.zone))
         found = [
-            index for index in indexes if any(_is_named(context, table, index, written, alias, zone) for zone in zones)
+            index
+            for index in indexes
+            if any(_is_named(context, table, index, written, alias, zone) for zone in _list_zones(context, index))
         ]
         if is_primary_key and not found:
             return (PRIMARY_KEY,)
@@ -71,6 +77,16 @@ def find_arbiters(
     # An index of a primary key with a float has the conflicts of that key, and also those between 0 and -0.
     numbers = [index.number for index in found if not repeats_primary_key(table, index)]
     return (PRIMARY_KEY, *numbers) if any(has_only_primary_key(table, index) for index in found) else tuple(numbers)
+
+
+def _list_zones(context: Context, index: SortedIndexDefinition) -> list[TimeZone | None]:
+    """Return the zones in which a time without an offset may name an index.
+
+    They are UTC and the session's, and the offsets in the index, so that the text which created it names it anywhere.
+    """
+    texts = (key.sql for key in (*index.keys, index.condition) if key is not None)
+    offsets = dict.fromkeys(offset for text in texts for offset in _OFFSET.findall(text))
+    return list(dict.fromkeys((None, context.zone, *map(find_iso_zone, offsets))))
 
 
 def _is_named(
