@@ -11,6 +11,8 @@ from cratepy.functions import evaluate
 from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.storage.index import allowances
+from cratepy.storage.maintenance.index_files import list_missing
+from cratepy.storage.maintenance.merger import ShardMerger
 from tests.named_limits import limits
 from tests.simulation.cold.archive import Archive
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started, wait_members, wait_until
@@ -126,6 +128,23 @@ def test_reindex_repairs_an_index_whose_failure_an_older_node_keeps_out_of_the_s
         await cluster.sql("DELETE FROM t WHERE n > 0", "OPTIMIZE TABLE t WITH (max_num_segments = 1)")
         await cluster.sql("REINDEX INDEX costly")
         assert (await fetch(cluster.node, VALID), count_files(world)) == ([(True,)], {1})
+
+    run_scenario(script, nodes=1)
+
+
+@pytest.mark.parametrize(("kind", "is_built"), [("UNIQUE INDEX", True), ("INDEX", False)])
+def test_a_flush_computes_a_unique_key_that_the_next_write_would_need(
+    monkeypatch: pytest.MonkeyPatch, calls: Counter[str], kind: str, is_built: bool
+) -> None:
+    monkeypatch.setattr(allowances, "processor_seconds", lambda: (calls["md5"] * 0.000_1, 0))
+    monkeypatch.setattr(allowances, "PASSING_SPARE_S", 0.001)
+    monkeypatch.setattr(ShardMerger, "lacks_expression_index", False)  # Nothing is built in the background.
+
+    async def script(world: World) -> None:
+        await Archive(world).sql(TABLE, f"CREATE {kind} ON t ({SLOW})", fill(1, 100, 1), "OPTIMIZE TABLE t")
+        (shard,) = world.living[0].statements.store.shards()
+        (live,) = shard._core.state.segments
+        assert (not list_missing(live.segment, shard._core.layout)) == is_built
 
     run_scenario(script, nodes=1)
 

@@ -34,6 +34,8 @@ INDEX_SPARE_S: Final = 5.0
 #: A flush or a merge computes keys only while they cost about as much as its own work.
 PASSING_ROW_S: Final = 0.000_025
 PASSING_SPARE_S: Final = 0.25
+#: They spend more on a unique key, because otherwise the next write would have to compute it for the whole segment.
+PASSING_UNIQUE_ROW_S: Final = 0.000_25
 #: The flushes and merges that may compute keys at once. Refreshes have four threads.
 PASSING_THREADS_MAX: Final = 2
 #: A row counts once more for each this many bytes that the expression reads.
@@ -109,9 +111,10 @@ class PassingTerms(BuildTerms):
 
     _threads: Final = threading.Semaphore(PASSING_THREADS_MAX)
 
-    def __init__(self, check: Callable[[], None], *, expressions: int) -> None:
+    def __init__(self, check: Callable[[], None], *, expressions: int, has_unique_key: bool) -> None:
         super().__init__(check)
-        self._allowance = Allowance(None, "", row_s=PASSING_ROW_S / max(expressions, 1), spare_s=PASSING_SPARE_S)
+        row_s = PASSING_UNIQUE_ROW_S if has_unique_key else PASSING_ROW_S
+        self._allowance = Allowance(None, "", row_s=row_s / max(expressions, 1), spare_s=PASSING_SPARE_S)
         self._has_thread = False
 
     def choose(self, allowance: Allowance) -> Allowance:

@@ -19,7 +19,7 @@ from cratepy.storage.index.allowances import BuildPostponed, PassingTerms, ownin
 from cratepy.storage.index.building import build_sections, estimate_build_bytes
 from cratepy.storage.index.index_file import encode_index
 from cratepy.storage.index.specs import IndexSpec, list_declared
-from cratepy.storage.index.unique_keys import list_hashed_keys
+from cratepy.storage.index.unique_keys import UniqueKey, list_hashed_keys
 from cratepy.storage.io.filesystem import FileSystem, is_disk_full
 from cratepy.storage.manifest import FileEntry, SegmentEntry
 from cratepy.storage.read.segment_indexes import stores_indexes
@@ -70,9 +70,11 @@ def add_to_new_segment(
     Neither a lack of space nor the rows nor a slow expression may keep a flush or a merge from ending. Faults of the
     disk are raised.
     """
-    missing = list_missing(segment, layout)
+    missing = sorted(list_missing(segment, layout), key=lambda spec: not isinstance(spec, UniqueKey))
     expressions = sum(part.expression is not None for spec in missing for part in spec.parts)
-    with closing(PassingTerms(check or (lambda: None), expressions=expressions)) as terms, owning(terms):
+    has_unique_key = any(isinstance(spec, UniqueKey) and spec.allowance is not None for spec in missing)
+    terms = PassingTerms(check or (lambda: None), expressions=expressions, has_unique_key=has_unique_key)
+    with closing(terms), owning(terms):
         for spec in missing:
             try:
                 added = write_index(files, directory, segment, spec, layout, number=segment.number, check=check)
