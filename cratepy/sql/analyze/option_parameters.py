@@ -15,7 +15,7 @@ from cratepy.sql.analyzed_statements import AnalyzedDirect
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.parse.tokens import tokenize_statements
-from cratepy.types.data_types import INTEGER
+from cratepy.types.data_types import INTEGER, with_micros
 
 #: The first words of the statements that may have such parameters. Each is also the command tag.
 _COMMANDS = frozenset({"ALTER", "COPY", "CREATE", "DROP", "OPTIMIZE", "REFRESH", "RESTORE", "SET"})
@@ -33,5 +33,9 @@ def describe_without_values(context: Context, parsed: ParsedStatement) -> Analyz
         node = node.table
     if isinstance(node, statement_tree.CreateTableNode) and isinstance(node.shards, tree.ParameterNode):
         context.note_parameter_type(context.parameter(node.shards.index), INTEGER)
+    for _, _, index in parsed.parameter_places:
+        declared = context.parameter_types[index] if index < len(context.parameter_types) else None
+        if declared is not None and context.target.has_microseconds:
+            context.parameter_types[index] = with_micros(declared)  # A client cannot declare the precision.
     has_summary = isinstance(node, statement_tree.CopyFromNode) and node.returns_summary
     return AnalyzedDirect(plan=NoOperationPlan(), columns=summary_columns(context) if has_summary else None, tag=tag)

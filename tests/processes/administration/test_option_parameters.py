@@ -144,6 +144,20 @@ def test_a_json_argument_with_null_coordinates_is_a_null_point(cluster: Cluster)
     assert rows == [[None, None]]
 
 
+@pytest.mark.parametrize("compatibility", ["cratedb", "postgres"])
+def test_a_time_as_a_default_is_stored_like_an_inserted_one(cluster: Cluster, compatibility: str) -> None:
+    local = datetime.datetime(1965, 3, 4, 5, 6, 7, 123999)
+    names = ("TIMESTAMP", "TIMESTAMP(6)", "TIMESTAMPTZ", "TIMESTAMPTZ(6)")
+    columns = ", ".join(f"d{at} {name} DEFAULT %(t)s, i{at} {name}" for at, name in enumerate(names))
+    options = f"-c compatibility={compatibility} -c timezone=Asia/Tokyo"
+    with psycopg.connect(cluster.nodes[0].dsn, autocommit=True, options=options) as connection:
+        connection.execute(f"CREATE TABLE timed ({columns})", {"t": local})
+        insert = "INSERT INTO timed (i0, i1, i2, i3) VALUES (%s, %s, %s, %s) RETURNING *"
+        (row,) = connection.execute(insert, [local] * 4).fetchall()
+        assert (row[::2], row[2]) == (row[1::2], local)
+        connection.execute("DROP TABLE timed")
+
+
 def test_version_begins_with_cratedb_only_by_its_setting(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     assert node.sql("SELECT version()")["rows"][0][0].startswith("CratePy ")

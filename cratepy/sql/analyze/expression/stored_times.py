@@ -31,7 +31,7 @@ from cratepy.sql.analyze.expression.stored_expressions import as_written, cast_t
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.statements import parse_statement
-from cratepy.sql.parse.tokens import STRING, Cursor, tokenize_statements
+from cratepy.sql.parse.tokens import NUMBER, STRING, Cursor, tokenize_statements
 from cratepy.types.data_types import BOOLEAN, TEXT, TIMESTAMPTZ, UNDEFINED, DataType
 from cratepy.types.time_zones import UTC, TimeZone
 from cratepy.types.zoned_casts import LOCAL_KINDS, holds_moments, resolve_local_times
@@ -39,10 +39,11 @@ from cratepy.types.zoned_casts import LOCAL_KINDS, holds_moments, resolve_local_
 #: So many constants such as ``DATE '2025-01-01'`` are looked at in one expression. Each takes two more analyses.
 LOCAL_CONSTANTS_MAX: Final = 16
 _SELECT: Final = "SELECT "
+_TIMESTAMPS: Final = (("timestamp", "(", NUMBER, ")"), ("timestamp",))
 #: The tokens of a constant date or timestamp without a zone.
 _LOCAL_CONSTANTS: Final = tuple(
     spelling
-    for name in (("date",), ("timestamp", "without", "time", "zone"), ("timestamp",))
+    for name in (("date",), *((*name, *end) for name in _TIMESTAMPS for end in (("without", "time", "zone"), ())))
     for spelling in ((*name, STRING), (STRING, "::", *name), ("cast", "(", STRING, "as", *name, ")"))
 )
 
@@ -232,9 +233,11 @@ def _fix_local_constants(
         if in_utc == meant:
             break  # For example, the default of a date would become the day before.
         moment = quote_literal(resolve_local_times(written, TEXT, TIMESTAMPTZ, zone))
-        changed = _apply_edits(text, [(start, end, f"CAST({moment} AS timestamptz)")])
-        if analyze(changed, zone) == meant and (new := analyze(changed, None)) != in_utc:
-            text, in_utc = changed, new
+        for name in ("timestamptz", "timestamptz(6)"):
+            changed = _apply_edits(text, [(start, end, f"CAST({moment} AS {name})")])
+            if analyze(changed, zone) == meant and (new := analyze(changed, None)) != in_utc:
+                text, in_utc = changed, new
+                break
     return text
 
 
