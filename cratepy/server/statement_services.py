@@ -33,17 +33,21 @@ from cratepy.model.catalog.schema import ViewDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Cast
 from cratepy.model.plan.plans import (
     CompiledStatement,
     DeclarePlan,
     ExplainedWrite,
     ExplainPlan,
+    InsertPlan,
     QueryPlan,
     SessionCallsPlan,
     StatementContext,
+    UpdatePlan,
 )
 from cratepy.model.settings.access_paths import add_notes
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.protocols.postgres.binary import to_result_type
 from cratepy.resources import machine
 from cratepy.resources.scheduler import Scheduler
 from cratepy.resources.work_budget import budget_for_compiling
@@ -71,7 +75,7 @@ from cratepy.statements.session.nested_statements import run_text
 from cratepy.statements.session.session import Session, SessionServices
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.store import ShardStore
-from cratepy.types.data_types import DataType, innermost
+from cratepy.types.data_types import TEXT, UNDEFINED, DataType, array_of, innermost, is_undetermined
 from cratepy.types.registry import type_oid
 from cratepy.upkeep.backups.schedule import BackupSchedule
 from cratepy.upkeep.views.history import ViewHistory
@@ -266,6 +270,7 @@ class StatementServices:
                 # Execution was given only the inner query.
                 again = msgspec.structs.replace(again, plan=query, columns=query.columns)
         if compiled.is_described:
+            again = _keep_described_text(compiled, again)
             pairs = zip(compiled.columns or (), again.columns or (), strict=False)
             if any(_differ_on_the_wire(described.type, column.type) for described, column in pairs):
                 # Drivers recognize this message and prepare the statement again.
@@ -330,6 +335,26 @@ class StatementServices:
         return tuple((column.name, column.type) for column in compiled.columns or ())
 
 
+def _keep_described_text(described: CompiledStatement, new: CompiledStatement) -> CompiledStatement:
+    """Return a write whose RETURNING gives ``text[]`` for a declared ``ARRAY(UNDEFINED)`` that it has just typed.
+
+    The client has been told to expect text, and has no reason to expect a change of the table.
+    """
+    if not (isinstance(described.plan, InsertPlan | UpdatePlan) and isinstance(new.plan, InsertPlan | UpdatePlan)):
+        return new
+    if not any(is_undetermined(column.type) and not column.is_inferred for column in described.plan.table_columns):
+        return new
+    items, columns = list(new.plan.returning), list(new.columns or ())
+    for at, (old, item) in enumerate(zip(described.plan.returning, new.plan.returning, strict=False)):
+        element = item.expression.type.element
+        if old.expression.type.element == UNDEFINED and element is not None and element.element is None:
+            items[at] = msgspec.structs.replace(item, expression=Cast(item.expression, array_of(TEXT)))
+            columns[at] = msgspec.structs.replace(columns[at], type=array_of(TEXT))
+    plan = msgspec.structs.replace(new.plan, returning=tuple(items))
+    return msgspec.structs.replace(new, plan=plan, columns=tuple(columns))
+
+
 def _differ_on_the_wire(described: DataType, new: DataType) -> bool:
     """Return True if values of the new type cannot be sent with the encoder of the type that was described."""
+    described, new = to_result_type(described), to_result_type(new)
     return (type_oid(described), innermost(described).has_micros) != (type_oid(new), innermost(new).has_micros)

@@ -28,6 +28,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.settings.client_encodings import Encoding
+from cratepy.protocols.postgres.binary import to_result_type
 from cratepy.protocols.postgres.encoder import column_formats
 from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.oids import UNSPECIFIED_OIDS, parameter_type
@@ -545,9 +546,10 @@ def _get_client_visible_shape(columns: tuple[OutputColumn, ...] | None) -> list[
     """
     if columns is None:
         return None
+    types = ((column.name, to_result_type(column.type)) for column in columns)
     return [
-        (c.name, type_oid(c.type) if (inner := innermost(c.type)).named or inner.kind == TypeKind.NUMERIC else c.type)
-        for c in columns
+        (name, type_oid(kind) if (inner := innermost(kind)).named or inner.kind == TypeKind.NUMERIC else kind)
+        for name, kind in types
     ]
 
 

@@ -31,6 +31,7 @@ from cratepy.sql.analyze.admin.snapshot_policies import analyze_policy_statement
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Fold, Stored
 from cratepy.sql.analyze.ddl import dispatch
+from cratepy.sql.analyze.ddl.column_definitions import plan_array_types
 from cratepy.sql.analyze.ddl.sequences import plan_truncate_restart
 from cratepy.sql.analyze.dml import copy_from, copy_to, inserts, update_delete
 from cratepy.sql.analyze.dml.added_aggregates import add_aggregates
@@ -55,6 +56,7 @@ from cratepy.sql.analyzed_statements import (
     AnalyzedQuery,
     AnalyzedSessionCalls,
     AnalyzedStatement,
+    wrap_plan,
 )
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.statement_tree import ParsedStatement
@@ -186,6 +188,10 @@ def _analyze_by_kind(
         case statement_tree.RoutineNode():
             routine = analyze_routine(context, node)
             return routine, routine.tag
+        case statement_tree.AlterTableNode() | statement_tree.CreateIndexNode() if script := plan_array_types(
+            context, node, parsed.text
+        ):
+            return wrap_plan(script, "ALTER" if isinstance(node, statement_tree.AlterTableNode) else "CREATE INDEX")
         case tree.Query():
             node, calls = extract_session_calls(context, node)
             context.final_query = None if context.session.maintained_uuid else node

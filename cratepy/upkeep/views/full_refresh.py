@@ -9,7 +9,7 @@ from cratepy.model.cluster.view_dependencies import has_same_shape
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.storable import EARLIER_NUMERIC, to_column_type
-from cratepy.types.data_types import ANY_JSON, CHARACTER_KINDS, NUMERIC, TEXT, DataType
+from cratepy.types.data_types import ANY_JSON, CHARACTER_KINDS, NUMERIC, TEXT, DataType, is_undetermined
 from cratepy.upkeep.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 
 
@@ -26,6 +26,9 @@ async def find_column_types(
     for index, position in enumerate(positions):
         if outputs[position].type == ANY_JSON and types[index].kind in CHARACTER_KINDS:
             types[index] = TEXT  # It holds ``min`` or ``max`` of an undeclared key, once as a single character.
+            continue
+        if is_undetermined(types[index]):  # It has only held empty arrays.
+            types[index] = outputs[position].type
             continue
         old, new = types[index], to_column_type(outputs[position].type)
         if new == NUMERIC and protocol_level < Capability.BOUND_VIEWS:

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 
 from harness.processes import Cluster, Node, SqlError
@@ -314,3 +315,37 @@ def test_the_definition_of_a_table_with_a_column_that_has_no_type_yet_can_be_run
     objects.sql("INSERT INTO empty_copy (id, tags) SELECT id, tags FROM only_empty")
     objects.sql("REFRESH TABLE empty_copy")
     assert rows(objects, "SELECT id, tags FROM empty_copy") == [[1, []]]
+
+
+@pytest.mark.parametrize("is_binary", [False, True])
+def test_a_declared_array_without_a_type_works_wherever_one_of_text_does(node: Node, is_binary: bool) -> None:
+    insert = "INSERT INTO waiting (id, a) VALUES (1, ['x'])"
+    scripts: dict[tuple[str, ...], list[tuple[Any, ...]]] = {
+        (f"{insert} RETURNING a",): [(["x"],)],
+        ("UPDATE waiting SET a = [7] RETURNING a",): [(["7"],)],
+        ("SELECT a FROM waiting WHERE id = 1", insert, "SELECT a FROM waiting WHERE id = 1"): [(["x"],)],
+        ("ALTER TABLE waiting ADD CHECK (a[1] <> 'y')", f"{insert} RETURNING id"): [(1,)],
+        ("ALTER TABLE waiting ALTER a SET DEFAULT ['d']", "INSERT INTO waiting (id) VALUES (1) RETURNING a"): [
+            (["d"],)
+        ],
+        (
+            "DROP TABLE waiting",
+            "CREATE TABLE waiting (id INT, a ARRAY(UNDEFINED) UNIQUE, b ARRAY(UNDEFINED), UNIQUE (b))",
+            f"{insert} RETURNING id",
+        ): [(1,)],
+        ("CREATE UNIQUE INDEX ON waiting (a)", f"{insert} ON CONFLICT (a) DO NOTHING RETURNING id"): [(1,)],
+        (
+            "CREATE MATERIALIZED VIEW waiting_view AS SELECT * FROM waiting",
+            insert,
+            "REFRESH TABLE waiting",
+            "REFRESH MATERIALIZED VIEW waiting_view",
+            "SELECT a FROM waiting_view ORDER BY id",
+        ): [([],), (["x"],)],
+    }
+    with psycopg.connect(node.dsn, autocommit=True) as connection:
+        for statements, expected in scripts.items():
+            connection.execute("CREATE TABLE waiting (id INT PRIMARY KEY, a ARRAY(UNDEFINED)) CLUSTERED INTO 1 SHARDS")
+            connection.execute("INSERT INTO waiting VALUES (0, []); REFRESH TABLE waiting")
+            cursors = [connection.execute(text, binary=is_binary, prepare=True) for text in statements]
+            assert cursors[-1].fetchall() == expected, statements
+            connection.execute("DROP MATERIALIZED VIEW IF EXISTS waiting_view; DROP TABLE waiting")

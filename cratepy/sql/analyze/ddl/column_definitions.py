@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
+
 from msgspec.structs import replace
 
 from cratepy.errors import ColumnUnknown, CrateError, SQLParseError, UnsupportedFeature
 from cratepy.limits import ARRAY_DEPTH_MAX
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.stored_compatibility import ZONED_DEFAULTS_REVISION
+from cratepy.model.catalog.table_text import type_text
 from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.plans import ScriptPlan
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.plan_analysis.volatility import is_immutable
 from cratepy.sql.analyze.context import Context
@@ -19,13 +24,30 @@ from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.inexact_values import warn_of_collations, warn_of_precision
 from cratepy.sql.analyze.expression.storable import check_storable
-from cratepy.sql.analyze.expression.stored_expressions import as_written, parse_stored_sql, to_stored_sql
+from cratepy.sql.analyze.expression.stored_expressions import (
+    as_written,
+    parse_stored_sql,
+    referenced_column_names,
+    to_stored_sql,
+)
 from cratepy.sql.analyze.expression.stored_times import fix_expression_times
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.analyze.view_binding import walk_syntax
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import NUMERIC, TEXT, UNDEFINED, DataType, Field, TypeKind, array_of, innermost, object_of
+from cratepy.types.data_types import (
+    NUMERIC,
+    TEXT,
+    UNDEFINED,
+    DataType,
+    Field,
+    TypeKind,
+    array_of,
+    innermost,
+    is_undetermined,
+    object_of,
+    with_element,
+)
 from cratepy.types.time_zones import TimeZone, require_zone
 
 
@@ -58,16 +80,53 @@ def find_untyped_arrays(node: statement_tree.CreateTableNode) -> dict[str, DataT
     A column is not among them if a rule, an index or an expression of the table needs to know its type.
     """
     untyped = [column for column in node.columns if column.type and column.type.name == "undefined"]
-    used = {name.parts[0] for name in walk_syntax(node) if isinstance(name, tree.Name)} if untyped else set()
+    used = _find_used_columns(node) if untyped else set()
     found = {}
     for column in untyped:
         assert column.type is not None
         has_rules = column.default or column.generated or column.is_primary_key or column.index == "fulltext"
-        if 0 < column.type.depth <= ARRAY_DEPTH_MAX and not has_rules and column.name not in used:
+        if 0 < column.type.depth <= ARRAY_DEPTH_MAX and not (has_rules or column.uniques or column.name in used):
             found[column.name] = UNDEFINED
             for _ in range(column.type.depth):
                 found[column.name] = array_of(found[column.name])
     return found
+
+
+def plan_array_types(
+    context: Context, node: statement_tree.AlterTableNode | statement_tree.CreateIndexNode, text: str
+) -> ScriptPlan | None:
+    """Return a script that first makes text of the declared ``ARRAY(UNDEFINED)`` columns that a new rule uses.
+
+    That is the rule of ``find_untyped_arrays``. Return None if the statement, whose text is given, needs none.
+    """
+    used = _find_used_columns(node)
+    if isinstance(node, statement_tree.CreateIndexNode):
+        name, needs_types = node.table, node.is_unique
+    else:
+        name, needs_types = node.name, node.action in ("add", "add_check", "add_unique", "set_default")
+        used.update(path[0] for path in node.paths)
+    if not (needs_types and used and isinstance(table := context.catalog.find(name), TableDefinition)):
+        return None
+    head = f"ALTER TABLE {quoted_name(table.name.schema, table.name.name)} ALTER COLUMN"
+    changes = [
+        f"{head} {quoted_name(column.name)} TYPE {type_text(with_element(column.type, TEXT), 0, '', {}, {})}"
+        for column in table.columns
+        if column.name in used and is_undetermined(column.type) and not column.is_inferred
+    ]
+    return ScriptPlan(texts=(*changes, text), are_independent=False) if changes else None
+
+
+def _find_used_columns(node: statement_tree.Statement) -> set[str]:
+    """Return the names that the expressions and the index keys of a statement refer to."""
+    used = set[str]()
+    for part in walk_syntax(node):
+        match part:
+            case tree.Name():
+                used.add(part.parts[0])
+            case statement_tree.IndexKeyNode(text=text) | statement_tree.CreateIndexNode(condition=text) if text:
+                with contextlib.suppress(CrateError):  # The analysis of the index reports it.
+                    used |= referenced_column_names(text)
+    return used
 
 
 def _without_undefined(context: Context, name: str, written: tree.TypeName) -> tree.TypeName:

@@ -84,7 +84,7 @@ from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.analyzed_statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import ANY_JSON, BOOLEAN, NUMERIC, TEXT, UNDEFINED, DataType, TypeKind
+from cratepy.types.data_types import ANY_JSON, BOOLEAN, NUMERIC, TEXT, UNDEFINED, DataType, TypeKind, is_undetermined
 
 #: CrateDB's index methods for geo_shape. No such index is built here; the clause is kept for SHOW CREATE TABLE.
 _SHAPE_TREES: Final = frozenset({"bkdtree", "geohash", "quadtree"})
@@ -556,8 +556,10 @@ def define_query_table(
             raise SQLParseError(f'column "{column.name}" specified more than once')
         check_new_column_name(column.name)
         kind = omit_copied_keys(context, column.type)
-        # Earlier versions stored ``min`` and ``max`` of an undeclared key as a string.
-        kind = TEXT if kind == ANY_JSON and context.ordered_keys else to_column_type(kind)
+        if kind == ANY_JSON and context.ordered_keys:
+            kind = TEXT  # Earlier versions stored ``min`` and ``max`` of an undeclared key as a string.
+        elif not (kind.element and is_undetermined(kind) and column.id in inferred):  # A copy waits for its type too.
+            kind = to_column_type(kind)
         if kind == NUMERIC and not context.target.has_bound_views:
             kind = EARLIER_NUMERIC
         defined = ColumnDefinition(
