@@ -2,13 +2,17 @@
 
 A filter passes through an operator if removing the input rows with some key values leaves the operator's output for all
 other key values unchanged. That holds for a GROUP BY on the key, for example, but not for a LIMIT.
+
+A filter on the right side of a left or anti join can add rows, because some left rows lose their partners. The join
+whose keys are the filter drops those, but ``total / coalesce(rate, 0)`` could fail on them before. Below such an
+expression, only the left side is filtered.
 """
 
 from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator, Set
-from typing import Final
+from typing import Final, NamedTuple
 
 from cratepy.model.plan.expressions import Call, Column, Expression, conjuncts
 from cratepy.model.plan.relations import (
@@ -23,12 +27,21 @@ from cratepy.model.plan.relations import (
     children,
     output_columns,
 )
-from cratepy.model.plan.walk import output_ids
-from cratepy.plan_analysis.can_raise import strip_widening
+from cratepy.model.plan.walk import expressions_of, output_ids
+from cratepy.plan_analysis.can_raise import may_fail, strip_widening
 from cratepy.types.data_types import IDENTICAL_KINDS, TypeKind
 
 #: The kinds whose values are equal only if they are stored alike.
 _KEY_KINDS: Final = IDENTICAL_KINDS | {TypeKind.UUID}
+
+
+class TracedKeys(NamedTuple):
+    """A filter on its way down a plan."""
+
+    #: The output columns that have the key here. There are none if the filter cannot get here.
+    ids: Set[int]
+    #: The join whose keys are the filter, and the operators that the filter has passed since.
+    above: tuple[Relation, ...]
 
 
 def find_key_column(expression: Expression) -> Column | None:
@@ -52,8 +65,13 @@ def _are_comparable(first: Column, second: Column) -> bool:
     return first.type.kind == second.type.kind or (first.type.is_integer and second.type.is_integer)
 
 
-def trace_keys_to_children(relation: Relation, ids: Set[int]) -> list[Set[int]]:
-    """Return, for each child of an operator, the columns to which a filter on its output columns ``ids`` can move."""
+def trace_keys_to_children(relation: Relation, keys: TracedKeys) -> list[TracedKeys]:
+    """Return, for each child of an operator, the columns to which a filter on the operator's output can move."""
+    return [TracedKeys(ids, (*keys.above, relation)) for ids in _trace_ids(relation, keys)]
+
+
+def _trace_ids(relation: Relation, keys: TracedKeys) -> list[Set[int]]:
+    ids = keys.ids
     match relation:
         case Filter() | Sort():
             return [ids]
@@ -72,6 +90,8 @@ def trace_keys_to_children(relation: Relation, ids: Set[int]) -> list[Set[int]]:
         case Join(kind=kind, left=left, right=right) if kind in DROPS_RIGHT:
             # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.
             traced = set(ids if kind == "inner" else ids & output_ids(left))
+            if kind in ("left", "anti") and any(may_fail(part) for step in keys.above for part in expressions_of(step)):
+                return [traced, set()]
             pairs = [{first.id, second.id} for first, second in find_equal_columns(relation, left, right)]
             traced.update(*[pair for pair in pairs if traced & pair])
             return [traced & output_ids(left), traced & output_ids(right)]

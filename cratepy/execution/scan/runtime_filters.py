@@ -10,7 +10,7 @@ in another phase, the planner has added a semi join with their keys (:mod:`crate
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -41,7 +41,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import operators, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, Declined, note_path, pays
-from cratepy.plan_analysis.key_columns import find_equal_columns, trace_keys_to_children
+from cratepy.plan_analysis.key_columns import TracedKeys, find_equal_columns, trace_keys_to_children
 from cratepy.storage.operations import ColumnRange
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TypeKind
@@ -171,7 +171,8 @@ def runtime_filter_targets(join: Join, *, by_right: bool) -> Iterator[tuple[int,
     if join.kind in (DROPS_LEFT if by_right else DROPS_RIGHT):
         for key, partner in find_equal_columns(join, building, filtered):
             if is_integer_or_text(key):
-                yield from ((key.id, *found) for found in _trace_to_inputs(filtered, {partner.id}))
+                keys = TracedKeys({partner.id}, (join,))
+                yield from ((key.id, *found) for found in _trace_to_inputs(filtered, keys))
 
 
 def is_integer_or_text(column: Column) -> bool:
@@ -179,14 +180,14 @@ def is_integer_or_text(column: Column) -> bool:
     return column.type.is_integer or column.type.kind is TypeKind.TEXT
 
 
-def _trace_to_inputs(relation: Relation, ids: Set[int]) -> Iterator[tuple[int, int]]:
+def _trace_to_inputs(relation: Relation, keys: TracedKeys) -> Iterator[tuple[int, int]]:
     """Yield (input number, column id) for each input to which a filter on these key columns can be pushed."""
     if isinstance(relation, ExchangeInput):
-        yield from ((relation.phase, column_id) for column_id in sorted(ids))
+        yield from ((relation.phase, column_id) for column_id in sorted(keys.ids))
         return
-    for child, child_ids in zip(children(relation), trace_keys_to_children(relation, ids), strict=True):
-        if child_ids:
-            yield from _trace_to_inputs(child, child_ids)
+    for child, traced in zip(children(relation), trace_keys_to_children(relation, keys), strict=True):
+        if traced.ids:
+            yield from _trace_to_inputs(child, traced)
 
 
 def _build_key_test(

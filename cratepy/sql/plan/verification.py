@@ -46,7 +46,7 @@ def _verify_plan(plan: QueryPlan) -> None:
     for form in list_all_forms(plan):
         for subplan in form.subplans:
             _verify_plan(subplan.plan)
-        for phases in (form.phases, form.uncut_phases):
+        for phases in (form.phases, form.uncut_phases, form.fallback_phases):
             sent = {phase.id: _list_types(output_columns(phase.relation)) for phase in phases}
             for phase in phases:
                 _verify_tree(phase.relation, {})

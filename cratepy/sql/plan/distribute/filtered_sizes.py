@@ -7,14 +7,14 @@ corrected from the top down, before any exchange is chosen.
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Set
+from collections.abc import Sequence
 from math import prod
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from cratepy.model.plan.relations import Join, Relation, children, with_children
-from cratepy.plan_analysis.key_columns import find_key_column, trace_keys_to_children
+from cratepy.plan_analysis.key_columns import TracedKeys, find_key_column, trace_keys_to_children
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.join_costs import estimate_passing_share, is_worth_filtering
 from cratepy.sql.plan.distribute.join_sides import Side, find_smaller_side
@@ -24,8 +24,7 @@ from cratepy.sql.plan.join_keys import find_equi_join_keys
 class _KeyFilter(NamedTuple):
     """A filter by the keys of a join, on its way down."""
 
-    #: The columns that have the key here.
-    ids: Set[int]
+    keys: TracedKeys
     passing_share: float
 
 
@@ -37,9 +36,9 @@ def apply_filtered_sizes(relation: Relation, estimates: Estimates, *, nodes: int
 def _apply_filters(relation: Relation, filters: Sequence[_KeyFilter], estimates: Estimates, nodes: int) -> Relation:
     inputs = children(relation)
     below: list[list[_KeyFilter]] = [[] for _ in inputs]
-    for ids, passing_share in filters:
-        for of_input, traced in zip(below, trace_keys_to_children(relation, ids), strict=True):
-            if traced:
+    for keys, passing_share in filters:
+        for of_input, traced in zip(below, trace_keys_to_children(relation, keys), strict=True):
+            if traced.ids:
                 of_input.append(_KeyFilter(traced, passing_share))
 
     if isinstance(relation, Join) and relation.likely_rows is not None:
@@ -62,12 +61,14 @@ def _list_own_filters(join: Join, source: Side, estimates: Estimates, nodes: int
     for pair in find_equi_join_keys(join):
         partner = find_key_column(pair[source.other])
         if partner is not None and is_worth_filtering(join, source, pair, estimates, nodes=nodes):
-            found.append(_KeyFilter({partner.id}, estimate_passing_share(join, source, pair, estimates)))
+            keys = TracedKeys({partner.id}, (join,))
+            found.append(_KeyFilter(keys, estimate_passing_share(join, source, pair, estimates)))
     return found
 
 
 def _add_filter(filters: Sequence[_KeyFilter], new: _KeyFilter) -> list[_KeyFilter]:
     """Return the filters with one more. Those on the same column are not independent, so only the strongest counts."""
-    same = [new, *(other for other in filters if other.ids & new.ids)]
-    merged = _KeyFilter(set().union(*(other.ids for other in same)), min(other.passing_share for other in same))
-    return [*(other for other in filters if not other.ids & new.ids), merged]
+    same = [new, *(other for other in filters if other.keys.ids & new.keys.ids)]
+    keys = new.keys._replace(ids=set().union(*(other.keys.ids for other in same)))
+    merged = _KeyFilter(keys, min(other.passing_share for other in same))
+    return [*(other for other in filters if not other.keys.ids & new.keys.ids), merged]

@@ -15,7 +15,7 @@ therefore never wait for each other in a circle.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Set
+from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
@@ -36,7 +36,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import operators, reference
 from cratepy.model.settings.access_paths import Declined, pays
-from cratepy.plan_analysis.key_columns import find_key_column, trace_keys_to_children
+from cratepy.plan_analysis.key_columns import TracedKeys, find_key_column, trace_keys_to_children
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.distribute.fragments import FragmentBuilder
 from cratepy.sql.plan.distribute.join_costs import is_worth_filtering
@@ -86,31 +86,32 @@ class _KeyFilters:
             column = next(column for column in output_columns(rows) if column.id == column_id)
             return self._join_with_keys(rows, reference(column), key, phase_id)
 
-        self._push_down(self.sides[self._source.other].relation, {partner.id}, None, filter_rows)
+        keys = TracedKeys({partner.id}, (self._join,))
+        self._push_down(self.sides[self._source.other].relation, keys, None, filter_rows)
 
     def _push_down(
         self,
         relation: Relation,
-        ids: Set[int],
+        keys: TracedKeys,
         phase_id: int | None,
         filter_rows: Callable[[Relation, int, int], Relation],
     ) -> Relation:
-        """Return the relation with a filter as far down as the key columns ``ids`` can be traced.
+        """Return the relation with a filter as far down as the key columns can be traced.
 
         The phases that it reads are changed too. ``phase_id`` is None for the join's own phase, which needs no filter.
         """
         phases = self._builder.phases
         if isinstance(relation, ExchangeInput):
             if not relation.is_keys:
-                filtered = self._push_down(phases[relation.phase].relation, ids, relation.phase, filter_rows)
+                filtered = self._push_down(phases[relation.phase].relation, keys, relation.phase, filter_rows)
                 phases[relation.phase] = replace(phases[relation.phase], relation=filtered)
             return relation
-        traced = trace_keys_to_children(relation, ids)
-        if not any(traced):
-            return relation if phase_id is None else filter_rows(relation, min(ids), phase_id)
+        traced = trace_keys_to_children(relation, keys)
+        if not any(of_child.ids for of_child in traced):
+            return relation if phase_id is None else filter_rows(relation, min(keys.ids), phase_id)
         below = [
-            self._push_down(child, child_ids, phase_id, filter_rows) if child_ids else child
-            for child, child_ids in zip(children(relation), traced, strict=True)
+            self._push_down(child, of_child, phase_id, filter_rows) if of_child.ids else child
+            for child, of_child in zip(children(relation), traced, strict=True)
         ]
         return with_children(relation, below)
 

@@ -51,6 +51,23 @@ def _list_filtered_tables(plan):
     return sorted({scan.table.name for scan in scans})
 
 
+@pytest.mark.parametrize(
+    "rows",
+    [
+        "SELECT DISTINCT l.v, {} AS m FROM strict l LEFT JOIN nullable r ON r.v = l.v",
+        "SELECT DISTINCT v, {} AS m FROM strict l WHERE NOT EXISTS (SELECT FROM nullable r WHERE r.v = l.v)",
+    ],
+)
+def test_keys_take_no_partners_away_below_an_expression_that_may_fail(rows):
+    def list_filtered(value):
+        sql = f"SELECT m FROM ({rows.format(value)}) z JOIN keyed a ON a.v = z.v WHERE a.k % 1000 = 3"
+        return _list_filtered_tables(plan_of(sql, ALIGNED, {}, _CLOSED))
+
+    column = "coalesce(r.k, 0)" if "LEFT JOIN" in rows else "l.k"
+    assert list_filtered(column) == ["nullable", "strict"]
+    assert list_filtered(f"100 / {column}") == ["strict"]
+
+
 def test_only_the_side_moves_that_is_not_routed_by_the_key():
     sql = "SELECT a.v, b.k FROM keyed a JOIN strict b ON a.k = b.v"
     assert _list_exchanges(sql, keyed=9_000_000, strict=2_000_000) == ["route by v"]
