@@ -11,10 +11,10 @@ expression, only the left side is filtered.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator, Set
+from collections.abc import Iterable, Iterator, Set
 from typing import Final, NamedTuple
 
-from cratepy.model.plan.expressions import Call, Column, Expression, conjuncts
+from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, conjuncts
 from cratepy.model.plan.relations import (
     DROPS_RIGHT,
     Aggregation,
@@ -27,12 +27,14 @@ from cratepy.model.plan.relations import (
     children,
     output_columns,
 )
-from cratepy.model.plan.walk import expressions_of, output_ids
+from cratepy.model.plan.walk import child_expressions, expressions_of, output_ids
 from cratepy.plan_analysis.can_raise import may_fail, strip_widening
 from cratepy.types.data_types import IDENTICAL_KINDS, TypeKind
 
 #: The kinds whose values are equal only if they are stored alike.
 _KEY_KINDS: Final = IDENTICAL_KINDS | {TypeKind.UUID}
+#: The aggregates that accept any value. Only the overflow of a total could make them fail.
+_PLAIN_AGGREGATES: Final = frozenset({"count", "min", "max", "sum", "avg"})
 
 
 class TracedKeys(NamedTuple):
@@ -42,6 +44,22 @@ class TracedKeys(NamedTuple):
     ids: Set[int]
     #: The join whose keys are the filter, and the operators that the filter has passed since.
     above: tuple[Relation, ...]
+
+    @property
+    def needs_whole_groups(self) -> bool:
+        """True if the filter has passed a grouping whose results may cause an error, as ``1 / sum(x)`` does."""
+        groupings = (at for at, step in enumerate(self.above) if isinstance(step, Aggregation))
+        return _may_any_fail(self.above[: max(groupings, default=0)])
+
+
+def _may_any_fail(steps: Iterable[Relation]) -> bool:
+    return any(_may_fail_on_values(expression) for step in steps for expression in expressions_of(step))
+
+
+def _may_fail_on_values(expression: Expression) -> bool:
+    if isinstance(expression, Aggregate) and expression.function in _PLAIN_AGGREGATES:
+        return any(map(may_fail, child_expressions(expression)))
+    return may_fail(expression)
 
 
 def find_key_column(expression: Expression) -> Column | None:
@@ -90,7 +108,7 @@ def _trace_ids(relation: Relation, keys: TracedKeys) -> list[Set[int]]:
         case Join(kind=kind, left=left, right=right) if kind in DROPS_RIGHT:
             # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.
             traced = set(ids if kind == "inner" else ids & output_ids(left))
-            if kind in ("left", "anti") and any(may_fail(part) for step in keys.above for part in expressions_of(step)):
+            if kind in ("left", "anti") and _may_any_fail(keys.above):
                 return [traced, set()]
             pairs = [{first.id, second.id} for first, second in find_equal_columns(relation, left, right)]
             traced.update(*[pair for pair in pairs if traced & pair])

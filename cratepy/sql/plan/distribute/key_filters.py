@@ -30,6 +30,7 @@ from cratepy.model.plan.relations import (
     OutputColumn,
     Relation,
     Scan,
+    SetOperation,
     children,
     output_columns,
     with_children,
@@ -107,7 +108,9 @@ class _KeyFilters:
                 phases[relation.phase] = replace(phases[relation.phase], relation=filtered)
             return relation
         traced = trace_keys_to_children(relation, keys)
-        if not any(of_child.ids for of_child in traced):
+        # If only some branches of a union were filtered, the groups of the other keys would lack some of their rows.
+        is_kept_whole = isinstance(relation, SetOperation) and keys.needs_whole_groups
+        if is_kept_whole or not any(of_child.ids for of_child in traced):
             return relation if phase_id is None else filter_rows(relation, min(keys.ids), phase_id)
         below = [
             self._push_down(child, of_child, phase_id, filter_rows) if of_child.ids else child

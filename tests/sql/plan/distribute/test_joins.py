@@ -68,6 +68,14 @@ def test_keys_take_no_partners_away_below_an_expression_that_may_fail(rows):
     assert list_filtered(f"100 / {column}") == ["strict"]
 
 
+@pytest.mark.parametrize(("value", "filtered"), [("max(k)", {Scan}), ("100 / max(k)", {SetOperation})])
+def test_keys_filter_a_union_as_a_whole_if_a_part_of_a_group_may_fail(value, filtered):
+    rows = f"SELECT v, {value} AS m FROM (SELECT v, k FROM strict UNION ALL SELECT v, k FROM nullable) u GROUP BY v"
+    plan = plan_of(f"SELECT m FROM ({rows}) z JOIN keyed a ON a.v = z.v WHERE a.k % 1000 = 3", ALIGNED, {}, _CLOSED)
+    joins = (step for phase in plan.phases for step in operators(phase.relation) if isinstance(step, Join))
+    assert {type(join.left) for join in joins if join.is_key_filter} == filtered
+
+
 def test_only_the_side_moves_that_is_not_routed_by_the_key():
     sql = "SELECT a.v, b.k FROM keyed a JOIN strict b ON a.k = b.v"
     assert _list_exchanges(sql, keyed=9_000_000, strict=2_000_000) == ["route by v"]
