@@ -15,6 +15,7 @@ from tests.fuzz.databases import Refused
 from tests.fuzz.large.checking import LargeChecker
 from tests.fuzz.operands.checking import OperandChecker
 from tests.fuzz.path_counts import PathCounts
+from tests.fuzz.placed_joins import PlacedJoinChecker
 from tests.fuzz.sampling import SamplingChecker
 from tests.fuzz.scalars import ScalarChecker
 from tests.fuzz.servers import Servers
@@ -29,6 +30,7 @@ SAMPLES: Final = "samples"
 LARGE: Final = "large"
 TYPED: Final = "typed"
 SPELLINGS: Final = "spellings"
+PLACED_JOINS: Final = "placed_joins"
 GRAMMARS: Final = (
     "all",
     "time",
@@ -44,17 +46,19 @@ GRAMMARS: Final = (
     JOIN_RULES,
     RANGES,
     SPELLINGS,
+    PLACED_JOINS,
 )
 #: The turns of the grammar "all", each for one set of tables. In its own turns, the seeds rotate through the grammars
 #: that share the three small tables.
 _TURNS: Final = (
     *("all", DASHBOARDS, OPERANDS, "all", "time", DASHBOARDS, OPERANDS, "all", DASHBOARDS, OPERANDS, "all", SAMPLES),
-    *(OPERANDS, LARGE, "all", DASHBOARDS, TYPED, LOOKUPS, JOIN_RULES, RANGES, SPELLINGS),
+    *(OPERANDS, LARGE, "all", DASHBOARDS, TYPED, LOOKUPS, JOIN_RULES, RANGES, SPELLINGS, PLACED_JOINS),
 )
 _CHECKERS: Final = {
     DASHBOARDS: DashboardChecker,
     LARGE: LargeChecker,
     OPERANDS: OperandChecker,
+    PLACED_JOINS: PlacedJoinChecker,
     SAMPLES: SamplingChecker,
     SCALARS: ScalarChecker,
     SPELLINGS: SpellingChecker,

@@ -12,10 +12,10 @@ import pytest
 from cratepy.model.settings.access_paths import AccessPath
 from cratepy.sql.plan.join_rules.rewriting import JOIN_RULES
 from tests import effort
-from tests.fuzz import scalars, small_blocks, spellings
+from tests.fuzz import placed_joins, scalars, small_blocks, spellings
 from tests.fuzz.checking import Checker
 from tests.fuzz.dashboards.checking import DashboardChecker
-from tests.fuzz.fuzzer import DASHBOARDS, OPERANDS, SAMPLES, SCALARS, SPELLINGS, TYPED, Fuzzer
+from tests.fuzz.fuzzer import DASHBOARDS, OPERANDS, PLACED_JOINS, SAMPLES, SCALARS, SPELLINGS, TYPED, Fuzzer
 from tests.fuzz.report import COLD_STATEMENTS, STATEMENTS
 from tests.fuzz.sampling import find_problem
 from tests.fuzz.servers import SMALL_BATCHES, postgres_dsn
@@ -95,6 +95,14 @@ def test_lookup_joins_give_the_answers_of_plain_joins(fuzzer: Fuzzer) -> None:
     taken = fuzzer.count_paths() - before
     assert taken[AccessPath.LOOKUP_JOINS] > count // 2
     assert taken[AccessPath.EARLY_LIMITS] > count // 10
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_three_nodes_plan_every_kind_of_exchange_and_keep_the_answers(postgres: str | None) -> None:
+    with contextlib.closing(Fuzzer(postgres, name="placed", nodes=3)) as fuzzer:
+        assert_no_failures(fuzzer, PLACED_JOINS, range(200))
+    assert [step for step in placed_joins.STEPS if not fuzzer.counts[placed_joins.name_count(step)]] == []
 
 
 def test_every_join_rule_fires_and_keeps_the_answers(fuzzer: Fuzzer) -> None:
