@@ -18,12 +18,19 @@ def nest_unsorted_windows(levels):
 
 
 def nest_windows_in_set_operations(levels):
-    return NESTED_QUERIES["set operations"](4).replace("SELECT id, x FROM ta", nest_unsorted_windows(levels), 1)
+    """Return a query whose deepest accepted form overflows even the usual stack of 8 MiB.
+
+    It is the step of a recursion, which is never cut into stages.
+    """
+    deep = NESTED_QUERIES["set operations"](4).replace("SELECT id, x FROM ta", NESTED_QUERIES["windows"](levels), 1)
+    return f"""WITH RECURSIVE r (id, x, round) AS (
+        SELECT 0, 0::DOUBLE, 0 UNION ALL SELECT deep.id, deep.x, 1 FROM r, ({deep}) deep WHERE round = 0
+    ) SELECT id, x FROM r WHERE round = 1"""
 
 
 #: Each case has a construct, a range of levels that contains its limit, and the rows at any level.
 CASES = {
-    "windows in set operations": (nest_windows_in_set_operations, range(78, 85), lambda _: [[7, 1], [7, 2], [7, 3]]),
+    "windows in set operations": (nest_windows_in_set_operations, range(65, 72), lambda _: [[7, 1], [7, 2], [7, 3]]),
     "windows": (nest_unsorted_windows, range(80, 87), lambda _: [[1, 1]]),
 }
 #: These run in stages. As one query, each would be too deep for the engine at this level.
