@@ -82,6 +82,9 @@ class TextMatch(msgspec.Struct, frozen=True, kw_only=True):
     late_options: tuple[tuple[str, Expression], ...] = ()
     #: Empty, or one entry per column: a boost known only at run time, or None if the boost is in ``columns``.
     late_boosts: tuple[Expression | None, ...] = ()
+    #: True if a vector of the wrong length is an error only where a row has a vector. Such an error tells of that row,
+    #: so this is False if a view hides rows from the user.
+    checks_length_by_rows: bool = False
 
 
 class TopKLimit(msgspec.Struct, frozen=True, kw_only=True):

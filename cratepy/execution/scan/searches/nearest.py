@@ -44,7 +44,8 @@ class NearestSearch:
 
     def _check_target(self, target: np.ndarray) -> None:
         is_usable = 0 < len(target) <= VECTOR_DIMENSIONS_MAX and np.isfinite(target).all()
-        if self._length and not is_usable:
+        is_refused_length = len(target) != self._length and not self.match.checks_length_by_rows
+        if self._length and (is_refused_length or not is_usable):
             raise self._make_length_error()
         if not is_usable:
             raise BadRequest(f"knn_match needs a vector of 1 to {VECTOR_DIMENSIONS_MAX} finite numbers")

@@ -257,6 +257,7 @@ def analyze_knn_match(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         text=term,
         kind=NEAREST,
         late_options=(("k", k),),
+        checks_length_by_rows=not a.context.has_hidden_rows,
     )
     return _add_match_column(a, target, wanted)
 
