@@ -95,7 +95,8 @@ def test_a_series_of_otlp_goes_on_when_its_resource_changes_and_ends_with_a_mark
 def test_the_buckets_of_a_series_may_change(node):
     bounds = [[1, 2], [1, 2], [1, 3], [1], []]
     points = (
-        point(n, count=9, explicit_bounds=one, bucket_counts=[n] * (len(one) + 1)) for n, one in enumerate(bounds)
+        point(n, count=9, explicit_bounds=one, bucket_counts=[*[n] * len(one), 9 - n * len(one)])
+        for n, one in enumerate(bounds)
     )
     write_metrics(node, "src", {}, metric("h", "histogram", *points))
     for _ in ("buffered", "merged"):
