@@ -168,6 +168,8 @@ class Context:
         self.stores_micros = False
         #: The ids of the columns of files whose types were inferred, and not given in ``types``.
         self.inferred_ids: set[int] = set()
+        #: The ids of the columns of tables that have an inferred type, which a later write may widen.
+        self.widenable_ids: set[int] = set()
         #: The parameters that are the value of a column or key with an inferred type, and how often each parameter is
         #: used.
         self.parameters_for_inferred_types: set[int] = set()

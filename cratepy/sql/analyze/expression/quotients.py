@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from cratepy.functions import registry
 from cratepy.functions.scalar.numbers.division import ROOT_OF_QUOTIENT, find_least_scale
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Expression, Literal, Window
+from cratepy.model.plan.walk import column_ids
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
@@ -52,6 +53,9 @@ def build_dispersion(context: Context, call: _Call) -> Expression | None:
 
     Sums are exact, and nodes and rollups can merge them. Return None if the aggregate has to stay as it is.
     """
+    # `var_pop(n * 0.5)` is one of doubles once `n` is widened, and a rollup cannot get that from the stored sums.
+    if not context.widenable_ids.isdisjoint(column_ids(*call.arguments)):
+        return None
     if is_volatile(call) or not context.adopts_revision(4):  # The three sums must see the same values.
         return None
     if isinstance(call, Aggregate):

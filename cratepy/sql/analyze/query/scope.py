@@ -156,6 +156,8 @@ class TableSource:
 
     def _note_declaration(self, column: Column, stored: ColumnDefinition) -> None:
         """Record what PostgreSQL would know from the type of a column. An oid may equal the id of another column."""
+        if (stored.is_inferred or stored.inferred_keys) and not self.by_oid:
+            self.context.widenable_ids.add(column.id)
         if stored.is_varchar:
             self.context.varchars[id(column)] = column
             if not self.by_oid:
