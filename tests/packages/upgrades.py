@@ -32,7 +32,7 @@ from tests.promql.long_ranges import has_summaries
 
 FIRST_FORMAT, WITH_REPLICAS = "790f2d3", "c5023aa"
 FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = "d204bc2", "006f5d27", "013ce313", "134a4804"
-LATEST_RELEASE = "b03299c8"
+FIFTH_RELEASE, LATEST_RELEASE = "b03299c8", "a935f7013"
 #: The format of the segments that these releases write.
 SEGMENT_FORMATS = {SECOND_RELEASE: 3, THIRD_RELEASE: 5, FOURTH_RELEASE: 5}
 #: A version from before segments of format 3 and the limits of users.
@@ -293,7 +293,8 @@ def test_a_rolling_upgrade_keeps_all_rows(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "release", [FIRST_RELEASE, BEFORE_FORMAT_3, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, LATEST_RELEASE]
+    "release",
+    [FIRST_RELEASE, BEFORE_FORMAT_3, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE, LATEST_RELEASE],
 )
 def test_a_rolling_upgrade_from_a_release_keeps_queries_and_ddl_working(tmp_path, release):
     with written_cluster(release, tmp_path) as (cluster, goes_on):
@@ -317,7 +318,7 @@ def test_upgraded_nodes_keep_conditions_and_fresh_keys_beside_older_ones(tmp_pat
         "INSERT INTO counts VALUES (?, 1) ON CONFLICT (id) DO UPDATE SET n = counts.n + 1",
         "MERGE INTO counts USING (SELECT ?::int AS k) s ON id = k WHEN MATCHED THEN UPDATE SET n = n + 1",
     )
-    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on), ThreadPoolExecutor(4) as threads:
+    with written_cluster(FIFTH_RELEASE, tmp_path) as (cluster, goes_on), ThreadPoolExecutor(4) as threads:
         last = cluster.nodes[-1]
         last.sql("CREATE TABLE counts (id int PRIMARY KEY, n int) WITH (refresh_interval = 600000)")
         wait_for(last, "green")
@@ -343,7 +344,7 @@ def test_indexes_are_ignored_until_the_last_node_is_upgraded_and_then_cover_the_
             session.execute(f"SET closed_access_paths = '{closed}'")
             return [sorted(session.execute(query)) for query in queries]
 
-    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
+    with written_cluster(FIFTH_RELEASE, tmp_path) as (cluster, goes_on):
         first, _, last = cluster.nodes
         first.sql("CREATE TABLE old (id int PRIMARY KEY, n int, name text) CLUSTERED INTO 2 SHARDS")
         first.sql("INSERT INTO old SELECT g, g % 500, 'N' || g FROM generate_series(1, 10000) g")
@@ -384,7 +385,7 @@ def test_text_indexes_keep_their_words_through_an_upgrade_until_they_are_rebuilt
         words = ("Women\u2019s", "women", "புத்தகம்")
         return {tuple(node.sql(query, [word])["rowcount"] for word in words) for node in cluster.nodes}
 
-    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
+    with written_cluster(FIFTH_RELEASE, tmp_path) as (cluster, goes_on):
         first, second, last = cluster.nodes
         first.sql("CREATE ANALYZER shop EXTENDS english WITH (stopwords = ['sale'])")
         first.sql(f"CREATE TABLE old {columns} {layout}")
@@ -413,7 +414,7 @@ def test_text_indexes_keep_their_words_through_an_upgrade_until_they_are_rebuilt
 
 def test_unique_constraints_wait_for_the_last_node_and_then_shrink_an_old_table(tmp_path):
     add = "ALTER TABLE old ADD UNIQUE (n)"
-    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
+    with written_cluster(FIFTH_RELEASE, tmp_path) as (cluster, goes_on):
         first, *others = cluster.nodes
         first.sql("CREATE TABLE old (id int PRIMARY KEY, n int)")
         first.sql("INSERT INTO old SELECT g, g FROM generate_series(1, 100) g")
