@@ -153,11 +153,13 @@ async def _run_steps(ordered: Sequence[_Step], steps: PreExecution, relation: Re
     """Apply each step to the whole relation before the next one begins."""
     outer_steps = steps.run_later_steps
     kinds = {None, *map(type, operators(relation))}
-    for number, step in enumerate(ordered, 1):
-        if step.kind in kinds:
-            steps.run_later_steps = partial(_run_steps, ordered[number:], steps)
-            relation = await _apply_step(step, relation, steps)
-    steps.run_later_steps = outer_steps
+    try:
+        for number, step in enumerate(ordered, 1):
+            if step.kind in kinds:
+                steps.run_later_steps = partial(_run_steps, ordered[number:], steps)
+                relation = await _apply_step(step, relation, steps)
+    finally:
+        steps.run_later_steps = outer_steps  # A reference cycle would keep the files of the blocks open.
     return relation
 
 

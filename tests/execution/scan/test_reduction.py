@@ -6,7 +6,11 @@ import re
 from pathlib import Path
 from typing import Any, Final
 
+import pytest
+
+from cratepy.errors import JobKilled
 from cratepy.execution.multi_step import collect_rows
+from cratepy.execution.scan import reduction
 from cratepy.statements.session.session import Session
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
 
@@ -78,3 +82,23 @@ def test_each_step_keeps_the_result_and_says_what_it_did(tmp_path: Path) -> None
         assert not missing, "\n".join(map(str, missing.items()))
 
     run_local_script(script, tmp_path)
+
+
+def test_a_step_that_fails_leaves_no_cycle_that_holds_the_blocks(tmp_path: Path, monkeypatch) -> None:
+    """The files of a dropped segment stay open for as long as anything holds its blocks."""
+    states = []
+
+    async def fail(_: object, steps: object) -> None:
+        states.append(steps)
+        raise JobKilled("The step was stopped")
+
+    async def script(node: LocalNode) -> None:
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        for statement in (*_SETUP[:3], "SET force_optimizations = on"):
+            await session.execute(await session.compile(statement))
+        monkeypatch.setattr(reduction, "_FRAGMENT_STEPS", [reduction._Step(None, None, fail)])
+        with pytest.raises(JobKilled):
+            await collect_rows(await session.execute(await session.compile(_JOIN.format("n"))))
+
+    run_local_script(script, tmp_path)
+    assert {steps.run_later_steps for steps in states} == {None}
