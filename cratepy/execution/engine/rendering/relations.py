@@ -313,46 +313,43 @@ class Renderer:
         """Build the SELECT block for an operator and everything below it."""
         around = self._may_end_early
         self._may_end_early = may_end_input_early(relation, may_end_early=around)
-        select = self._render_operator(relation)
-        self._may_end_early = around
-        return select
-
-    def _render_operator(self, relation: Relation) -> _Select:
         match relation:
             case ExchangeInput():
-                return self._table(f"i{relation.phase}", relation.columns)
+                select = self._table(f"i{relation.phase}", relation.columns)
             case RecursiveReference():
-                return self._render_recursive_reference(relation)
+                select = self._render_recursive_reference(relation)
             case Filter():
-                return self._add_filter(self._filter_input(relation), relation.predicate)
+                select = self._add_filter(self._filter_input(relation), relation.predicate)
             case Project():
-                return self._add_projection(self._build_select(relation.child), relation.items)
+                select = self._add_projection(self._build_select(relation.child), relation.items)
             case ProjectSet():
-                return self._render_project_set(relation)
+                select = self._render_project_set(relation)
             case Aggregation():
-                return self._render_aggregation(relation)
+                select = self._render_aggregation(relation)
             case WindowCalculation(items=(Item(name=name),)) if name == ARRIVAL:
-                return self._render_arrival(relation)
+                select = self._render_arrival(relation)
             case WindowCalculation():
-                return self._render_windows(relation)
+                select = self._render_windows(relation)
             case SortedJoin():
-                return self._render_sorted_join(relation)
+                select = self._render_sorted_join(relation)
             case Join():
-                return self._render_join(relation)
+                select = self._render_join(relation)
             case Sort():
-                return self._add_sort(self._sort_input(relation.child, relation.keys), relation.keys)
+                select = self._add_sort(self._sort_input(relation.child, relation.keys), relation.keys)
             case Limit():
-                return self._add_limit(self._build_select(relation.child), relation)
+                select = self._add_limit(self._build_select(relation.child), relation)
             case SetOperation():
-                return self._render_set_operation(relation)
+                select = self._render_set_operation(relation)
             case RecursiveQuery():
-                return self._render_recursive_query(relation)
+                select = self._render_recursive_query(relation)
             case Apply() | Scan() | KeyRead() | RowCount() | SystemScan() | Values() | TableFunction():
                 raise AssertionError(f"{type(relation).__name__} was left in the tree")
             case SeriesEvaluation():
                 raise AssertionError("PromQL is evaluated before the other operators")
             case _:
                 assert_never(relation)
+        self._may_end_early = around
+        return select
 
     def _sort_input(self, relation: Relation, keys: Iterable[SortKey]) -> _Select:
         """Build the SELECT block for the input of a sort, without an order of its own.
