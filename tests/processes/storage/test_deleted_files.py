@@ -19,7 +19,7 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster, Node, polls
-from tests.processes.cold_tables import RATES, WAIT, refusal, rows
+from tests.processes.cold_tables import RATES, WAIT, list_files, refusal, rows
 from tests.processes.waiting import wait_for, wait_until_green
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
@@ -222,7 +222,7 @@ def _sum_metric(cluster: Cluster, name: str) -> float:
 
 def _check_release(cluster: Cluster, end: Callable[[Node], object]) -> None:
     node = cluster.node(0)
-    files = [path for node in cluster.nodes for path in node.data.rglob("columns")]
+    files = [path for node in cluster.nodes for path in list_files(node.data, "columns")]
     assert len(files) >= 4
     end(node)
     for _ in polls(20, interval_s=0.1):
