@@ -48,8 +48,13 @@ def insert_rows(client: NodeClient, table: str, columns: Sequence[str], rows: _B
         f"INSERT INTO {table} ({', '.join(map(quoted_name, columns))}) VALUES ({', '.join('?' * len(columns))}) "
         "ON CONFLICT DO NOTHING"
     )
+    body = msgspec.json.encode({"stmt": statement, "bulk_args": rows})
+    if len(body) > 2 * CRATEDB_IMPORT_PAGE_BYTES and len(rows) > 1:
+        insert_rows(client, table, columns, rows[: len(rows) // 2])
+        insert_rows(client, table, columns, rows[len(rows) // 2 :])
+        return
     try:
-        reply = client.request("/_sql", msgspec.json.encode({"stmt": statement, "bulk_args": rows}))
+        reply = client.request("/_sql", body)
     except RequestFailed as error:
         raise RowsRefused(str(error), error.status, rows) from error
     for row, result in zip(rows, reply["results"], strict=True):
@@ -137,16 +142,9 @@ class TableRows:
             for rows in batches:
                 hashes = [self._digests.hash_row(row) for row in rows]
                 checksum += sum(hashes)
-                self._insert([row for row, digest in zip(rows, hashes, strict=True) if not present.take(digest)])
+                if missing := [row for row, digest in zip(rows, hashes, strict=True) if not present.take(digest)]:
+                    insert_rows(self._target.client, self._copy, self._digests.columns, missing)
         return checksum
-
-    def _insert(self, rows: _Batch) -> None:
-        """Insert rows in requests of a bounded size. Raise RowsRefused."""
-        if len(rows) > 1 and len(msgspec.json.encode(rows)) > 2 * CRATEDB_IMPORT_PAGE_BYTES:
-            self._insert(rows[: len(rows) // 2])
-            self._insert(rows[len(rows) // 2 :])
-        elif rows:
-            insert_rows(self._target.client, self._copy, self._digests.columns, rows)
 
     def _require(self, checksum: int) -> int:
         """Return the number of rows if the target has the source's count and checksum, or else raise RowsDiffer."""
