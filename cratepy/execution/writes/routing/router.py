@@ -195,7 +195,7 @@ class WriteRouter:
         """Write the rows whose unique keys no shard has."""
         withheld = await find_withheld_rows(writes, self._cluster.state, self._run_trial)
         count = len(writes.ids)
-        kept = np.setdiff1d(np.arange(count), [*withheld.refused, *withheld.errors]).astype(np.int64)
+        kept = withheld.list_others(count)
         shard_batches = [
             replace(batch, positions=(kept if batch.positions is None else kept[batch.positions]).tolist())
             for batch in (self._split(take_rows(writes, kept)) if len(kept) else [])
@@ -233,9 +233,9 @@ class WriteRouter:
     async def try_write(self, writes: RowWrites) -> dict[int, str | KeyRefusal]:
         """Return the rows that the shards of a table with unique indexes would refuse now. Nothing is written."""
         assert writes.rule is not None
-        trial = replace(writes, rule=msgspec.structs.replace(writes.rule, is_trial=True))
         if has_scattered_keys(writes, self._cluster.state):
             return (await find_withheld_rows(writes, self._cluster.state, self._run_trial)).refused
+        trial = replace(writes, rule=msgspec.structs.replace(writes.rule, is_trial=True))
         refused, _ = await self._run_trial(trial)
         return refused
 
@@ -546,7 +546,7 @@ class WriteRouter:
         try:
             async with self._turns.take(resized.name):
                 withheld = await find_withheld_rows(moved, state, self._run_trial)
-                kept = np.setdiff1d(np.arange(count), [*withheld.refused, *withheld.errors]).astype(np.int64)
+                kept = withheld.list_others(count)
                 if len(kept):
                     rest = ShardBatch(shard_batch.shard, [positions[row] for row in kept], take_rows(writes, kept))
                     await self._reroute(rest, resized, report)

@@ -34,6 +34,10 @@ class WithheldRows:
     errors: dict[int, CrateError] = field(default_factory=dict)
     owner_shards: dict[str, int] = field(default_factory=dict)
 
+    def list_others(self, count: int) -> np.ndarray:
+        """Return the positions of the rows that may be written, if the write has ``count`` rows."""
+        return np.setdiff1d(np.arange(count), [*self.refused, *self.errors]).astype(np.int64)
+
 
 def has_scattered_keys(writes: RowWrites, state: ClusterState) -> bool:
     """Return True if another shard than its own may have the key of one of the rows. Raises PartitionUnknown."""
