@@ -28,6 +28,7 @@ from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.writes.rows.conversion import convert_rows
+from cratepy.model.catalog.inferred_types import is_declared_untyped
 from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
 from cratepy.model.catalog.schema import ViewDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
@@ -75,7 +76,7 @@ from cratepy.statements.session.nested_statements import run_text
 from cratepy.statements.session.session import Session, SessionServices
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.store import ShardStore
-from cratepy.types.data_types import TEXT, UNDEFINED, DataType, array_of, innermost, is_undetermined
+from cratepy.types.data_types import TEXT, DataType, innermost, with_element
 from cratepy.types.registry import type_oid
 from cratepy.upkeep.backups.schedule import BackupSchedule
 from cratepy.upkeep.views.history import ViewHistory
@@ -336,20 +337,20 @@ class StatementServices:
 
 
 def _keep_described_text(described: CompiledStatement, new: CompiledStatement) -> CompiledStatement:
-    """Return a write whose RETURNING gives ``text[]`` for a declared ``ARRAY(UNDEFINED)`` that it has just typed.
+    """Return a write whose RETURNING gives text for the elements of an ``ARRAY(UNDEFINED)`` that it has just typed.
 
     The client has been told to expect text, and has no reason to expect a change of the table.
     """
     if not (isinstance(described.plan, InsertPlan | UpdatePlan) and isinstance(new.plan, InsertPlan | UpdatePlan)):
         return new
-    if not any(is_undetermined(column.type) and not column.is_inferred for column in described.plan.table_columns):
+    if not any(map(is_declared_untyped, described.plan.table_columns)):
         return new
     items, columns = list(new.plan.returning), list(new.columns or ())
     for at, (old, item) in enumerate(zip(described.plan.returning, new.plan.returning, strict=False)):
-        element = item.expression.type.element
-        if old.expression.type.element == UNDEFINED and element is not None and element.element is None:
-            items[at] = msgspec.structs.replace(item, expression=Cast(item.expression, array_of(TEXT)))
-            columns[at] = msgspec.structs.replace(columns[at], type=array_of(TEXT))
+        expected, found = to_result_type(old.expression.type), item.expression.type
+        if expected != found and expected == with_element(found, TEXT):
+            items[at] = msgspec.structs.replace(item, expression=Cast(item.expression, expected))
+            columns[at] = msgspec.structs.replace(columns[at], type=expected)
     plan = msgspec.structs.replace(new.plan, returning=tuple(items))
     return msgspec.structs.replace(new, plan=plan, columns=tuple(columns))
 

@@ -42,6 +42,11 @@ def is_inferred_at(column: ColumnDefinition, keys: Keys) -> bool:
     return keys in column.inferred_keys if keys else column.is_inferred
 
 
+def is_declared_untyped(column: ColumnDefinition) -> bool:
+    """Return True if the column was declared as ``ARRAY(UNDEFINED)``, and still waits for its first elements."""
+    return is_undetermined(column.type) and not column.is_inferred
+
+
 def takes_raw_values(column: ColumnDefinition | None) -> bool:
     """Return True if values must reach the column uncast, because it is new or its type is unknown or inferred.
 

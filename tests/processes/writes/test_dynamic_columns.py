@@ -323,6 +323,12 @@ def test_a_declared_array_without_a_type_works_wherever_one_of_text_does(node: N
     scripts: dict[tuple[str, ...], list[tuple[Any, ...]]] = {
         (f"{insert} RETURNING a",): [(["x"],)],
         ("UPDATE waiting SET a = [7] RETURNING a",): [(["7"],)],
+        (f"{insert} RETURNING a[1], a[1:1], [a]",): [("x", ["x"], [["x"]])],
+        ("UPDATE waiting SET a = [7] RETURNING a[1], a[2], array_length(a, 1)",): [("7", None, 1)],
+        ("UPDATE waiting SET a = [7] RETURNING a[1]", "SELECT a FROM waiting WHERE id = 0"): [([7],)],
+        ("UPDATE waiting SET a = ['x'] RETURNING a[1]",) * 2: [("x",)],
+        ("UPDATE waiting SET a = [NULL] RETURNING a[1], a",): [(None, [None])],
+        ("DELETE FROM waiting RETURNING a[1], a",): [(None, [])],
         ("SELECT a FROM waiting WHERE id = 1", insert, "SELECT a FROM waiting WHERE id = 1"): [(["x"],)],
         ("ALTER TABLE waiting ADD CHECK (a[1] <> 'y')", f"{insert} RETURNING id"): [(1,)],
         ("ALTER TABLE waiting ALTER a SET DEFAULT ['d']", "INSERT INTO waiting (id) VALUES (1) RETURNING a"): [
@@ -349,3 +355,40 @@ def test_a_declared_array_without_a_type_works_wherever_one_of_text_does(node: N
             cursors = [connection.execute(text, binary=is_binary, prepare=True) for text in statements]
             assert cursors[-1].fetchall() == expected, statements
             connection.execute("DROP MATERIALIZED VIEW IF EXISTS waiting_view; DROP TABLE waiting")
+
+
+@pytest.fixture
+def untyped(node: Node) -> Iterator[Node]:
+    node.sql("CREATE TABLE untyped (id INT PRIMARY KEY, a ARRAY(UNDEFINED)) CLUSTERED INTO 1 SHARDS")
+    node.sql("INSERT INTO untyped VALUES (0, [])")
+    node.sql("REFRESH TABLE untyped")
+    yield node
+    node.sql("DROP TABLE untyped")
+
+
+@pytest.mark.parametrize("suffix", ["", " RETURNING a[1]"])
+@pytest.mark.parametrize(
+    ("statement", "arguments", "expected"),
+    [
+        ("INSERT INTO untyped VALUES (1, [1]), (2, ['02']), (3, [2.5])", [], [[], ["1"], ["02"], ["2.5"]]),
+        ("INSERT INTO untyped VALUES (1, [1]), (2, ['2'])", [], [[], [1], [2]]),
+        ("INSERT INTO untyped VALUES (1, ?)", [[1, "x", None]], [[], ["1", "x", None]]),
+        ("INSERT INTO untyped VALUES (1, ?)", [[True, 1]], [[], ["true", "1"]]),
+        ("INSERT INTO untyped VALUES (0, ?) ON CONFLICT (id) DO UPDATE SET a = excluded.a", [[1, "x"]], [["1", "x"]]),
+        ("UPDATE untyped SET a = ?", [["x", 1]], [["x", "1"]]),
+        ("UPDATE untyped SET a = ? WHERE id = 0", [[1, "x"]], [["1", "x"]]),
+        ("UPDATE untyped SET a = ?", [[]], [[]]),
+    ],
+)
+def test_a_declared_array_without_a_type_becomes_text_if_only_text_holds_its_first_elements(
+    untyped: Node, statement: str, arguments: list[Any], expected: list[Any], suffix: str
+) -> None:
+    rows(untyped, statement + suffix, *arguments)
+    untyped.sql("REFRESH TABLE untyped")
+    assert [a for [a] in rows(untyped, "SELECT a FROM untyped ORDER BY id")] == expected
+
+
+def test_a_later_string_does_not_turn_the_numbers_of_a_declared_array_into_text(untyped: Node) -> None:
+    untyped.sql("INSERT INTO untyped VALUES (1, [10, 9])")
+    assert "the value is a string" in error_of(untyped, "INSERT INTO untyped VALUES (2, ['x'])")[1]
+    assert rows(untyped, "SELECT array_max(a) FROM untyped WHERE id = 1") == [[10]]

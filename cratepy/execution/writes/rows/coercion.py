@@ -8,6 +8,7 @@ double precision. The caller then changes the schema and retries with the new la
 
 from __future__ import annotations
 
+from decimal import Decimal
 from typing import Any
 
 import pyarrow as pa
@@ -19,6 +20,8 @@ from cratepy.execution.writes.rows.known_objects import FittedObjects, holds_obj
 from cratepy.execution.writes.rows.object_cache import EncodedObjects
 from cratepy.execution.writes.rows.objects import fit_objects, infer_column_type
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json_column
+from cratepy.functions.exact_values import read_string, respell
+from cratepy.model.catalog.inferred_types import is_declared_untyped
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, too_many_columns
 from cratepy.model.settings.access_paths import AccessPath, note_path
@@ -55,10 +58,13 @@ def coerce_column(
     if column is not None and holds_objects(column.type):
         data_type = _coerce_objects(block, column, values, source_type)
     elif column is None or is_undetermined(column.type):
-        values = raw_values(values, source_type, UNDEFINED)
+        values = given = raw_values(values, source_type, UNDEFINED)
         if column is not None and column.type.element is not None and str in set(map(type, values)):
             values, source_type = _parse_array_texts(block, values, column.type), None
         found = _infer_new_column_type(block, name, values, source_type or UNDEFINED)
+        if column is not None and is_declared_untyped(column):
+            if any(_needs_text(value, found) for row, value in enumerate(given) if row not in block.errors):
+                found = with_element(found, TEXT)
         if found.kind != TypeKind.UNDEFINED and (column is None or not is_undetermined(found)):
             grown[name] = found
         elif column is not None:
@@ -83,6 +89,16 @@ def _parse_array_texts(block: RowBlock, values: list[Any], untyped: DataType) ->
     given = [value if type(value) is str else None for value in values]
     arrays = from_arrow(convert_values(given, texts, block.errors, are_raw=False), texts)
     return [array if type(value) is str else value for value, array in zip(values, arrays, strict=True)]
+
+
+def _needs_text(value: Any, data_type: DataType) -> bool:
+    """Return True if a type of numbers or booleans would refuse an element of another kind, which text can hold."""
+    if data_type.element is not None:
+        items = read_string(value, data_type) if type(value) is str else value
+        return type(items) is list and any(_needs_text(item, data_type.element) for item in items)
+    if data_type.kind == TypeKind.BOOLEAN:
+        return type(respell(value, data_type)) in (str, int, float, Decimal)
+    return data_type.is_numeric and type(respell(value, data_type)) in (str, bool)
 
 
 def _coerce_objects(

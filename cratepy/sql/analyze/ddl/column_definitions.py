@@ -10,6 +10,7 @@ from cratepy.errors import ColumnUnknown, CrateError, SQLParseError, Unsupported
 from cratepy.limits import ARRAY_DEPTH_MAX
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.inferred_types import is_declared_untyped
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.stored_compatibility import ZONED_DEFAULTS_REVISION
@@ -44,7 +45,6 @@ from cratepy.types.data_types import (
     TypeKind,
     array_of,
     innermost,
-    is_undetermined,
     object_of,
     with_element,
 )
@@ -111,7 +111,7 @@ def plan_array_types(
     changes = [
         f"{head} {quoted_name(column.name)} TYPE {type_text(with_element(column.type, TEXT), 0, '', {}, {})}"
         for column in table.columns
-        if column.name in used and is_undetermined(column.type) and not column.is_inferred
+        if column.name in used and is_declared_untyped(column)
     ]
     return ScriptPlan(texts=(*changes, text), are_independent=False) if changes else None
 

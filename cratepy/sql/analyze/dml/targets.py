@@ -21,13 +21,14 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.model.catalog.cut_keys import WarningText
-from cratepy.model.catalog.inferred_types import declared_type, is_inferred_at
+from cratepy.model.catalog.inferred_types import declared_type, is_declared_untyped, is_inferred_at
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.catalog.key_rules import is_made_by_keys
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, Keys, TableDefinition
 from cratepy.model.plan.expressions import Expression, Literal, Parameter, strip_casts
 from cratepy.model.plan.relations import Item, OutputColumn
+from cratepy.model.plan.walk import column_ids
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.coercion import (
@@ -299,6 +300,9 @@ def analyze_assignment(
             expression = reals_as_doubles(context, expression)
         return Item(context.next_id(), name, keep_raw_value(context, expression, kind))
     if is_undetermined(kind):
+        if kind.element and not keys and isinstance(expression, Parameter) and expression.type == TEXT:
+            # An argument with mixed elements is planned as text. The writer chooses its type, as for an INSERT.
+            return Item(context.next_id(), name, keep_raw_value(context, expression, UNDEFINED))
         return Item(context.next_id(), name, _convert_for_new_target(context, expression, column, keys))
     try:
         cast = (
@@ -427,10 +431,20 @@ def returning_items(context: Context, items: tuple[tree.SelectItem, ...], source
             continue
         name = item.alias if item.alias is not None else item_name(item.expression, is_postgres=context.is_postgres)
         value = a.analyze(item.expression)
-        if is_undetermined(value.type):  # The write itself may give a key its first value.
+        if is_undetermined(value.type) and _reads_untyped_array(value, source):
+            # A driver learns the result's type before the write types the column. Text can show any element.
+            value = cast_to(context, value, with_element(value.type, TEXT))
+        elif is_undetermined(value.type):  # The write itself may give a key its first value.
             value = default_to_any_json(value) if value.type.element is None else read_key_as_array(context, value)
         found.append(Item(context.next_id(), name, show_scales(context, value)))
     return tuple(found)
+
+
+def _reads_untyped_array(value: Expression, source: TableSource) -> bool:
+    """Return True if an item of RETURNING reads a declared ``ARRAY(UNDEFINED)`` that has no type yet."""
+    assert isinstance(source.definition, TableDefinition)
+    read = column_ids(value)
+    return any(column.oid in read and is_declared_untyped(column) for column in source.definition.columns)
 
 
 def returned_columns(items: tuple[Item, ...]) -> tuple[OutputColumn, ...] | None:
