@@ -30,7 +30,7 @@ from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output
 from cratepy.shards.lifecycle.workers import Workers
 
 #: Rows of a batch in a hash-partitioned or broadcast exchange.
-EXCHANGED_BATCH_ROWS: Final = 32_768
+EXCHANGED_BATCH_ROWS: Final = 131_072
 
 ErrorPair = tuple[str, str]
 

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy.execution.batches import array_bytes
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.rows.arrays.ordering import find_run_starts
 from cratepy.model.plan.plans import KeyOutput
 from cratepy.model.plan.relations import (
     ExchangeInput,
@@ -25,6 +27,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.types.arrow import arrow_schema
+from cratepy.types.fixed_width import from_numpy
 
 
 def name_key_stream(output: KeyOutput) -> str:
@@ -57,8 +60,12 @@ class KeyCollector:
         if self._arrays is None:
             return pa.record_batch([pa.nulls(1, kind)], schema=self._schema)
         plain = pa.large_string() if kind == pa.string_view() else kind
-        keys = pa.chunked_array([values.cast(plain) for values in self._arrays], plain).unique().drop_null()
-        return pa.record_batch([keys.cast(kind)], schema=self._schema)
+        keys = pa.chunked_array([values.cast(plain) for values in self._arrays], plain).drop_null()
+        if not pa.types.is_integer(kind) or not len(keys):
+            return pa.record_batch([keys.unique().cast(kind)], schema=self._schema)
+        ordered = np.sort(keys.to_numpy())  # This is several times as fast as hashing them.
+        distinct = ordered.take(find_run_starts(ordered[1:] != ordered[:-1]))
+        return pa.record_batch([from_numpy(distinct, kind)], schema=self._schema)
 
 
 def drop_open_filters(relation: Relation, inputs: Sequence[FragmentInput]) -> tuple[Relation, list[FragmentInput]]:

@@ -84,6 +84,8 @@ class PreExecution:
         #: The numbers of the inputs that have been filtered, and of those of which a limit needs only a few blocks.
         self.filtered: set[int] = set()
         self.limited: set[int] = set()
+        #: The numbers of the inputs that other phases have sent.
+        self.received: set[int] = set()
         #: Applies the steps after the current one to a part of the fragment.
         self.run_later_steps: Callable[[Relation], Awaitable[Relation]] | None = None
         self._bytes_left = self.held_bytes_max // 2
@@ -105,6 +107,8 @@ class PreExecution:
             self.limited.add(leaf.phase)
         if isinstance(relation, Scan):
             self.scans[leaf.phase] = relation
+        elif isinstance(relation, ExchangeInput):
+            self.received.add(leaf.phase)
         return leaf if isinstance(relation, ExchangeInput) or relation.filter is None else Filter(leaf, relation.filter)
 
     def add_input(self, fragment_input: FragmentInput) -> ExchangeInput:

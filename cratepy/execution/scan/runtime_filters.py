@@ -124,10 +124,12 @@ def _should_test_rows(join: Join, targets: Sequence[int], steps: PreExecution) -
 
     On a single key, the engine's join finds partners as fast as the test does. The test therefore helps only where rows
     go through a costly operator before the join, have to be decoded or copied, or are hashed by several keys, or where
-    the join checks for cancellation after every batch.
+    the join checks for cancellation after every batch. Keys from another phase are at hand, so they are always tried.
     """
     equalities = sum(isinstance(part, Call) and part.function == "op_=" for part in conjuncts(join.condition))
-    if join.is_key_filter or not join.follows_key or equalities > 1:
+    keys = children(join)[join.builds_right]
+    are_received = isinstance(keys, ExchangeInput) and keys.phase in steps.received
+    if are_received or not join.follows_key or equalities > 1:
         return True
     if any(steps.blocks(number)[0].positions is not None for number in targets):
         return True

@@ -15,7 +15,15 @@ import pyarrow as pa
 
 from cratepy.errors import CrateError
 from cratepy.execution.batches import distinct_values
-from cratepy.execution.rows.arrays.ordering import RUN_ROWS_MIN, find_run_starts, measure_runs, rank_values, to_ordinals
+from cratepy.execution.rows.arrays.ordering import (
+    RUN_ROWS_MIN,
+    argsort_integers,
+    find_run_starts,
+    has_room_for_positions,
+    measure_runs,
+    rank_values,
+    to_ordinals,
+)
 from cratepy.execution.rows.arrays.vectors import Vector
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.scalar.time.datetime_kernels import TICKS_MAX
@@ -26,7 +34,7 @@ from cratepy.types.fixed_width import from_numpy, view_numbers
 
 #: An array with this many counters is cheaper than a hash table, however few rows there are.
 _DENSE_CODES_MIN: Final = 4_096
-#: Up to this many integers are sorted in less time than Arrow needs to hash them.
+#: Up to this many integers of any range are sorted in less time than Arrow needs to hash them.
 _SORTED_NUMBERS_MAX: Final = 4_096
 
 
@@ -125,8 +133,8 @@ def _rank_integers(numbers: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         numbers, lengths = numbers.take(starts), measure_runs(starts, len(numbers))
     if (numbers[1:] > numbers[:-1]).all():
         distinct, ranks = numbers, np.arange(len(numbers))
-    elif len(numbers) <= _SORTED_NUMBERS_MAX:
-        order = numbers.argsort()
+    elif len(numbers) <= _SORTED_NUMBERS_MAX or has_room_for_positions(numbers):
+        order = numbers.argsort() if len(numbers) <= _SORTED_NUMBERS_MAX else argsort_integers(numbers)
         ordered, ranks = numbers.take(order), np.zeros(len(numbers), np.intp)
         changes = ordered[1:] != ordered[:-1]
         ranks[order[1:]] = changes.cumsum()

@@ -13,10 +13,10 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 import numpy as np
+import pyarrow as pa
 
 from cratepy.execution.rows.arrays.expressions import compile_condition, compile_expression
-from cratepy.execution.rows.arrays.groups import KeyCodes, encode_key, group_rows
-from cratepy.execution.rows.arrays.ordering import number_values
+from cratepy.execution.rows.arrays.ordering import argsort_integers, number_values, to_ordinals
 from cratepy.execution.rows.arrays.vectors import Compute, Vector, VectorBatch, both, check_row_count, concatenate
 from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER
@@ -24,9 +24,13 @@ from cratepy.model.plan.expressions import Call, Expression, conjuncts
 from cratepy.model.plan.relations import Join, output_columns
 from cratepy.model.plan.walk import column_ids, conjunction
 from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
+from cratepy.types.fixed_width import from_numpy, to_numpy
 
 _KINDS: Final = frozenset({"inner", "cross", "left", "right", "full", "semi", "anti"})
+#: Clearing this many entries of a table that is indexed by the key takes less time than hashing one key.
+_TABLE_ENTRIES_PER_ROW: Final = 16
 
 
 def compile_join(join: Join) -> Callable[[VectorBatch, VectorBatch], VectorBatch]:
@@ -85,25 +89,41 @@ def _number_keys(
     keys: Sequence[tuple[Vector, Vector]], left: VectorBatch, right: VectorBatch
 ) -> tuple[np.ndarray, np.ndarray, int]:
     """Return a number for each row of both sides, which is the same for equal keys, and a bound on those numbers."""
-    codes, is_valid = [], None
+    if not keys or not left.count or not right.count:
+        return np.zeros(left.count, np.intp), np.zeros(right.count, np.intp), 1
+    smaller = slice(left.count) if left.count < right.count else slice(left.count, None)
+    count, is_valid = min(left.count, right.count) + 1, None
+    codes = []
     for pair in keys:
         vector = concatenate(pair)
         is_valid = both(is_valid, vector.is_valid)
-        if vector.dictionary is None or not len(vector.values):
-            codes.append(encode_key(vector))
-        else:
-            distinct, numbers = number_values(vector)  # Strings need no order here.
-            codes.append(KeyCodes(numbers, Vector(np.arange(len(distinct)))))
-    if len(codes) == 1:
-        numbers, count = codes[0].numbers, len(codes[0].values.values)
-    else:
-        groups, _ = group_rows(codes, left.count + right.count)
-        numbers, count = groups.numbers, len(groups.sizes)
+        # Strings need no order here.
+        values = to_ordinals(vector) if vector.dictionary is None else number_values(vector)[1]
+        codes.append(_number_by_side(values, smaller))
+    numbers = codes[0]
+    for of_next_key in codes[1:]:
+        numbers = _number_by_side(numbers * count + of_next_key, smaller)
     if is_valid is None:
         return numbers[: left.count], numbers[left.count :], count
     # The NULLs of each side get a number that the other side does not have.
     numbers = np.where(is_valid, numbers, count + (np.arange(len(numbers)) >= left.count))
     return numbers[: left.count], numbers[left.count :], count + 2
+
+
+def _number_by_side(values: np.ndarray, side: slice) -> np.ndarray:
+    """Return a number from 1 to the rows of one side for each integer that this side has, and 0 for all others.
+
+    Only that side goes into a table, so the rows of a much larger other side cost one lookup each.
+    """
+    values = values.astype(np.int64, copy=False)
+    known, low = values[side], int(values.min())
+    if (span := int(values.max()) - low + 1) <= _TABLE_ENTRIES_PER_ROW * len(values):
+        table: np.ndarray = np.zeros(span, np.int32)
+        table[known - low] = np.arange(1, len(known) + 1)
+        return table.take(values - low).astype(np.intp)
+    found, is_found = to_numpy(pc.index_in(from_numpy(values, pa.int64()), from_numpy(known, pa.int64())))
+    numbers: np.ndarray = np.add(found, 1, dtype=np.intp)
+    return numbers if is_found is None else numbers * is_found
 
 
 def _list_pairs(
@@ -123,7 +143,7 @@ def _list_pairs(
     # Once the right rows are sorted by number, a left row's partners are adjacent. Its shift is the distance from its
     # pairs in the output to those partners.
     shifts = sizes.cumsum().take(numbers) - partners.cumsum()
-    return left_rows, right_numbers.argsort(kind="stable").take(np.arange(total) + shifts.repeat(partners))
+    return left_rows, argsort_integers(right_numbers).take(np.arange(total) + shifts.repeat(partners))
 
 
 def _mask_rows(rows: np.ndarray, count: int) -> np.ndarray:

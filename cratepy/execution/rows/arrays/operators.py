@@ -21,7 +21,12 @@ from cratepy.execution.rows.arrays.aggregates import compile_aggregate
 from cratepy.execution.rows.arrays.expressions import check_expression, compile_condition, compile_expression
 from cratepy.execution.rows.arrays.groups import KeyCodes, compile_buckets, encode_key, group_rows
 from cratepy.execution.rows.arrays.joins import compile_join
-from cratepy.execution.rows.arrays.ordering import has_negative_zero, require_order, sort_rows, to_sort_columns
+from cratepy.execution.rows.arrays.ordering import (
+    find_page,
+    has_negative_zero,
+    require_order,
+    to_sort_columns,
+)
 from cratepy.execution.rows.arrays.vectors import (
     Execution,
     Vector,
@@ -92,8 +97,7 @@ def compile_operators(relation: Relation, depth: int = 0) -> Produce:
         case Limit(Sort() as sort):
             for key in sort.keys:
                 check_expression(key.expression)
-            steps = [_compile_sort(sort, relation), _compile_limit(relation)]
-            return _chain(compile_operators(sort.child, depth + 1), *steps)
+            return _chain(compile_operators(sort.child, depth + 1), _compile_sort(sort, relation))
         case Limit():
             steps = [_compile_limit(relation)]
         case Sort():
@@ -184,27 +188,27 @@ def _compile_projection(items: Sequence[Item]) -> _Step:
 
 
 def _compile_sort(sort: Sort, limit: Limit | None) -> _Step:
-    """Compile a sort. Below a limit it may drop the rows after the limit's end."""
+    """Compile a sort, together with the limit above it."""
     for key in sort.keys:
         require_order(key.expression)
     keys = [(compile_expression(key.expression), key) for key in sort.keys]
 
     def step(batch: VectorBatch) -> VectorBatch:
         columns = [column for compute, key in keys for column in to_sort_columns(compute(batch), key)]
-        wanted = None if limit is None else limit_slice(limit, batch.execution.context).stop
-        return batch if (rows := sort_rows(columns, wanted=wanted)) is None else batch.take(rows[:wanted])
+        rows = find_page(columns, slice(None) if limit is None else limit_slice(limit, batch.execution.context))
+        return _slice_batch(batch, rows) if isinstance(rows, slice) else batch.take(rows)
 
     return step
 
 
 def _compile_limit(limit: Limit) -> _Step:
-    def step(batch: VectorBatch) -> VectorBatch:
-        rows = limit_slice(limit, batch.execution.context)
-        if (count := len(range(batch.count)[rows])) == batch.count:
-            return batch
-        return VectorBatch({key: column.slice(rows) for key, column in batch.columns.items()}, count, batch.execution)
+    return lambda batch: _slice_batch(batch, limit_slice(limit, batch.execution.context))
 
-    return step
+
+def _slice_batch(batch: VectorBatch, rows: slice) -> VectorBatch:
+    if (count := len(range(batch.count)[rows])) == batch.count:
+        return batch
+    return VectorBatch({key: column.slice(rows) for key, column in batch.columns.items()}, count, batch.execution)
 
 
 def _compile_aggregation(keys: Sequence[Item], aggregates: Sequence[Item]) -> _Step:

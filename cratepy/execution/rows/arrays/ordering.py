@@ -27,6 +27,8 @@ _TOP_SHARE: Final = 4
 #: Runs of equal values are worth finding if they have this many rows on average, among the first rows.
 RUN_ROWS_MIN: Final = 4
 _SAMPLE_ROWS: Final = 256
+#: With fewer rows, the calls that pack positions into values take longer than the sort.
+_PACKED_ROWS_MIN: Final = 1_024
 _INT64_MAX: Final = 2**63 - 1
 
 
@@ -145,7 +147,42 @@ def sort_rows(columns: Sequence[np.ndarray], *, wanted: int | None = None) -> np
         (rows,) = (first <= np.partition(first, wanted - 1)[wanted - 1]).nonzero()
         order = sort_rows([column.take(rows) for column in (columns if combined is None else [combined])])
         return rows if order is None else rows.take(order)
-    return np.lexsort(columns[::-1]) if combined is None else combined.argsort(kind="stable")
+    return np.lexsort(columns[::-1]) if combined is None else argsort_integers(combined)
+
+
+def find_page(columns: Sequence[np.ndarray], page: slice) -> np.ndarray | slice:
+    """Return the positions of a slice of the sorted rows. Most rows before a deep page are counted, and not sorted."""
+    skipped = page.start or 0
+    if not columns or not 0 < skipped < len(columns[0]):
+        order = sort_rows(columns, wanted=page.stop)
+        return page if order is None else order[page]
+    (rows,) = (columns[0] >= np.partition(columns[0], skipped)[skipped]).nonzero()
+    counted = len(columns[0]) - len(rows)
+    rest = slice(skipped - counted, None if page.stop is None else page.stop - counted)
+    order = sort_rows([column.take(rows) for column in columns], wanted=rest.stop)
+    return rows[rest] if order is None else rows.take(order[rest])
+
+
+def argsort_integers(numbers: np.ndarray) -> np.ndarray:
+    """Return the positions of integers in their stable ascending order.
+
+    NumPy sorts values several times as fast as it sorts positions. If there is room, each position therefore goes into
+    the low bits of its value.
+    """
+    if len(numbers) < _PACKED_ROWS_MIN or not has_room_for_positions(numbers):
+        return numbers.argsort(kind="stable")
+    position_bits = len(numbers).bit_length()
+    packed: np.ndarray = np.subtract(numbers, numbers.min(), dtype=np.int64)
+    packed <<= position_bits
+    packed |= np.arange(len(numbers))
+    packed.sort()
+    packed &= (1 << position_bits) - 1
+    return packed
+
+
+def has_room_for_positions(numbers: np.ndarray) -> bool:
+    """Return True if the range of some integers and their positions fit into 63 bits together."""
+    return (int(numbers.max()) - int(numbers.min()) + 1) << len(numbers).bit_length() <= _INT64_MAX
 
 
 def _combine_columns(columns: Sequence[np.ndarray]) -> np.ndarray | None:

@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.execution.batches import copied_bytes
 from cratepy.execution.engine.kernels import encode_values, replace_rows
 from cratepy.execution.rows.arrays.groups import encode_key, group_rows
+from cratepy.execution.rows.arrays.ordering import number_values
 from cratepy.execution.rows.arrays.vectors import (
     DTYPES,
     WHOLE_KINDS,
@@ -19,6 +22,7 @@ from cratepy.execution.rows.arrays.vectors import (
     from_array,
     to_array,
 )
+from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.functions.evaluate import row_function
 from cratepy.functions.kernel_utils import PartialResult
 from cratepy.functions.registry import declaration_of
@@ -130,6 +134,7 @@ def call_by_rows(
     """Compute a value for each row in Python. ``cost`` is the number of values that one row counts as."""
     numbers = None
     if len(inputs) == 1 and types[0].kind in _REPEATING_KINDS and len(inputs[0].values) >= _REPEATING_ROWS_MIN:
+        _refuse_many_strings(inputs[0])
         groups, inputs = group_rows([encode_key(inputs[0])], len(inputs[0].values))
         numbers = groups.numbers
     execution.spend_in_python(cost * len(inputs[0].values))
@@ -140,6 +145,15 @@ def call_by_rows(
     computed = compute(lists, execution.context)
     vector = from_array(encode_values(list(computed) if result.kind in DTYPES else _collect(computed), result))
     return vector if numbers is None else vector.take(numbers)
+
+
+def _refuse_many_strings(vector: Vector) -> None:
+    """Raise NeedsEngine if the first rows already have too many distinct strings, which spares sorting them all."""
+    values_max = limits.ARRAY_EXECUTOR_PYTHON_VALUES_MAX
+    if vector.dictionary is not None and len(vector.values) > values_max:
+        distinct, numbers = number_values(vector.take(np.arange(min(len(vector.values), 2 * values_max))))
+        if len(distinct) > values_max and np.count_nonzero(np.bincount(numbers)) > values_max:
+            raise NeedsEngine
 
 
 def _collect(values: Iterable[Any]) -> list[Any]:

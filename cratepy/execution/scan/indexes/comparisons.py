@@ -243,7 +243,7 @@ def _weigh_rows(rows: BlockRows, wanted: ColumnRange) -> int:
 
 
 def _predict_passing(passed: int, *, tested: int, total: int) -> int:
-    """Return a cautious estimate of how many of all rows pass: half of what the tested ones suggest."""
+    """Return a cautious estimate of how many of all rows pass. The untested ones pass half as often as the others."""
     if tested < _SAMPLE_ROWS:
         return passed
-    return max(passed, passed * total // (2 * tested))
+    return passed + passed * (total - tested) // (2 * tested)

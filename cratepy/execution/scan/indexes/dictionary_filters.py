@@ -236,11 +236,13 @@ async def apply_row_tests(
 
     sample = range(0, len(blocks), len(blocks) // _SAMPLE_BLOCKS + 1)
     sampled_rows = row_count(blocks[:: sample.step])
-    passed_rows = row_count(await steps.workers.compute_each(test_block, sample))
+    tested = dict(zip(sample, await steps.workers.compute_each(test_block, sample), strict=True))
+    passed_rows = row_count(list(tested.values()))
     if not pays(steps.context, passed_rows <= limits.ROW_SELECTION_SHARE_MAX * sampled_rows):
         return None
-    tested = await steps.workers.compute_each(test_block, range(len(blocks)))
-    return [rows for rows in tested if rows.row_count]
+    others = [index for index in range(len(blocks)) if index not in tested]
+    tested.update(zip(others, await steps.workers.compute_each(test_block, others), strict=True))
+    return [tested[index] for index in range(len(blocks)) if tested[index].row_count]
 
 
 def mask_by_codes(dictionary: ScanDictionary, passes: np.ndarray, block_index: int) -> np.ndarray | None:

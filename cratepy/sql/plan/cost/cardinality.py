@@ -31,7 +31,7 @@ from cratepy.model.plan.relations import (
     children,
 )
 from cratepy.model.plan.statistics import ColumnStatistics
-from cratepy.model.plan.walk import column_ids
+from cratepy.model.plan.walk import column_ids, has_columns
 from cratepy.plan_analysis.bounds import compute_bounds
 from cratepy.plan_analysis.bucket_boundaries import find_time_bucket
 from cratepy.plan_analysis.restrictions import (
@@ -250,6 +250,8 @@ def _fraction_outside_range(term: Term, relation: Relation, estimates: Estimates
 
 def _term_selectivity(term: Term, relation: Relation, estimates: Estimates) -> float:
     """Estimate the selectivity of a term from its operator."""
+    if not has_columns(term.condition):
+        return 1.0  # It holds for all rows or for none, and only the first case takes time.
     if term.operator == "op_=":
         distinct = estimate_distinct(term.operand, relation, estimates)
         each = EQUALITY_SELECTIVITY if distinct is None else 1 / distinct

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.model.plan.relations import Join, children
+from cratepy.model.plan.relations import Aggregation, Join, children
 from cratepy.model.plan.walk import operators
-from cratepy.sql.plan.cost.cardinality import equi_join_selectivity
+from cratepy.sql.plan.cost.cardinality import equi_join_selectivity, estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.cost.exchange_costs import (
     Rows,
@@ -37,11 +37,16 @@ def is_worth_filtering(join: Join, source: Side, pair: KeyPair, estimates: Estim
     """Return True if one key of the side ``source`` is likely to save more work on the other side than it costs.
 
     The largest input of any join in the other side counts, because a table with fewer rows filters those joined to it.
+    So does the input of a grouping.
     """
     assert join.likely_rows is not None
     other = children(join)[source.other]
-    lower_joins = (step for step in operators(other) if isinstance(step, Join))
-    largest = max([join.likely_rows[source.other], *(rows for step in lower_joins for rows in step.likely_rows or ())])
+    largest = join.likely_rows[source.other]
+    for step in operators(other):
+        if isinstance(step, Join):
+            largest = max([largest, *(step.likely_rows or ())])
+        elif isinstance(step, Aggregation):
+            largest = max(largest, estimate_cardinality(step.child, estimates) or 0)
     rows, passing_share = Rows(largest, estimate_width(other)), estimate_passing_share(join, source, pair, estimates)
     return estimate_filter_gain(rows, nodes=nodes, keys=join.likely_rows[source], passing_share=passing_share) > 0
 
