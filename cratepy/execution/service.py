@@ -807,12 +807,10 @@ class ExecutionService:
         return evaluate_expression(expression, {}, context)
 
     def _is_on_this_machine(self, node_id: str) -> bool:
-        """Return True if a node is a process of the same machine as this one, or has the same address."""
+        """Return True if a node is a process of the same machine as this one."""
         nodes = self._cluster.state.nodes
         other, this = nodes.get(node_id), nodes.get(self._cluster.node_id)
-        if other is None or this is None:
-            return False
-        return get_machine_id(other) == get_machine_id(this) or other.host == this.host
+        return other is not None and this is not None and get_machine_id(other) == get_machine_id(this)
 
     def _node_name(self, node_id: str) -> str:
         """Return the node's name, or its id if it is not in the cluster."""
