@@ -43,6 +43,9 @@ _SLACK: Final = 1.5
 _SMALL_BYTES: Final = 8 * limits.KIB
 #: The approximate size of a small Python object, including its slot in a list.
 _OBJECT_BYTES: Final = 40
+#: Allocates copies that are freed a moment later. The C library reuses their pages, whereas Arrow's own allocator
+#: returns them to the system on a small node, and then pays a page fault for each.
+_TRANSIENT_POOL: Final = pa.system_memory_pool()
 
 
 def batch_bytes(batch: pa.RecordBatch) -> int:
@@ -134,6 +137,8 @@ class BatchJoiner:
 
     def add(self, batch: pa.RecordBatch) -> bool:
         """Hold a batch, and return True if it is time to :meth:`take` the rows."""
+        if batch.get_total_buffer_size() >= JOINED_BATCH_BYTES_MAX:
+            batch = compact(batch)  # Each batch of a grouping holds the strings of all its groups.
         self._held.append(batch)
         self._bytes += batch.get_total_buffer_size()  # Unused bytes count, because they stay in memory too.
         return self._bytes >= JOINED_BATCH_BYTES_MAX or len(self._held) >= JOINED_BATCHES_MAX
@@ -141,7 +146,7 @@ class BatchJoiner:
     def take(self) -> pa.RecordBatch | None:
         """Return the held rows as one batch and forget them, or return None if no batch is held."""
         held, self._held, self._bytes = self._held, [], 0
-        return pa.concat_batches(held) if len(held) > 1 else next(iter(held), None)
+        return pa.concat_batches(held, _TRANSIENT_POOL) if len(held) > 1 else next(iter(held), None)
 
 
 def compact(batch: pa.RecordBatch) -> pa.RecordBatch:
@@ -158,9 +163,14 @@ def compact(batch: pa.RecordBatch) -> pa.RecordBatch:
     return batch_of(batch.schema, columns, batch.num_rows)
 
 
+def serialize_plain(batch: pa.RecordBatch) -> pa.Buffer:
+    """Serialize a batch as an uncompressed Arrow IPC message."""
+    return compact(batch).serialize(_TRANSIENT_POOL)
+
+
 def serialize_compressed(batch: pa.RecordBatch) -> pa.Buffer:
     """Serialize a batch as an LZ4-compressed Arrow IPC message. The message itself names the codec for the reader."""
-    sink = pa.BufferOutputStream()
+    sink = pa.BufferOutputStream(_TRANSIENT_POOL)
     with pa.ipc.new_stream(
         sink, batch.schema, options=pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
     ) as writer:
@@ -215,7 +225,7 @@ def _has_views(data_type: pa.DataType) -> bool:
 def _view_bytes(array: pa.Array) -> int:
     """Return the total length of the values of a view array that are too long to be stored inline."""
     lengths = _view_lengths(array)
-    return int(lengths[lengths > _INLINE_BYTES].sum(dtype=np.int64))
+    return int((lengths * (lengths > _INLINE_BYTES)).sum(dtype=np.int64))
 
 
 def _view_lengths(array: pa.Array) -> np.ndarray:

@@ -24,7 +24,7 @@ import trio
 from cratepy import limits
 from cratepy.cluster.transport.streams import Batch
 from cratepy.errors import BroadcastTooLarge
-from cratepy.execution.batches import batch_bytes, compact, serialize_compressed, split_batch
+from cratepy.execution.batches import batch_bytes, serialize_compressed, serialize_plain, split_batch
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output
 from cratepy.shards.lifecycle.workers import Workers
@@ -154,9 +154,9 @@ class Outbox:
         """Serialize a batch for another node. Large batches are compressed until compression fails to halve one."""
         size = batch_bytes(batch)
         if size <= limits.COMPACT_INLINE_BYTES_MAX:
-            return compact(batch).serialize()
+            return serialize_plain(batch)
         if not self._compresses or size > limits.COMPRESSED_BATCH_BYTES_MAX:
-            return await self._workers.compute(lambda: compact(batch).serialize())
+            return await self._workers.compute(serialize_plain, batch)
         message = await self._workers.compute(serialize_compressed, batch)
         self._compresses = 2 * message.size <= size
         return message

@@ -16,6 +16,7 @@ from typing import Final
 
 import numpy as np
 import pyarrow as pa
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.execution.engine.inputs import unread_bytes
@@ -51,6 +52,8 @@ from cratepy.types.fixed_width import view_numbers
 JOIN_FILTER_SPAN_MAX: Final = 32 * limits.MIB
 #: Keys are expected to rule out whole blocks if a block covers less than this share of its column's range.
 _CLUSTERED_SHARE_MAX: Final = 0.2
+#: The share of a scan's rows that is expected to pass the conditions which are left for the engine.
+_FILTER_PASSING_SHARE: Final = 0.5
 
 
 async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Declined | None:
@@ -79,7 +82,17 @@ async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Decli
     if join.is_key_filter and all(are_applied) and _is_scan(join.left):
         steps.filtered.update(number for _, number, _ in targets)
         return join.left  # The engine would only test the same keys again.
+    if any(are_applied) and not join.is_key_filter and _is_scan(probed := sides[1 - built]):
+        join = _correct_sizes(join, steps.inputs[kept.phase].row_count, probed, steps)
     return with_children(join, sides)
+
+
+def _correct_sizes(join: Join, key_rows: int, probed: Relation, steps: PreExecution) -> Join:
+    """Return a join with the rows that its sides have now. A node's share of a filtered scan may be the smaller one."""
+    rows = steps.inputs[list_inputs(probed)[0].phase].row_count
+    left_over = rows if isinstance(probed, ExchangeInput) else rows * _FILTER_PASSING_SHARE
+    sizes = max(1.0, key_rows), max(1.0, left_over)
+    return replace(join, likely_rows=sizes[::-1] if join.builds_right else sizes)
 
 
 async def _apply_keys(

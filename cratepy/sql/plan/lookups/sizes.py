@@ -174,7 +174,7 @@ class Sizes:
         if not isinstance(restriction, Term):
             found = (self._may_be_selective(part, scan) for part in restriction.parts)
             return any(found) if isinstance(restriction, AllOf) else all(found)
-        if restriction.is_negated:
+        if restriction.is_negated or isinstance(restriction.operand, SubqueryValue):
             return False
         if restriction.is_equality:
             is_short = restriction.column is not None or len(restriction.values) == 1
