@@ -21,8 +21,8 @@ from benchmarks.common import Claim
 from harness.installs import InstalledCluster
 from harness.processes import Cluster, Node
 
-#: Release 0.5.0.
-EARLIER = os.environ.get("BENCH_COMMIT", "b03299c8")
+#: Release 0.6.0.
+EARLIER = os.environ.get("BENCH_COMMIT", "a935f7013")
 ROUNDS = 7
 LOADED_ROWS = 300_000
 SLOWDOWN_MAX = 1.05
