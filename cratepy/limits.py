@@ -673,6 +673,8 @@ ROW_SELECTION_DICTIONARY_VALUES_MAX: Final = 4_096
 EARLY_ROWS_MAX: Final = 1_000_000
 #: The largest LIMIT for late materialization, which chooses the rows before it reads their other columns.
 TOP_ROWS_MAX: Final = 10_000
+#: Nodes that look for a rank together tell each other one in this many of their sorted values. All must use the same.
+RANK_SAMPLE_STEP: Final = 256
 #: From this many values, the nodes of a top-k query compare keys first. That round costs as much as sending them.
 TOP_K_PEER_VALUES_MIN: Final = 2_048
 #: The largest LIMIT for which a scan looks for its leading rows itself, and the most groups that a block may have if

@@ -149,7 +149,7 @@ def _analyze(relation: Relation) -> _Analysis:
     steps = list(operators(relation))
     scans = [step for step in steps if isinstance(step, Scan)]
     filters = [scan.filter for scan in scans if scan.filter is not None and _may_rule_out_shards(scan)]
-    senders = [step.phase for step in steps if isinstance(step, ExchangeInput) and not step.is_keys]
+    senders = [step.phase for step in steps if isinstance(step, ExchangeInput) and not step.is_summary]
     is_first_stage = isinstance(relation, SeriesEvaluation) and relation.is_partial
     return _Analysis(
         scans=scans,
@@ -340,7 +340,7 @@ def _find_variant(relation: Relation, analysis: _Analysis, source: _Input) -> Re
 def _replace_input(relation: Relation, source: _Input) -> Relation:
     """Return a chain of operators with its exchange input replaced: by a relation, or by the rows of another phase."""
     if isinstance(relation, ExchangeInput):
-        return ExchangeInput(source, relation.columns) if isinstance(source, int) else source
+        return replace(relation, phase=source) if isinstance(source, int) else source
     inputs = [_replace_input(child, source) for child in children(relation)]
     match relation, inputs:
         case SeriesEvaluation(columns=columns), [SeriesEvaluation(is_partial=True) as first_stage]:

@@ -1,6 +1,7 @@
 """The grammar "placed_joins": joins and set operations of tables that are routed, partitioned and copied differently.
 
-It is meant for ``--nodes 3``. Its nodes take a thousand rows for many, so they plan every kind of exchange.
+It is meant for ``--nodes 3``. Its nodes take a thousand rows for many, so they plan every kind of exchange. Every
+fourth statement has percentiles, totals in a window or a deep page.
 """
 
 from __future__ import annotations
@@ -18,7 +19,17 @@ from tests.fuzz.report import STATEMENTS
 from tests.fuzz.servers import SMALL_BLOCKS, Servers
 
 #: The steps that the checker counts, as EXPLAIN VERBOSE shows them.
-STEPS: Final = ("route by", "keep in place", "KeyFilter", ", up to ", "whole table on each node", "frequent keys")
+STEPS: Final = (
+    "route by",
+    "keep in place",
+    "KeyFilter",
+    ", up to ",
+    "whole table on each node",
+    "frequent keys",
+    "values near the percentiles",
+    "totals of earlier nodes",
+    "totals of all nodes",
+)
 _ONE_COPY: Final = "WITH (number_of_replicas = 0)"
 _ALL_COPIES: Final = "WITH (number_of_replicas = '0-all')"
 #: The rows, the type of the column ``k``, the primary key and the layout of each table.
@@ -62,6 +73,46 @@ class _Queries:
         other, other_names = chance.choice((self._join(), (f"{self._source()} t0", ["t0"])))
         first, second = f"{self._key(*names)} AS k FROM {joined}", f"{self._key(*other_names)} FROM {other}"
         return f"SELECT k, count(*) FROM (SELECT {first} {chance.choice(_SET_OPERATIONS)} SELECT {second}) y GROUP BY 1"
+
+    def ordered_statement(self) -> str:
+        chance = self._chance
+        rows = chance.choice((f"{self._source()} t0", f"{self._source()} t0", self._join()[0]))
+        match chance.randrange(5):
+            case 0:
+                rows = chance.choice([*_TABLES]) + " t0" + chance.choice(("", f" WHERE {self._filter('t0')}"))
+                return f"SELECT id FROM {rows} ORDER BY {self._order()}, id LIMIT 9 OFFSET ‹{chance.randrange(700)}›"
+            case 1 | 2:
+                key = chance.choice(("", "", "t0.p", "t0.s", "t0.k > 50"))
+                calls = ", ".join(self._percentile() for _ in range(chance.randint(1, 3)))
+                return f"SELECT {key or 0}, {calls}, sum(t0.v) FROM {rows}" + " GROUP BY 1" * bool(key)
+        order = ", ".join(self._order() for _ in range(chance.randint(1, 2)))
+        windows = f"SELECT t0.p, {self._total(order)} AS a, {self._total(order)} AS b FROM {rows}"
+        # Peers may get their row numbers in any order, so these results do not tell them apart.
+        return f"SELECT count(*), count(a), sum(a), min(a), sum(b), max(b), sum(p) FROM ({windows}) y"
+
+    def _value(self) -> str:
+        return self._key("t0") + self._chance.choice(("", "", " / 4::float8", " % 5"))
+
+    def _order(self) -> str:
+        return self._value() + self._chance.choice(("", " DESC", " NULLS FIRST", " DESC NULLS LAST"))
+
+    def _aggregate_filter(self) -> str:
+        return self._chance.choice(("", "", optional(f" FILTER (WHERE {self._filter('t0')})")))
+
+    def _percentile(self) -> str:
+        chance = self._chance
+        fraction = chance.choice(("0", "1", "0.5", f"0.{chance.randrange(1_000)}", "ARRAY[0.1, 0.99]::float8[]"))
+        call = f"percentile_{chance.choice(('cont', 'disc'))}({fraction})"
+        return f"{call} WITHIN GROUP (ORDER BY {self._order()}){self._aggregate_filter()}"
+
+    def _total(self, order: str) -> str:
+        chance = self._chance
+        function = chance.choice(("row_number", "rank", "count", "sum", "sum", "avg", "min", "max"))
+        if function in ("row_number", "rank"):
+            return f"{function}() OVER (ORDER BY {order})"
+        value = chance.choice((self._value(), "*" if function == "count" else "t0.k::numeric(9, 2)"))
+        window = chance.choice(("", f"ORDER BY {order}", f"ORDER BY {order} GROUPS UNBOUNDED PRECEDING"))
+        return f"{function}({value}){self._aggregate_filter()} OVER ({window})"
 
     def _join(self) -> tuple[str, list[str]]:
         """Return a FROM clause with its WHERE, and the names of its sources."""
@@ -176,7 +227,8 @@ class PlacedJoinChecker:
         """Generate the statement for this seed and compare its answers. Return the failure, if any."""
         self.counts[STATEMENTS] += 1
         chance = random.Random(seed)
-        text, ours = _Queries(chance).statement(), chance.choice(self.ours)
+        text = _Queries(chance).statement() if seed % 4 else _Queries(chance).ordered_statement()
+        ours = chance.choice(self.ours)
         settings = (
             f"SET closed_access_paths = '{', '.join(chance.choice(_CLOSED))}'",
             f"SET force_optimizations = {chance.choice(('on', 'off'))}",

@@ -101,7 +101,7 @@ def test_lookup_joins_give_the_answers_of_plain_joins(fuzzer: Fuzzer) -> None:
 @pytest.mark.timeout(600)
 def test_three_nodes_plan_every_kind_of_exchange_and_keep_the_answers(postgres: str | None) -> None:
     with contextlib.closing(Fuzzer(postgres, name="placed", nodes=3)) as fuzzer:
-        assert_no_failures(fuzzer, PLACED_JOINS, range(200))
+        assert_no_failures(fuzzer, PLACED_JOINS, range(270))
     assert [step for step in placed_joins.STEPS if not fuzzer.counts[placed_joins.name_count(step)]] == []
 
 

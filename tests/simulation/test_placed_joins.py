@@ -1,4 +1,4 @@
-"""Each kind of plan for a join on three nodes gives DuckDB's answer, moves few rows, and copes with faults."""
+"""Each kind of plan for a large query on three nodes gives DuckDB's answer, moves few rows, and copes with faults."""
 
 import re
 
@@ -68,6 +68,23 @@ QUERIES = {
         "SELECT count(*) FROM (SELECT order_id FROM lines EXCEPT SELECT id FROM customers WHERE region < 9) AS rest",
         "route by order_id",
     ),
+    "percentiles": (
+        """SELECT place, count(*), median(order_id), percentile_disc(0.9) WITHIN GROUP (ORDER BY order_id)
+        FROM lines GROUP BY 1""",
+        "values near the percentiles",
+    ),
+    "running total": (
+        """SELECT sum(total), sum(number * id) FROM (
+            SELECT id, sum(shop) OVER w AS total, rank() OVER w AS number FROM orders
+            WINDOW w AS (ORDER BY customer DESC NULLS FIRST)
+        ) AS running""",
+        "totals of earlier nodes",
+    ),
+    "grand total": (
+        "SELECT count(*) FROM (SELECT shop, avg(shop) OVER () AS mean FROM orders) AS o WHERE shop > mean",
+        "totals of all nodes",
+    ),
+    "deep page": ("SELECT id FROM orders ORDER BY day DESC, id LIMIT 5 OFFSET 600", "gather"),
 }
 #: The planner cannot know that all rows pass these conditions.
 MISJUDGED = """SELECT count(*), sum(l.amount) FROM orders o JOIN lines l ON l.order_id = o.customer
@@ -78,6 +95,8 @@ MISJUDGED = """SELECT count(*), sum(l.amount) FROM orders o JOIN lines l ON l.or
 def _small_sizes(monkeypatch):
     for name in ("BROADCAST_ROWS_MAX", "NEAR_ROWS_MAX", "EAGER_SCAN_ROWS_MAX"):
         monkeypatch.setattr(limits, name, 50)
+    for name, value in {"SMALL_FRAGMENT_ROWS_MAX": 2_500, "TOP_ROWS_MAX": 100, "RANK_SAMPLE_STEP": 16}.items():
+        monkeypatch.setattr(limits, name, value)
 
 
 @pytest.fixture(scope="module")
@@ -143,6 +162,41 @@ def test_keys_reach_the_scans_unless_they_are_too_many(oracle, monkeypatch):
         plain = await _explain(handler, "ANALYZE", sql)
         assert sum(_list_figures(plain, "read")) > 6_000
         assert 2 * sum(_list_figures(filtered, "sent")) < sum(_list_figures(plain, "sent"))
+
+    run_scenario(script)
+
+
+def test_broadcast_keys_reach_the_scans():
+    async def script(world):
+        handler = await _load(world)
+        sql = "SELECT sum(o.id + c.id) FROM orders o JOIN customers c ON c.id = o.customer WHERE c.region = 3"
+        profile = await _explain(handler, "ANALYZE", sql)
+        assert "broadcast" in profile
+        assert max(_list_figures(profile, "read")) < 300  # Each node has 1,000 orders.
+
+    run_scenario(script)
+
+
+def test_no_node_gets_all_rows_of_an_ordered_step():
+    async def script(world):
+        handler = await _load(world)
+        names = ("percentiles", "running total", "grand total", "deep page")
+        percentiles, running, grand, page = [await _explain(handler, "ANALYZE", QUERIES[name][0]) for name in names]
+        assert sum(_list_figures(percentiles, "sent")) < 16_000  # The rows that would move have 32,000 bytes.
+        assert max(_list_figures(running, "read")) < 1_200
+        assert max(_list_figures(grand, "read")) < 1_200
+        assert sum(_list_figures(grand, "sent")) < 3_000
+        assert max(_list_figures(page, "read")) < 700  # Each of the three nodes has 605 first rows of its own.
+
+    run_scenario(script)
+
+
+def test_running_total_without_an_outer_order_comes_in_the_order_of_its_window():
+    async def script(world):
+        handler = await _load(world)
+        sql = "SELECT n FROM (SELECT count(*) OVER (ORDER BY id) AS n FROM orders) AS o WHERE n % 100 = 0"
+        assert "ranges of" not in await _explain(handler, "VERBOSE", sql)
+        assert await fetch(handler, sql) == [(n,) for n in range(100, 3_001, 100)]
 
     run_scenario(script)
 

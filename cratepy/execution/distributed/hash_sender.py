@@ -14,13 +14,14 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.distributed import key_summaries
 from cratepy.execution.distributed.destinations import choose_destinations
+from cratepy.execution.distributed.key_ranges import sample_keys, split_by_ranges
 from cratepy.execution.distributed.key_summaries import SkewSpreader
 from cratepy.execution.distributed.query_context import QueryContext
 from cratepy.execution.distributed.side_streams import SideStreams
 from cratepy.execution.distributed.spill import BatchBuffer
-from cratepy.execution.engine.partitioning import Partitioning, Parts, Route
+from cratepy.execution.engine.partitioning import Partitioning, Parts, Route, join_and_split
 from cratepy.functions.evaluate import limit_end
-from cratepy.model.plan.plans import HashPartition, JoinFilter, Phase, SkewedKeys, TopGroups
+from cratepy.model.plan.plans import HashPartition, JoinFilter, KeyRanges, Phase, SkewedKeys, TopGroups
 from cratepy.model.plan.relations import Limit, output_columns
 from cratepy.model.settings.access_paths import is_forced
 from cratepy.shards.lifecycle.workers import Workers
@@ -31,7 +32,7 @@ _BATCHES_ROUTED_TOGETHER: Final = 8
 #: Receives a partition number and a batch. Returns False if no more rows are wanted.
 ConsumeBatch = Callable[[int, pa.RecordBatch], Awaitable[bool]]
 #: Runs the phase's fragment, and passes its batches, split by the partitioning, to the consumer.
-Compute = Callable[[Partitioning, ConsumeBatch], Awaitable[None]]
+Compute = Callable[[Partitioning | None, ConsumeBatch], Awaitable[None]]
 #: Opens the streams from this phase to the nodes of one phase, and from the nodes of another. Either may be None.
 OpenSideStreams = Callable[[Phase | None, Phase | None], SideStreams]
 
@@ -48,12 +49,14 @@ class HashSender:
         receivers = query.phase(phase.output.phase).nodes
         self._partitions, self._destinations = len(receivers), choose_destinations(phase, receivers, node_id)
         self._summary = phase.output.summary if query.plan.has_key_summaries else None
+        if isinstance(phase.output.summary, KeyRanges):
+            self._summary = phase.output.summary  # The result depends on it, unlike on the others.
         match self._summary:
             case JoinFilter(source, target) | SkewedKeys(source, target) if source == phase.id:
                 self._streams = open_streams(query.phase(target), None)
             case JoinFilter(source) | SkewedKeys(source):
                 self._streams = open_streams(None, query.phase(source))
-            case TopGroups():
+            case TopGroups() | KeyRanges():
                 self._streams = open_streams(phase, phase)
             case None:
                 self._streams = open_streams(None, None)
@@ -76,22 +79,28 @@ class HashSender:
             case TopGroups(column, count):
                 if 0 < (wanted := limit_end(Limit(self._phase.relation, count), context) or 0) <= limits.TOP_ROWS_MAX:
                     return await self._send_top_groups(column, wanted, compute, send, new_buffer())
+            case KeyRanges() as ranges:
+                return await self._send_ranges(ranges, await _hold_rows(compute, None, new_buffer()), send)
         await compute(self._build_partitioning(route), send)
         if spreader is not None:
             await self._streams.exchange(spreader.summarize())
         return None
 
+    async def _send_ranges(self, ranges: KeyRanges, rows: Sequence[pa.RecordBatch], send: ConsumeBatch) -> None:
+        """Agree with the other senders on a range for each receiver, and send the rows by those."""
+        own = await self._workers.compute(sample_keys, rows, ranges)
+        samples = [own, *await self._streams.exchange(own)]
+        split = await self._workers.compute(split_by_ranges, samples, ranges, self._partitions)
+        for first in range(0, len(rows), _BATCHES_ROUTED_TOGETHER):
+            some = rows[first : first + _BATCHES_ROUTED_TOGETHER]
+            for partition, batch in await self._workers.compute(join_and_split, some, split):
+                await send(partition, batch)
+
     async def _send_top_groups(
         self, column_id: int, wanted: int, compute: Compute, send: ConsumeBatch, buffer: BatchBuffer
     ) -> None:
         """Hold back all partial groups, agree with the other nodes on those that may be the largest, and send those."""
-
-        async def hold(_: int, batch: pa.RecordBatch) -> bool:
-            await buffer.add(batch)
-            return True
-
-        await compute(self._build_partitioning(key_summaries.append_hashes), hold)
-        groups = await buffer.batches()
+        groups = await _hold_rows(compute, self._build_partitioning(key_summaries.append_hashes), buffer)
         column = [output.id for output in output_columns(self._phase.relation)].index(column_id)
         local_summary = await self._workers.compute(
             lambda: key_summaries.nominate_top_groups(
@@ -112,6 +121,17 @@ class HashSender:
         kinds = {column.type.kind for column in output_columns(self._phase.relation) if column.id in self._keys}
         by_engine = self._query.plan.engine_hash_and_top_k and TypeKind.TEXT in kinds and kinds <= IDENTICAL_KINDS
         return Partitioning(self._keys, self._partitions, by_engine=by_engine, route=route, joins_batches=True)
+
+
+async def _hold_rows(compute: Compute, partitioning: Partitioning | None, buffer: BatchBuffer) -> list[pa.RecordBatch]:
+    """Compute all rows of the phase, and keep them in a buffer until the senders have agreed on their receivers."""
+
+    async def hold(_: int, batch: pa.RecordBatch) -> bool:
+        await buffer.add(batch)
+        return True
+
+    await compute(partitioning, hold)
+    return await buffer.batches()
 
 
 def _route_held_batches(route: Route, batches: Sequence[pa.RecordBatch]) -> Parts:

@@ -48,6 +48,8 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
     has_key_summaries: bool = False
     #: True if all participating nodes answer ``job/collect``.
     has_small_queries: bool = False
+    #: True if all participating nodes exchange samples of the sort keys of a deep page.
+    has_page_samples: bool = False
     #: See :attr:`QueryPlan.snapshots`.
     snapshots: dict[str, int] = {}
 

@@ -52,6 +52,7 @@ from cratepy.execution.distributed.exchange import (
 from cratepy.execution.distributed.hash_sender import ConsumeBatch, HashSender
 from cratepy.execution.distributed.key_streams import KeyCollector, drop_open_filters, name_key_stream
 from cratepy.execution.distributed.pass_through import PassThrough, PassThroughRunner, as_pass_through
+from cratepy.execution.distributed.peer_steps import PeerStepRunner
 from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.distributed.query_context import QueryContext
 from cratepy.execution.distributed.side_streams import SideStreams
@@ -171,7 +172,7 @@ async def run_phases(query: QueryContext, services: NodeServices, deliver: Deliv
             try:
                 with open_phase(phase, query, services) as opened:
                     is_drained = await opened.stream(deliver)
-            except Exception as raised:
+            except* Exception as raised:  # The tasks of a phase can end with an error and a cancellation together.
                 query.fail(to_client_error(raised, job_id=query.job_id, name_of=services.name_of))
             else:
                 if phase.output is None:
@@ -386,20 +387,40 @@ class PhaseExecution:
         """
         if self._query.ready_inputs is not None:
             return self._query.ready_inputs
+        peer_steps = self._open_peer_steps()
         await self._fetch_totals()
         has_local = not all(isinstance(leaf, ExchangeInput | ExternalScan) for leaf in self._leaves)
         local = iter(await self._services.workers.compute(self._read_local) if has_local else ())
         buffers = {source: self._create_buffer() for source in receivers}
         await collect_all([(receiver, buffers[i]) for i, of_phase in receivers.items() for receiver in of_phase])
         inputs = []
-        for leaf in self._leaves:
+        for index, leaf in enumerate(self._leaves):
             if isinstance(leaf, ExternalScan):
                 inputs.append(await self._find_files_for_engine(leaf) or await self._read_external(leaf))
+            elif isinstance(leaf, ExchangeInput) and index in peer_steps:
+                inputs.append(await peer_steps[index].run(leaf, buffers[_name_input(leaf)]))
             elif isinstance(leaf, ExchangeInput):
                 inputs.append(await buffers[_name_input(leaf)].as_input(leaf.columns))
             else:
                 inputs.append(next(local))
         return inputs
+
+    def _open_peer_steps(self) -> dict[int, PeerStepRunner]:
+        """Accept the streams of the leaves that have a peer step, and return their runners by the leaf's index."""
+        phase, services = self._phase, self._services
+        return {
+            index: PeerStepRunner(
+                context=self._context,
+                engine=services.engine,
+                workers=services.workers,
+                new_buffer=self._create_buffer,
+                streams=self._open_side_streams(phase, phase, f"/peers/{index}"),
+                node_count=len(phase.nodes),
+                node_index=phase.nodes.index(services.node_id),
+            )
+            for index, leaf in enumerate(self._leaves)
+            if isinstance(leaf, ExchangeInput) and leaf.peer_step is not None
+        }
 
     async def _find_files_for_engine(self, leaf: ExternalScan) -> FragmentInput | None:
         """Return an input whose files the engine reads on its own threads, or None if they have to be read first."""
@@ -559,7 +580,7 @@ class PhaseExecution:
             compresses=not all(map(self._services.is_on_this_machine, receivers)),
         )
 
-    def _open_side_streams(self, target: Phase | None, source: Phase | None) -> SideStreams:
+    def _open_side_streams(self, target: Phase | None, source: Phase | None, suffix: str = _SIDE_STREAM) -> SideStreams:
         """Set up streams from this phase to the nodes of ``target``, and from the nodes of ``source`` to this phase.
 
         If those are the phase itself, this node is left out.
@@ -568,12 +589,10 @@ class PhaseExecution:
         def list_nodes(other: Phase) -> list[str]:
             return [node for node in other.nodes if other is not self._phase or node != self._services.node_id]
 
-        receivers = [] if source is None else self._accept_streams(source.id, list_nodes(source), _SIDE_STREAM)
+        receivers = [] if source is None else self._accept_streams(source.id, list_nodes(source), suffix)
         if target is None:
             return SideStreams(None, receivers)
-        return SideStreams(
-            partial(self._open_outbox, Broadcast(target.id), list_nodes(target), _SIDE_STREAM), receivers
-        )
+        return SideStreams(partial(self._open_outbox, Broadcast(target.id), list_nodes(target), suffix), receivers)
 
     def _fail_query(self, raised: BaseException) -> CrateError:
         """Fail the query if necessary, and return its first error, to be sent to the receivers of a stream.

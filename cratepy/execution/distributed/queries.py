@@ -369,6 +369,7 @@ class QueryRunner:
                 engine_hash_and_top_k=oldest >= Capability.ENGINE_HASH_AND_TOP_K,
                 has_key_summaries=oldest >= Capability.KEY_SUMMARIES,
                 has_small_queries=oldest >= Capability.SMALL_QUERIES,
+                has_page_samples=oldest >= Capability.ORDER_SUMMARIES,
                 snapshots=plan.snapshots,
             ),
             shards=shards,

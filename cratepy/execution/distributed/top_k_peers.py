@@ -12,14 +12,20 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.distributed.messages import RunPlan
 from cratepy.execution.distributed.side_streams import SideStreams
-from cratepy.execution.scan.sources import count_late_values
-from cratepy.model.plan.plans import Phase
+from cratepy.execution.scan.sources import count_late_values, find_shared_limit
+from cratepy.functions.evaluate import limit_end
+from cratepy.model.plan.plans import Gather, Phase
 from cratepy.model.settings.access_paths import pays
 from cratepy.support.records import dataclass
 
 
 def exchanges_top_k_keys(phase: Phase, plan: RunPlan) -> bool:
     """Return True if the nodes of this phase exchange top-k sort keys. Every node reaches the same decision."""
+    if (limit := find_shared_limit(phase)) is None:
+        return False
+    if (limit_end(limit, plan.context) or 0) > limits.TOP_ROWS_MAX:
+        # A generous LIMIT on a query for a few rows is no deep page, and should not cost another round trip.
+        return plan.has_page_samples and not (isinstance(phase.output, Gather) and phase.output.is_small)
     values = count_late_values(phase, plan.context) if plan.engine_hash_and_top_k else None
     return values is not None and pays(plan.context, values >= limits.TOP_K_PEER_VALUES_MIN)
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.execution.batches import distinct_values
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.model.plan.expressions import Column, SortKey
@@ -147,6 +148,42 @@ class Cutoff:
             self._best = ranks[np.concatenate([[True], buckets[1:] != buckets[:-1]])][: self._count + 1]
             if len(self._best) > self._count:
                 self._rank = float(self._best[-1])
+
+
+class DeepCutoff(Cutoff):
+    """The cutoff of more rows than a block has. It keeps no rows, so each block is first counted and later selected."""
+
+    def __init__(self, source: str, key: SortKey, count: int) -> None:
+        super().__init__(source, key, count)
+        #: Ranks that wait until they are as many as the best ones, so that those are not partitioned for each block.
+        self._waiting: list[np.ndarray] = []
+        self._waiting_count = 0
+
+    def count(self, block: BlockRows) -> None:
+        ranks = _rank_rows(block, self.source, self._key)
+        self._waiting.append(ranks.compress(ranks <= self._rank))
+        self._waiting_count += len(self._waiting[-1])
+        if self._waiting_count >= self._count:
+            self._count_waiting()
+
+    def sample_ranks(self) -> np.ndarray:
+        """End the counting, and return evenly spaced ranks. Each stands for ``RANK_SAMPLE_STEP`` rows up to it."""
+        self._count_waiting()
+        return np.sort(self._best)[limits.RANK_SAMPLE_STEP - 1 :: limits.RANK_SAMPLE_STEP]
+
+    def tighten(self, samples: np.ndarray) -> None:
+        """Move the cutoff to where the samples of all nodes, this one included, prove that there are enough rows."""
+        needed = math.ceil(self._count / limits.RANK_SAMPLE_STEP)
+        if len(samples) >= needed:
+            self._rank = min(self._rank, float(np.sort(samples)[needed - 1]))
+
+    def select(self, block: BlockRows) -> BlockRows:
+        """Return the block's rows that are not behind the cutoff."""
+        return self.trim(block, _rank_rows(block, self.source, self._key))
+
+    def _count_waiting(self) -> None:
+        self._count_rows(np.concatenate([np.empty(0), *self._waiting]))
+        self._waiting, self._waiting_count = [], 0
 
 
 class GroupCutoffs:

@@ -21,7 +21,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.scan.block_rows import POSITION_BITS, ROW_NUMBER, BlockRows, UnsearchedRows, row_count
-from cratepy.execution.scan.cutoffs import Cutoff, can_rank_blocks, has_bounds
+from cratepy.execution.scan.cutoffs import Cutoff, DeepCutoff, can_rank_blocks, has_bounds
 from cratepy.execution.scan.pre_execution import PreExecution, TopKPeers
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.expressions import Column, Literal, SortKey
@@ -46,6 +46,8 @@ _FIRST_ROUND_BLOCKS: Final = 4
 #: The bits of a row number that count one node's blocks. The node's index is stored above them.
 _BLOCK_BITS: Final = 32
 
+_TOO_DEEP: Final = Declined("the limit is too large to choose the rows before they are read")
+
 _Candidate = BlockRows | UnsearchedRows
 
 
@@ -59,7 +61,7 @@ async def reduce_to_top_k(limit: Limit, steps: PreExecution) -> Relation | Decli
     if not candidates or not (count := limit_end(limit, steps.context) or 0) > 0:
         return None
     if count > limits.TOP_ROWS_MAX:
-        return Declined("the limit is too large to choose the rows before they are read")
+        return await _reduce_to_deep_page(limit, count, steps)
     if not all(steps.is_repeatable(expression) for node in operators(limit) for expression in expressions_of(node)):
         return Declined("the filter or the order calls a function that must not run twice")
     step, peers = Limit(limit.child, Literal(count, BIGINT)), steps.peers
@@ -71,6 +73,37 @@ async def reduce_to_top_k(limit: Limit, steps: PreExecution) -> Relation | Decli
     if row_count(blocks) == steps.inputs[leaf.phase].row_count and steps.blocks(leaf.phase):
         return Declined("the sort needs all rows and columns")
     steps.replace_blocks(leaf.phase, blocks)
+    return limit
+
+
+async def _reduce_to_deep_page(limit: Limit, count: int, steps: PreExecution) -> Relation | Declined:
+    """Drop the rows whose first sort key is behind those of ``count`` others, on this node or on all together.
+
+    The engine would keep all those rows in a heap, at more than a microsecond for each row that enters it.
+    """
+    match limit.child:
+        case Sort(ExchangeInput() as leaf, (SortKey(Column() as column) as key, *_)) if can_rank_blocks(key):
+            blocks = steps.blocks(leaf.phase)
+        case _:
+            return _TOO_DEEP
+    if not blocks or count > limits.EARLY_ROWS_MAX or not has_bounds(source := blocks[0].source_of(column.id)):
+        return _TOO_DEEP
+    cutoff = DeepCutoff(source, key, count)
+
+    def is_needed(block: BlockRows) -> bool:
+        return not cutoff.excludes_all(cutoff.rank_block(block))
+
+    def count_rows(block: BlockRows) -> None:
+        if is_needed(block):
+            cutoff.count(block)
+
+    best_first = await steps.workers.compute(lambda: sorted(blocks, key=cutoff.rank_block))
+    await steps.workers.compute_each(count_rows, best_first)
+    own = pa.record_batch([pa.array(await steps.workers.compute(cutoff.sample_ranks))], ["rank"])
+    others = [] if steps.peers is None else await steps.peers.exchange_keys(own)
+    cutoff.tighten(pa.concat_batches([own, *others]).column(0).to_numpy())
+    needed = await steps.workers.compute(lambda: list(filter(is_needed, blocks)))
+    steps.replace_blocks(leaf.phase, await steps.workers.compute_each(cutoff.select, needed))
     return limit
 
 

@@ -231,15 +231,23 @@ def count_late_values(phase: Phase, context: StatementContext) -> int | None:
     For ``SELECT * … ORDER BY ts LIMIT 100`` over 21 columns, that is 2,000. With many such values, the nodes compare
     their sort keys before they read them. Return None for any other phase.
     """
+    match find_shared_limit(phase):
+        case Limit(Sort(Scan() as scan)) as limit if (
+            0 < (count := limit_end(limit, context) or 0) <= limits.TOP_ROWS_MAX
+        ):
+            late_columns = len(scan.columns) - len(referenced_column_ids(limit))
+            return count * late_columns
+    return None
+
+
+def find_shared_limit(phase: Phase) -> Limit | None:
+    """Return the limit of a phase in which several nodes look for the first rows of a sorted scan."""
     relation = phase.relation
     while isinstance(relation, Project):
         relation = relation.child
     match relation:
-        case Limit(Sort(Scan() as scan)) if len(phase.nodes) > 1:
-            count = limit_end(relation, context) or 0
-            if 0 < count <= limits.TOP_ROWS_MAX:
-                late_columns = len(scan.columns) - len(referenced_column_ids(relation))
-                return count * late_columns
+        case Limit(Sort(Scan())) if len(phase.nodes) > 1:
+            return relation
     return None
 
 

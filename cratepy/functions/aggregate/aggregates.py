@@ -271,6 +271,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_aggregate("_merge_mean_offset", "bigint,double,double -> double"),
     _declare_aggregate("_sum_of_logarithms", *_TO_DOUBLE, sql=_sum_of_logarithms_sql),
     _declare_aggregate("_postgres_sum", "interval -> interval"),
+    _declare_aggregate("_merge_percentile"),  # Only the planner can build its arguments, so no call resolves to it.
     _declare_aggregate("_merge_sets", "E[] -> E[]"),
     _declare_aggregate("_merge_summary_parts", "double[] -> double[]"),
     *(

@@ -97,17 +97,12 @@ def find_array_collector(name: str, types: Types, result: DataType, constants: C
     match name:
         case "array_agg":
             return _null_lists_to_empty
-        case "percentile" if kind in _NUMBERS:
-            return _make_percentile(constants[0], result)
-        case "median" if kind in _NUMBERS:
-            return _median
+        case "percentile" | "median" if kind in _NUMBERS:
+            return lambda lists: _pick_percentiles(sort_groups(lists), name, result, *constants[:1])
         case "percentile" | "median" if pa.types.is_decimal(arrow_type(types[0])):
-            of_doubles = _median if name == "median" else _make_percentile(constants[0], result)
-            return lambda lists: of_doubles(_to_doubles(lists))
+            return lambda lists: _pick_percentiles(sort_groups(_to_doubles(lists)), name, result, *constants[:1])
         case "percentile_cont" | "percentile_disc" if kind in NATIVE_ORDER or kind == TypeKind.INTERVAL:
-            return partial(
-                _find_percentiles, constants[0], constants[1], result, is_continuous=name == "percentile_cont"
-            )
+            return lambda lists: _pick_percentiles(sort_groups(lists), name, result, *constants)
         case "mode" if kind in NATIVE_ORDER:
             return partial(_find_modes, *constants)
         case "collect_set" if kind in _HASHED:
@@ -199,28 +194,72 @@ def _sort_groups(groups: _Groups) -> Any:
     return values
 
 
-def _make_percentile(wanted: Any, result: DataType) -> ArrayCollector:
-    """Return the collector for ``percentile``. ``wanted`` is one fraction or a list of fractions."""
+@dataclass(frozen=True, slots=True)
+class SortedGroups(_Groups):
+    """Groups whose values ascend. A value may stand for several, all of which count in ``bounds``."""
 
-    def percentile(lists: Any) -> Any:
-        groups = _non_null_groups(lists)
-        is_empty = groups.sizes == 0
-        if is_empty.all():
-            return pa.nulls(groups.count, arrow_type(result))
-        fractions = percentile_fractions(wanted)
-        for fraction in fractions:
-            check_fraction(fraction)
-        ordered, starts, sizes = _sort_groups(groups), groups.bounds[:-1], groups.sizes
-        # Positions of empty groups lie anywhere in the values; they are masked below.
-        places = [np.minimum((fraction * sizes).astype(np.int64), sizes - 1) for fraction in fractions]
-        picked = [ordered.take(starts + place, mode="clip").astype(np.float64) for place in places]
-        if result.kind != TypeKind.ARRAY:
-            return from_numpy(picked[0], pa.float64(), ~is_empty)
-        rows = np.stack(picked, axis=1)[~is_empty].ravel()
-        ends = np.concatenate(([0], np.cumsum(np.where(is_empty, 0, len(fractions)))))
-        return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), pa.array(rows), mask=pa.array(is_empty))
+    #: For each value, the number of values up to the last one that it stands for. None if each stands for one.
+    run_ends: Any = None
 
-    return percentile
+    def find(self, positions: Any) -> Any:
+        """Return the indexes of the values that stand for those at these positions."""
+        return positions if self.run_ends is None else self.run_ends.searchsorted(positions, "right")
+
+
+def sort_groups(lists: Any) -> SortedGroups:
+    """Return the values of each list in ascending order, without NULLs and with NaN last."""
+    groups = _non_null_groups(lists)
+    return SortedGroups(_sort_values(groups), groups.bounds)
+
+
+def merge_percentiles(result: DataType, values: Any, weights: Any, *constants: Any) -> Any:
+    """Compute a percentile from several lists of numbers for each group, and their lists of weights.
+
+    A list whose weights are NULL has each value once. ``constants`` repeat the function's name, its fraction and its
+    direction for each list.
+    """
+    parts, part_weights = values.flatten(), weights.flatten()
+    if not len(parts):
+        return pa.nulls(len(values), arrow_type(result))
+    groups = _non_null_groups(parts)
+    counts: np.ndarray = np.ones(len(groups.values), np.int64)
+    counts[to_mask(part_weights.is_valid()).repeat(groups.sizes)] = to_numbers(part_weights.flatten())
+    bounds = groups.bounds[_list_offsets(values)]
+    order = np.lexsort((to_numbers(groups.values), np.arange(len(values)).repeat(np.diff(bounds))))
+    run_ends = counts[order].cumsum()
+    merged = SortedGroups(groups.values.take(order), np.append(0, run_ends)[bounds], run_ends)
+    name, wanted, is_descending = (repeated.flatten()[0].as_py() for repeated in constants)
+    return _pick_percentiles(merged, name, result, wanted, is_descending)
+
+
+def _pick_percentiles(
+    groups: SortedGroups, name: str, result: DataType, wanted: Any = None, is_descending: bool = False
+) -> Any:
+    """Compute one of the four kinds of percentiles. ``wanted`` is one fraction or a list of fractions."""
+    if name == "median":
+        return _median(groups)
+    if name == "percentile":
+        return _percentile(wanted, result, groups)
+    return _find_percentiles(wanted, is_descending, result, groups, is_continuous=name == "percentile_cont")
+
+
+def _percentile(wanted: Any, result: DataType, groups: SortedGroups) -> Any:
+    """Compute CrateDB's ``percentile``, which does not interpolate."""
+    is_empty = groups.sizes == 0
+    if is_empty.all():
+        return pa.nulls(groups.count, arrow_type(result))
+    fractions = percentile_fractions(wanted)
+    for fraction in fractions:
+        check_fraction(fraction)
+    ordered, starts, sizes = to_numbers(groups.values), groups.bounds[:-1], groups.sizes
+    # Positions of empty groups lie anywhere in the values; they are masked below.
+    places = [np.minimum((fraction * sizes).astype(np.int64), sizes - 1) for fraction in fractions]
+    picked = [ordered.take(groups.find(starts + place), mode="clip").astype(np.float64) for place in places]
+    if result.kind != TypeKind.ARRAY:
+        return from_numpy(picked[0], pa.float64(), ~is_empty)
+    rows = np.stack(picked, axis=1)[~is_empty].ravel()
+    ends = np.concatenate(([0], np.cumsum(np.where(is_empty, 0, len(fractions)))))
+    return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), pa.array(rows), mask=pa.array(is_empty))
 
 
 def _to_doubles(lists: Any) -> Any:
@@ -230,20 +269,19 @@ def _to_doubles(lists: Any) -> Any:
     return pa.ListArray.from_arrays(pa.array(groups.bounds, pa.int32()), texts.cast(pa.float64()))
 
 
-def _median(lists: Any) -> Any:
-    """Return the median of each list of numbers, or NULL for a list without values."""
-    groups = _non_null_groups(lists)
+def _median(groups: SortedGroups) -> Any:
+    """Return the median of each group of numbers, or NULL for a group without values."""
     sizes, starts = groups.sizes, groups.bounds[:-1]
     filled = np.flatnonzero(sizes)
-    ordered = _sort_groups(groups)
-    high = starts[filled] + sizes[filled] // 2
-    low = high - (sizes[filled] % 2 == 0)
+    ordered, is_odd = to_numbers(groups.values), sizes[filled] % 2 == 1
+    middles = starts[filled] + sizes[filled] // 2
+    low, high = groups.find(middles - ~is_odd), groups.find(middles)
     found = np.zeros(groups.count)
     if ordered.dtype.kind == "f":
         with np.errstate(over="ignore", invalid="ignore"):
             middle = (ordered[low].astype(np.float64) + ordered[high].astype(np.float64)) / 2
         # Use a single middle value directly: doubling the largest float would overflow.
-        found[filled] = np.where(low == high, ordered[high], middle)
+        found[filled] = np.where(is_odd, ordered[high], middle)
     elif not len(ordered) or max(-int(ordered.min()), int(ordered.max())) < 2**62:
         found[filled] = (ordered[low].astype(np.int64) + ordered[high]) / 2
     else:
@@ -266,17 +304,18 @@ def _sort_values(groups: _Groups) -> Any:
     return groups.values.take(pc.sort_indices(rows, [(name, "ascending") for name in rows.column_names]))
 
 
-def _find_percentiles(wanted: Any, is_descending: bool, result: DataType, lists: Any, *, is_continuous: bool) -> Any:
+def _find_percentiles(
+    wanted: Any, is_descending: bool, result: DataType, groups: SortedGroups, *, is_continuous: bool
+) -> Any:
     """Compute ``percentile_cont`` or ``percentile_disc`` of each list. ``wanted`` is a fraction or a list of them."""
     fractions = np.array(check_ordered_set_fractions(wanted), np.float64)
-    groups = _non_null_groups(lists)
-    ordered, is_filled = _sort_values(groups), groups.sizes > 0
+    ordered, is_filled = groups.values, groups.sizes > 0
     # These arrays have a row for each group that has values, and a column for each fraction. NULL has become NaN.
     starts, sizes = groups.bounds[:-1][is_filled, None], groups.sizes[is_filled, None]
     is_null, fractions = np.tile(np.isnan(fractions), len(sizes)), np.nan_to_num(fractions)
 
     def locate(ranks: Any) -> Any:
-        return (starts + (sizes - 1 - ranks if is_descending else ranks).astype(np.int64)).ravel()
+        return groups.find((starts + (sizes - 1 - ranks if is_descending else ranks).astype(np.int64)).ravel())
 
     if is_continuous and pa.types.is_interval(ordered.type):
         ranks = fractions * (sizes - 1)
@@ -291,7 +330,9 @@ def _find_percentiles(wanted: Any, is_descending: bool, result: DataType, lists:
     else:
         found = ordered.take(from_numpy(locate(np.maximum(np.ceil(fractions * sizes) - 1, 0)), pa.int64(), ~is_null))
     if not isinstance(wanted, list):
-        return _spread_over_groups(found, is_filled) if wanted is not None else pa.nulls(len(lists), arrow_type(result))
+        return (
+            _spread_over_groups(found, is_filled) if wanted is not None else pa.nulls(groups.count, arrow_type(result))
+        )
     offsets = pa.array(np.append(0, (is_filled * len(fractions)).cumsum()), pa.int32())
     return pa.ListArray.from_arrays(offsets, found, mask=pa.array(~is_filled))
 

@@ -81,9 +81,17 @@ class TopGroups(msgspec.Struct, frozen=True, tag_field="$", tag="top"):
     count: Expression
 
 
+class KeyRanges(msgspec.Struct, frozen=True, tag_field="$", tag="ranges"):
+    """The rows are not sent by their hash. Each receiver gets one range of a column, and the first gets the first."""
+
+    column: int
+    is_descending: bool
+    nulls_first: bool
+
+
 #: What the senders of hash exchanges tell each other about their keys. Nodes of earlier versions ignore it, and the
-#: result is the same.
-KeySummary = JoinFilter | SkewedKeys | TopGroups
+#: result is the same. KeyRanges are planned only if all nodes know them.
+KeySummary = JoinFilter | SkewedKeys | TopGroups | KeyRanges
 
 
 class ShardLayout(msgspec.Struct, frozen=True):

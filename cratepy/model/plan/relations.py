@@ -493,6 +493,36 @@ class SeriesEvaluation(msgspec.Struct, frozen=True, tag_field="$", tag="promql",
         return bool(self.spreads and self.inputs)
 
 
+class PeerTotals(msgspec.Struct, frozen=True, tag_field="$", tag="totals"):
+    """One row for each node of a phase, with ``aggregates`` of the rows that this node has received."""
+
+    aggregates: tuple[Item, ...]
+    #: True if a node gets only the rows of the nodes before it.
+    of_earlier_nodes: bool
+
+
+class WantedRank(msgspec.Struct, frozen=True):
+    """The constant arguments of a percentile. ``fraction`` may be an array of several."""
+
+    fraction: Expression
+    is_descending: Expression
+
+
+class RankedList(msgspec.Struct, frozen=True):
+    """The ids of a column of lists and of the column for their weights, and the ranks that will be taken from them."""
+
+    values: int
+    weights: int
+    ranks: tuple[WantedRank, ...]
+
+
+class TrimmedLists(msgspec.Struct, frozen=True, tag_field="$", tag="trimmed"):
+    """The received partial groups, whose lists lack the values that cannot have a wanted rank in the whole group."""
+
+    keys: tuple[int, ...]
+    lists: tuple[RankedList, ...]
+
+
 class ExchangeInput(msgspec.Struct, frozen=True, tag_field="$", tag="ex", dict=True):
     """The rows that another phase sends to this one. It occurs only in physical plans."""
 
@@ -500,6 +530,13 @@ class ExchangeInput(msgspec.Struct, frozen=True, tag_field="$", tag="ex", dict=T
     columns: tuple[OutputColumn, ...]
     #: True if these are not the phase's rows, but the distinct values of one of its columns, for a key filter.
     is_keys: bool = False
+    #: If set, these rows are derived from the received ones, by all nodes of this phase together.
+    peer_step: PeerTotals | TrimmedLists | None = None
+
+    @property
+    def is_summary(self) -> bool:
+        """True if another leaf reads the phase's rows, and this one only their keys or totals."""
+        return self.is_keys or isinstance(self.peer_step, PeerTotals)
 
 
 Relation = (

@@ -36,6 +36,7 @@ from cratepy.model.plan.plans import (
     Broadcast,
     Gather,
     HashPartition,
+    KeyRanges,
     KeySummary,
     Phase,
     QueryPlan,
@@ -58,6 +59,7 @@ from cratepy.model.plan.relations import (
     Limit,
     MaterializedScan,
     OutputColumn,
+    PeerTotals,
     Project,
     ProjectSet,
     RecursiveQuery,
@@ -71,6 +73,7 @@ from cratepy.model.plan.relations import (
     Sort,
     SystemScan,
     TableFunction,
+    TrimmedLists,
     Values,
     WindowCalculation,
     children,
@@ -166,10 +169,19 @@ def operator_text(relation: Relation) -> str:
             stage = "partial | " if relation.is_partial else "final | " if relation.spreads else ""
             return f"PromQL[{stage}{relation.text} | {_join_names(relation.columns)}]"
         case ExchangeInput():
-            source = f"keys of phase {relation.phase}" if relation.is_keys else f"phase {relation.phase}"
-            return f"Receive[{source} | {_join_names(relation.columns)}]"
+            return f"Receive[{_received_text(relation)} | {_join_names(relation.columns)}]"
         case _:
             assert_never(relation)
+
+
+def _received_text(leaf: ExchangeInput) -> str:
+    """Describe what a phase reads of the rows of another one."""
+    match leaf.peer_step:
+        case PeerTotals(of_earlier_nodes=of_earlier_nodes):
+            return f"phase {leaf.phase}, totals of {'earlier' if of_earlier_nodes else 'all'} nodes"
+        case TrimmedLists():
+            return f"phase {leaf.phase}, values near the percentiles"
+    return f"keys of phase {leaf.phase}" if leaf.is_keys else f"phase {leaf.phase}"
 
 
 def _join_names(columns: Sequence[OutputColumn | ScanColumn]) -> str:
@@ -382,6 +394,7 @@ def _output_text(phase: Phase) -> str:
             names = {column.id: column.name for column in output_columns(phase.relation)}
             keys = ", ".join(names[key] for key in phase.output.keys)
             way = f"hash by {keys}" if phase.output.layout is None else f"route by {keys}"
+            way = f"ranges of {keys}" if isinstance(phase.output.summary, KeyRanges) else way
             way = "keep in place" if phase.output.is_in_place else way
             return f"{way} to phase {phase.output.phase}{_summary_text(phase.id, phase.output.summary)}"
         case Broadcast(rows_max=rows_max):

@@ -28,6 +28,9 @@ _QUERIES = (
     f"{_JOINED} JOIN pages ON id::text = page::text WHERE n < 100",
     f"{_JOINED} JOIN pages p ON p.id = page JOIN kinds k ON k.id = kind",
     "SELECT count(*) FROM (SELECT page FROM clicks EXCEPT SELECT id FROM pages) z",
+    "SELECT median(page), percentile(n, 0.9) FROM clicks",
+    "SELECT sum(total) FROM (SELECT sum(page) OVER (ORDER BY n) AS total FROM clicks) z",
+    "SELECT n FROM clicks ORDER BY page, n LIMIT 20000 OFFSET 5990",
 )
 #: Without the sizes of the tables, both sides of a join are partitioned.
 _PARTITIONING = "SET closed_access_paths = 'table_sizes, lookup_joins'"

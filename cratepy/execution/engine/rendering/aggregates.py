@@ -66,6 +66,7 @@ from cratepy.functions.aggregate.array_collectors import (
     count_distinct_values,
     drop_repeated_zeros,
     find_array_collector,
+    merge_percentiles,
 )
 from cratepy.functions.aggregate.collectors import Collector, make_collector
 from cratepy.functions.aggregate.distinct_count import rewrite_as_count_distinct
@@ -453,6 +454,8 @@ def _make_list_kernel(
     of_all_arguments = COLLECTORS_OF_ALL_ARGUMENTS.get(expression.function)
     if expression.function in MOMENT_MERGERS:
         return MOMENT_MERGERS[expression.function]
+    if expression.function == "_merge_percentile":
+        of_all_arguments = partial(merge_percentiles, expression.type)
     if of_all_arguments is not None:
         return _with_memory_check(of_all_arguments, arrow_type(expression.type), ctx)
     fast = None if constants is None else find_array_collector(expression.function, types, expression.type, constants)

@@ -8,6 +8,7 @@ key over the nodes that produced them.
 If an aggregate has no partial form, the raw rows are sent, and they are partitioned unless they are certain to be few.
 Raw rows are also sent when the groups have only a few rows each, since partial aggregation would barely reduce them.
 For ``ORDER BY count(…) DESC LIMIT k``, the nodes send only those partial groups that may be among the largest.
+The percentiles of large groups have a partial form of their own (``percentiles``).
 """
 
 from __future__ import annotations
@@ -24,13 +25,15 @@ from cratepy import limits
 from cratepy.functions.aggregate.partial import split_aggregate
 from cratepy.model.plan.expressions import Aggregate, Column, Expression
 from cratepy.model.plan.plans import TopGroups
-from cratepy.model.plan.relations import Aggregation, Item, Project
+from cratepy.model.plan.relations import Aggregation, Item, Project, TrimmedLists, output_columns
+from cratepy.model.plan.walk import pass_through
 from cratepy.model.settings.access_paths import AccessPath, is_forced, may_try, note_path
 from cratepy.plan_analysis.join_readers import reads_range_join
 from cratepy.sql.plan.cost.cardinality import SMALL_GROUP_ROWS, has_small_groups
 from cratepy.sql.plan.cost.exchange_costs import estimate_width
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, add_computed_columns, extend_fragment
 from cratepy.sql.plan.distribute.locality import group_apart_from_nulls
+from cratepy.sql.plan.distribute.percentiles import PercentileLists, has_large_groups, is_mergeable_percentile
 from cratepy.sql.plan.join_keys import is_partitionable
 from cratepy.support.records import dataclass
 
@@ -63,6 +66,9 @@ def distribute_aggregation(
     estimates = builder.estimates
     can_split = split_aggregates(aggregation.aggregates, itertools.count().__next__) is not None
     if not can_split:
+        is_routed = fragment.partitioning is not None and fragment.partitioning.is_covered_by(grouped)
+        if not is_routed and (merged := _merge_percentiles(aggregation, fragment, builder)) is not None:
+            return merged
         is_many = not estimates.is_small(aggregation.child)
     elif aggregation.likely_rows:
         # Each node may send each group, so the handler node's work would grow with the cluster.
@@ -159,6 +165,30 @@ def _aggregate_in_two_steps(
         moved, msgspec.structs.replace(aggregation, child=moved.relation, keys=passed, aggregates=parts.merged)
     )
     return extend_fragment(merged, Project(merged.relation, (*passed, *parts.final))) if parts.final else merged
+
+
+def _merge_percentiles(aggregation: Aggregation, fragment: Fragment, builder: FragmentBuilder) -> Fragment | None:
+    """Aggregate in two steps, with lists for the percentiles. Return None if that is impossible or does not pay."""
+    others = tuple(item for item in aggregation.aggregates if not is_mergeable_percentile(item.expression))
+    parts = split_aggregates(others, builder.new_id)
+    if parts is None or not has_large_groups(aggregation, builder, nodes=len(fragment.nodes)):
+        return None
+    lists = PercentileLists(builder.new_id)
+    percentiles = [lists.add(item) for item in aggregation.aggregates if is_mergeable_percentile(item.expression)]
+    listed = _aggregate_in_place(
+        msgspec.structs.replace(aggregation, aggregates=(*parts.partial, *lists.values)), fragment
+    )
+    kept = builder.compute_first(add_computed_columns(listed, lists.weights), fragment.nodes)
+    keys = tuple(item.id for item in aggregation.keys)
+    trimmed = extend_fragment(
+        kept, msgspec.structs.replace(kept.relation, peer_step=TrimmedLists(keys, lists.describe()))
+    )
+    # The groups are merged on all nodes, in case they are far more than estimated.
+    moved = builder.repartition(trimmed, keys, fragment.nodes) if keys else builder.move_to_handler(trimmed)
+    merged = Aggregation(moved.relation, pass_through_keys(aggregation), (*parts.merged, *percentiles))
+    finals = {item.id: item for item in parts.final}
+    items = tuple(finals.get(column.id) or pass_through(column) for column in output_columns(aggregation))
+    return extend_fragment(extend_fragment(moved, merged), Project(merged, items))
 
 
 def _exchange_then_aggregate(

@@ -6,13 +6,14 @@ columns of its filter). That is free inside a node, but costs bytes between node
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
+from functools import partial
 
 import msgspec
 
 from cratepy.model.plan.plans import HashPartition, Phase
-from cratepy.model.plan.relations import ExchangeInput, Relation, output_columns
-from cratepy.model.plan.walk import map_relations, operators, with_output
+from cratepy.model.plan.relations import ExchangeInput, PeerTotals, Relation, output_columns
+from cratepy.model.plan.walk import map_relations, operators, referenced_columns, with_output
 from cratepy.sql.plan.rules.columns import prune_columns, remove_redundant_projects
 
 
@@ -26,26 +27,31 @@ def prune_exchange_columns(phases: tuple[Phase, ...]) -> tuple[Phase, ...]:
         # Receivers come after their senders, so this phase's own output is already final.
         phase = narrowed[at]
         relation = remove_redundant_projects(prune_columns(phase.relation))
-        relation = map_relations(relation, lambda node: _keep_partition_keys(node, narrowed))
+        totalled = _find_totalled_columns(relation)
+        relation = map_relations(relation, partial(_keep_unread_columns, phases=narrowed, totalled=totalled))
         relation = with_output(relation, output_columns(phase.relation))
         narrowed[at] = msgspec.structs.replace(phase, relation=relation)
         for node in operators(relation):
-            if isinstance(node, ExchangeInput) and not node.is_keys:
+            if isinstance(node, ExchangeInput) and not node.is_summary:
                 source = narrowed[node.phase]
                 sending = with_output(source.relation, node.columns)
                 narrowed[node.phase] = msgspec.structs.replace(source, relation=sending)
     return tuple(narrowed)
 
 
-def _keep_partition_keys(relation: Relation, phases: Sequence[Phase]) -> Relation:
-    """If the operator is an exchange input, add back its hash partitioning columns, which the sender needs even if
-    unread.
-    """
-    if not isinstance(relation, ExchangeInput) or relation.is_keys:
+def _find_totalled_columns(relation: Relation) -> Set[int]:
+    """Return the received columns of which the nodes exchange totals."""
+    steps = (leaf.peer_step for leaf in operators(relation) if isinstance(leaf, ExchangeInput))
+    return {column for step in steps if isinstance(step, PeerTotals) for column in referenced_columns(step.aggregates)}
+
+
+def _keep_unread_columns(relation: Relation, *, phases: Sequence[Phase], totalled: Set[int]) -> Relation:
+    """If the operator is an exchange input, add back the columns that its sender or a peer step needs."""
+    if not isinstance(relation, ExchangeInput) or relation.is_summary:
         return relation
     source = phases[relation.phase]
     if not isinstance(source.output, HashPartition):
         return relation
-    wanted = {column.id for column in relation.columns} | set(source.output.keys)
-    columns = tuple(column for column in output_columns(source.relation) if column.id in wanted)
-    return ExchangeInput(relation.phase, columns)
+    wanted = {column.id for column in relation.columns} | {*source.output.keys, *totalled}
+    columns = tuple(column for column in output_columns(source.relation) if column.id in wanted or relation.peer_step)
+    return msgspec.structs.replace(relation, columns=columns)

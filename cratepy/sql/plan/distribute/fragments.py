@@ -14,12 +14,14 @@ from typing import Final
 
 import msgspec
 
+from cratepy import limits
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.expressions import Column, Expression, SortKey
 from cratepy.model.plan.plans import (
     Broadcast,
     Gather,
     HashPartition,
+    KeyRanges,
     KeySummary,
     Output,
     Phase,
@@ -28,8 +30,9 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Item, Project, Relation, output_columns
 from cratepy.model.plan.walk import operators
-from cratepy.model.settings.access_paths import AccessPath, note_path
+from cratepy.model.settings.access_paths import AccessPath, note_path, pays
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.placement import Placement
 from cratepy.support.records import dataclass
@@ -94,12 +97,21 @@ class FragmentBuilder:
     placement: Placement
     #: True if a join's side may be broadcast because it is estimated to be small.
     may_trust_estimates: bool = False
+    #: The ids of the window functions whose rows may come from several nodes, in any order.
+    reduced_windows: Set[int] = frozenset()
     phases: list[Phase] = field(default_factory=list)
 
     @property
     def has_placed_joins(self) -> bool:
         """True if all nodes can send rows to the nodes of shards, keep them in place, and apply key filters."""
         return self.state.all_nodes_have(Capability.PLACED_JOINS)
+
+    def should_share_order(self, rows: Relation) -> bool:
+        """Return True if all nodes can share a step that sorts these rows, and they are worth its further messages."""
+        if not self.state.all_nodes_have(Capability.ORDER_SUMMARIES) or self.placement.reads_rollups:
+            return False
+        are_many = (estimate_cardinality(rows, self.estimates) or 0) > limits.SMALL_FRAGMENT_ROWS_MAX
+        return pays(self.placement.paths, are_many and not self.placement.reads_few_rows)
 
     def can_send_to(self, fragment: Fragment) -> bool:
         """Return True if an exchange can partition other rows in the way that this fragment's rows are."""
@@ -126,7 +138,7 @@ class FragmentBuilder:
             shards=fragment.shards,
         )
         for node in operators(fragment.relation):
-            if isinstance(node, ExchangeInput) and not node.is_keys:
+            if isinstance(node, ExchangeInput) and not node.is_summary:
                 source = self.phases[node.phase]
                 assert source.output is not None
                 addressed = msgspec.structs.replace(source.output, phase=phase.id)
@@ -181,6 +193,13 @@ class FragmentBuilder:
         assert not isinstance(layout, str), "can_send_to has ruled out partitions with different layouts"
         self.note_colocation(other)
         return self.repartition(*self._compute_keys(fragment, keys), other.nodes, layout)
+
+    def repartition_by_range(self, fragment: Fragment, key: SortKey) -> Fragment:
+        """Give each node of a fragment one range of a column, in the order of the nodes."""
+        assert isinstance(key.expression, Column)
+        ranges = KeyRanges(key.expression.id, key.is_descending, key.nulls_first)
+        sent = self._send(fragment, HashPartition(_UNASSIGNED_PHASE, (ranges.column,), summary=ranges))
+        return Fragment(relation=sent, nodes=fragment.nodes)
 
     def compute_first(self, fragment: Fragment, nodes: tuple[str, ...], keys: Sequence[Expression] = ()) -> Fragment:
         """Make a fragment a phase of its own on ``nodes``, whose rows stay where they are, and return its reader.

@@ -103,7 +103,7 @@ class _KeyFilters:
         """
         phases = self._builder.phases
         if isinstance(relation, ExchangeInput):
-            if not relation.is_keys:
+            if not relation.is_summary:
                 filtered = self._push_down(phases[relation.phase].relation, keys, relation.phase, filter_rows)
                 phases[relation.phase] = replace(phases[relation.phase], relation=filtered)
             return relation

@@ -91,7 +91,12 @@ from cratepy.sql.plan.distribute.placement import Placement, system_nodes
 from cratepy.sql.plan.distribute.series import distribute_series
 from cratepy.sql.plan.distribute.set_operations import distribute_set_operation
 from cratepy.sql.plan.distribute.whole_tables import distribute_sides
-from cratepy.sql.plan.distribute.windows import distribute_nearest_rows, distribute_window, find_nearest_rows
+from cratepy.sql.plan.distribute.windows import (
+    distribute_nearest_rows,
+    distribute_window,
+    find_nearest_rows,
+    find_reduced_windows,
+)
 from cratepy.sql.plan.join_rules.rewriting import rewrite_joins
 from cratepy.sql.plan.lookups.joins import split_lookups
 from cratepy.sql.plan.lookups.parts import KeySplit, Part
@@ -141,6 +146,7 @@ def plan_query(
             new_id=unused_ids(relation).__next__,
             placement=Placement(relation, state, handler_id, estimates, paths),
             may_trust_estimates=may_trust_estimates,
+            reduced_windows=frozenset(find_reduced_windows(relation) if len(state.nodes) > 1 else ()),
         )
         last = builder.move_to_handler(distribute(relation, builder))
         builder.close(replace(last, relation=with_output(last.relation, wanted)), None)
