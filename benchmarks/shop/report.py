@@ -20,8 +20,8 @@ from harness.processes import Cluster
 
 ORDERS: Final = 1_000_000
 CALLS: Final = 200
-#: Release 0.5.0.
-EARLIER: Final = os.environ.get("BENCH_COMMIT", "b03299c8")
+#: Release 0.6.0.
+EARLIER: Final = os.environ.get("BENCH_COMMIT", "a935f7013")
 POSTGRES: Final = "PostgreSQL"
 #: The most that each phase should take, as a multiple of PostgreSQL's time.
 AIMS: Final = {
@@ -113,8 +113,14 @@ def _with_ten_times_the_rows(servers: Servers) -> Iterator[Claim]:
 
 def _beside_the_release(servers: Servers) -> Iterator[Claim]:
     aims = {Phase.REPORTS: 1.05}
-    earlier = servers.measure_cratepy(servers.shop, aims, has_indexes=False, commit=EARLIER)
+    earlier = servers.measure_cratepy(servers.shop, aims, commit=EARLIER)
     yield from _compare("release", servers.indexed, earlier, EARLIER, aims)
+
+
+def _on_three_nodes_beside_the_release(servers: Servers) -> Iterator[Claim]:
+    aims = {Phase.READS: 1.05}
+    ours, earlier = (servers.measure_cratepy(servers.shop, aims, nodes=3, commit=commit) for commit in (None, EARLIER))
+    yield from _compare("release on three nodes", ours, earlier, EARLIER, aims)
 
 
 PARTS: Final[Mapping[str, Callable[[Servers], Iterator[Claim]]]] = {
@@ -124,6 +130,7 @@ PARTS: Final[Mapping[str, Callable[[Servers], Iterator[Claim]]]] = {
     "cluster": _on_three_nodes,
     "growth": _with_ten_times_the_rows,
     "release": _beside_the_release,
+    "cluster_release": _on_three_nodes_beside_the_release,
 }
 
 
