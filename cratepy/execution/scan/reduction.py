@@ -15,8 +15,10 @@ from typing import Any, Final, NamedTuple
 
 import xxhash
 
+from cratepy import limits
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.engine.layout import has_join
 from cratepy.execution.scan.block_groups import group_by_blocks
 from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.execution.scan.block_scan import BlockScan, ask_engine_indexes
@@ -142,7 +144,9 @@ async def reduce_scans(
     peers: TopKPeers | None = None,
 ) -> tuple[Relation, Sequence[FragmentInput]]:
     """Run the other steps, and return an equivalent fragment and inputs that read fewer rows and columns."""
-    if not any(given.unread for given in inputs) or has_subquery_or_recursion(relation):
+    # Many received rows cannot be reduced, but their joins still gain from the proof of a unique key.
+    joins_many = any(given.row_count > limits.EAGER_SCAN_ROWS_MAX for given in inputs) and has_join(relation)
+    if not (joins_many or any(given.unread for given in inputs)) or has_subquery_or_recursion(relation):
         return relation, inputs
     steps = PreExecution(relation, context, engine, workers, peers)
     relation = await _run_steps(_FRAGMENT_STEPS, steps, steps.number_inputs(relation, iter(inputs)))

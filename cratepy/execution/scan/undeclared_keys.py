@@ -17,7 +17,6 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.execution.engine.inputs import FragmentInput, unread_bytes
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.pre_execution import PreExecution
@@ -84,8 +83,10 @@ def _is_unique_input(given: FragmentInput, blocks: Sequence[BlockRows], key: Seq
     """
     batches = [batch for partition in given.partitions for batch in partition]
     if not given.unread:
-        return given.row_count <= min(rows_max, limits.EAGER_SCAN_ROWS_MAX) and are_rows_distinct(
-            [partial(map, batch.column, [f"c{id_}" for id_ in key]) for batch in batches]
+        return (
+            given.row_count <= rows_max
+            and not given.is_streamed
+            and are_rows_distinct([partial(map, batch.column, [f"c{id_}" for id_ in key]) for batch in batches])
         )
     if batches or len(blocks) < len(given.unread):
         return False
