@@ -86,9 +86,12 @@ class _Queries:
                 calls = ", ".join(self._percentile() for _ in range(chance.randint(1, 3)))
                 return f"SELECT {key or 0}, {calls}, sum(t0.v) FROM {rows}" + " GROUP BY 1" * bool(key)
         order = ", ".join(self._order() for _ in range(chance.randint(1, 2)))
-        windows = f"SELECT t0.p, {self._total(order)} AS a, {self._total(order)} AS b FROM {rows}"
+        totals = f"{self._total(order)} AS a, {self._total(order)} AS b, count(*) OVER (ORDER BY {order}) AS n"
+        # This condition fails only if it sees a row that the query does not have.
+        kept = chance.choice(("", optional(" WHERE 1000 / n > 1")))
         # Peers may get their row numbers in any order, so these results do not tell them apart.
-        return f"SELECT count(*), count(a), sum(a), min(a), sum(b), max(b), sum(p) FROM ({windows}) y"
+        results = "count(*), count(a), sum(a), min(a), sum(b), max(b), sum(p)"
+        return f"SELECT {results} FROM (SELECT t0.p, {totals} FROM {rows}) y{kept}"
 
     def _value(self) -> str:
         return self._key("t0") + self._chance.choice(("", "", " / 4::float8", " % 5"))

@@ -191,6 +191,17 @@ def test_no_node_gets_all_rows_of_an_ordered_step():
     run_scenario(script)
 
 
+def test_outer_filter_does_not_see_the_carry_row():
+    async def script(world):
+        handler = await _load(world)
+        await handler.sql("SET closed_access_paths = 'few_rows, small_batches'")
+        sql = "SELECT count(*) FROM (SELECT row_number() OVER (ORDER BY id) AS n FROM orders) AS o WHERE 1000 / n > 3"
+        assert "ranges of" in await _explain(handler, "VERBOSE", sql)
+        assert await fetch(handler, sql) == [(250,)]
+
+    run_scenario(script)
+
+
 def test_running_total_without_an_outer_order_comes_in_the_order_of_its_window():
     async def script(world):
         handler = await _load(world)

@@ -37,7 +37,9 @@ from cratepy.model.plan.expressions import (
     case_when,
 )
 from cratepy.model.plan.relations import (
+    ALL_ROWS,
     Aggregation,
+    Barrier,
     ExchangeInput,
     Filter,
     Item,
@@ -188,7 +190,8 @@ def _compute_running(
     branches = _list_branches(carried, received, new_id)
     rows = SetOperation(kind="union_all", children=branches, columns=(*received.columns, *values, is_own))
     own_rows = Filter(WindowCalculation(rows, tuple(windows)), reference(is_own))
-    return Project(own_rows, (*identity_items(received.columns), *results))
+    # The engine would merge a later filter with this one, and ``1 / row_number`` would then fail for the carry row.
+    return Project(Barrier(own_rows, ALL_ROWS), (*identity_items(received.columns), *results))
 
 
 def _split_call(call: Window, new_id: Callable[[], int]) -> tuple[list[_Carried], Expression]:
