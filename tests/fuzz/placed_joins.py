@@ -29,6 +29,7 @@ STEPS: Final = (
     "values near the percentiles",
     "totals of earlier nodes",
     "totals of all nodes",
+    "shared phase",
 )
 _ONE_COPY: Final = "WITH (number_of_replicas = 0)"
 _ALL_COPIES: Final = "WITH (number_of_replicas = '0-all')"
@@ -51,7 +52,7 @@ _SET_OPERATIONS: Final = ("UNION ALL", "UNION ALL", "UNION", "INTERSECT", "EXCEP
 _CLOSED: Final = (
     (),
     (AccessPath.LOOKUP_JOINS,),
-    (AccessPath.LOOKUP_JOINS,),
+    (AccessPath.LOOKUP_JOINS, AccessPath.SMALL_BATCHES),
     (AccessPath.LOOKUP_JOINS, AccessPath.TABLE_SIZES),
     (AccessPath.LOOKUP_JOINS, AccessPath.JOIN_FILTERS),
 )
@@ -60,6 +61,8 @@ _CLOSED: Final = (
 class _Queries:
     def __init__(self, chance: random.Random) -> None:
         self._chance = chance
+        #: The sources so far. Some are used again, as a view or a WITH query would be.
+        self._sources: list[str] = []
 
     def statement(self) -> str:
         chance = self._chance
@@ -88,7 +91,7 @@ class _Queries:
         order = ", ".join(self._order() for _ in range(chance.randint(1, 2)))
         totals = f"{self._total(order)} AS a, {self._total(order)} AS b, count(*) OVER (ORDER BY {order}) AS n"
         # This condition fails only if it sees a row that the query does not have.
-        kept = chance.choice(("", optional(" WHERE 1000 / n > 1")))
+        kept = chance.choice(("", optional(" WHERE 1000 / n > 1"), optional(" WHERE ln(n) > 1")))
         # Peers may get their row numbers in any order, so these results do not tell them apart.
         results = "count(*), count(a), sum(a), min(a), sum(b), max(b), sum(p)"
         return f"SELECT {results} FROM (SELECT t0.p, {totals} FROM {rows}) y{kept}"
@@ -134,6 +137,12 @@ class _Queries:
         return joined + chance.choice(("", optional(f" WHERE {chance.choice(conditions)}"))), names
 
     def _source(self) -> str:
+        grouped = [source for source in self._sources if "GROUP BY" in source]
+        is_repeated = grouped and self._chance.random() < 0.6
+        self._sources.append(self._chance.choice(grouped) if is_repeated else self._new_source())
+        return self._sources[-1]
+
+    def _new_source(self) -> str:
         chance = self._chance
         table, other = chance.choices([*_TABLES], k=2)
         key = chance.choice(_KEYS)
@@ -141,6 +150,7 @@ class _Queries:
         derived = (
             f"(SELECT {grouped} FROM {table} GROUP BY {key})",
             f"(SELECT * FROM {table} {chance.choice(_SET_OPERATIONS)} SELECT * FROM {other})",
+            f"(SELECT * FROM {table} GROUP BY {', '.join(_COLUMNS)})",
             f"(SELECT * FROM {table} ORDER BY id LIMIT 70)",
             f"(SELECT id, k, j, p, count(*) OVER (PARTITION BY {key}) AS v, s FROM {table})",
             f"(SELECT l.id, l.k, r.j, l.p, r.v, r.s FROM {table} l LEFT JOIN {other} r ON l.k = r.id)",

@@ -84,6 +84,12 @@ QUERIES = {
         "SELECT count(*) FROM (SELECT shop, avg(shop) OVER () AS mean FROM orders) AS o WHERE shop > mean",
         "totals of all nodes",
     ),
+    "shared WITH": (
+        """WITH spent AS (SELECT customer, shop, sum(id) AS total FROM orders GROUP BY 1, 2)
+        SELECT count(*), sum(a.total + b.total) FROM customers c
+        JOIN spent a ON a.customer = c.id JOIN spent b ON b.customer = a.shop WHERE c.region = 3""",
+        "shared phase",
+    ),
     "deep page": ("SELECT id FROM orders ORDER BY day DESC, id LIMIT 5 OFFSET 600", "gather"),
 }
 #: The planner cannot know that all rows pass these conditions.
@@ -173,6 +179,18 @@ def test_broadcast_keys_reach_the_scans():
         profile = await _explain(handler, "ANALYZE", sql)
         assert "broadcast" in profile
         assert max(_list_figures(profile, "read")) < 300  # Each node has 1,000 orders.
+
+    run_scenario(script)
+
+
+def test_grouping_with_two_readers_is_computed_once():
+    async def script(world):
+        handler = await _load(world)
+        sql, _ = QUERIES["shared WITH"]
+        once = sum(_list_figures(await _explain(handler, "ANALYZE", sql), "read"))
+        await handler.sql("SET closed_access_paths = 'lookup_joins, shared_groups, join_filters'")
+        twice = sum(_list_figures(await _explain(handler, "ANALYZE", sql), "read"))
+        assert once < twice - 2_000
 
     run_scenario(script)
 

@@ -313,7 +313,13 @@ class PhaseExecution:
         guard = None
         if isinstance(output, Broadcast) and output.rows_max is not None:
             guard = BroadcastGuard(rows_max=output.rows_max // senders, bytes_max=held_bytes // senders)
-        async with self._open_outbox(output, targets) as box:
+        async with self._open_outbox(output, targets) as box, contextlib.AsyncExitStack() as stack:
+            further_boxes = [
+                await stack.enter_async_context(
+                    self._open_outbox(Broadcast(reader), [services.node_id], f"/to/{reader}")
+                )
+                for reader in phase.further_readers
+            ]
 
             async def send(partition: int, batch: pa.RecordBatch) -> bool:
                 if isinstance(output, Gather):
@@ -322,7 +328,8 @@ class PhaseExecution:
                     guard.count(batch)
                 for collector in collectors.values():
                     collector.add(batch)
-                await box.send(partition, batch)
+                for outbox in (box, *further_boxes):
+                    await outbox.send(partition, batch)
                 self._operation.rows_given += batch.num_rows
                 return True
 
@@ -546,6 +553,10 @@ class PhaseExecution:
         for sender in self._query.plan.phases:
             if sender.output is not None and sender.output.phase == self._phase.id:
                 receivers[sender.id, None] = self._accept_streams(sender.id, sender.nodes)
+            elif self._phase.id in sender.further_readers:
+                assert sender.nodes == self._phase.nodes, "shared rows stay on their nodes"
+                own = [self._services.node_id]
+                receivers[sender.id, None] = self._accept_streams(sender.id, own, f"/to/{self._phase.id}")
             for keys in sender.key_outputs:
                 if keys.phase == self._phase.id:
                     receivers[sender.id, keys.column] = self._accept_streams(

@@ -166,6 +166,8 @@ class Phase(msgspec.Struct, frozen=True, kw_only=True):
     output: Output | None
     shards: tuple[ShardSource, ...] = ()
     key_outputs: tuple[KeyOutput, ...] = ()
+    #: If the rows stay in place: the phases that read them too, besides that of ``output``. All have the same nodes.
+    further_readers: tuple[int, ...] = ()
 
 
 #: The kind of a subplan that evaluates a materialized WITH query; its ``slot`` is that query's number.

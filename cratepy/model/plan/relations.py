@@ -530,6 +530,8 @@ class ExchangeInput(msgspec.Struct, frozen=True, tag_field="$", tag="ex", dict=T
     columns: tuple[OutputColumn, ...]
     #: True if these are not the phase's rows, but the distinct values of one of its columns, for a key filter.
     is_keys: bool = False
+    #: True if other leaves read the same rows, so that this one's filters and columns must not narrow them.
+    is_shared: bool = False
     #: If set, these rows are derived from the received ones, by all nodes of this phase together.
     peer_step: PeerTotals | TrimmedLists | None = None
 

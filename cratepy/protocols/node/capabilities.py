@@ -127,6 +127,7 @@ class Capability(IntEnum):
     FOURTH_REVISION = 29  # Obeys the comment ``revised rules 4`` in stored SQL, and has the functions of those rules.
     PLACED_JOINS = 29  # Sends rows to the nodes of shards, sends and applies key filters, and reads whole copies.
     ORDER_SUMMARIES = 30  # Exchanges the samples and totals with which nodes share percentiles, windows and deep pages.
+    SHARED_PHASES = 30  # Passes the rows of a phase to its ``further_readers``.
     PLACED_WRITES = 30  # Runs a phase that ends in a write.
     SHARED_FILES = 30  # Reads its part of a shared file, and exports its own shards.
 

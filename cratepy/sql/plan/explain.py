@@ -181,6 +181,8 @@ def _received_text(leaf: ExchangeInput) -> str:
             return f"phase {leaf.phase}, totals of {'earlier' if of_earlier_nodes else 'all'} nodes"
         case TrimmedLists():
             return f"phase {leaf.phase}, values near the percentiles"
+    if leaf.is_shared:
+        return f"shared phase {leaf.phase}"
     return f"keys of phase {leaf.phase}" if leaf.is_keys else f"phase {leaf.phase}"
 
 
@@ -396,7 +398,8 @@ def _output_text(phase: Phase) -> str:
             way = f"hash by {keys}" if phase.output.layout is None else f"route by {keys}"
             way = f"ranges of {keys}" if isinstance(phase.output.summary, KeyRanges) else way
             way = "keep in place" if phase.output.is_in_place else way
-            return f"{way} to phase {phase.output.phase}{_summary_text(phase.id, phase.output.summary)}"
+            readers = " and ".join(map(str, (phase.output.phase, *phase.further_readers)))
+            return f"{way} to phase {readers}{_summary_text(phase.id, phase.output.summary)}"
         case Broadcast(rows_max=rows_max):
             return f"broadcast to phase {phase.output.phase}" + (f", up to {rows_max} rows" if rows_max else "")
         case _:

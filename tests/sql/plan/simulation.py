@@ -376,7 +376,7 @@ class _Execution:
 
     def _receive(self, leaf: ExchangeInput, reader: Phase, node: str) -> list[Row]:
         sender = self._phases[leaf.phase]
-        assert sender.output.phase == reader.id
+        assert reader.id in (sender.output.phase, *sender.further_readers)
         return [
             row
             for origin, rows in self.compute(sender.id).items()

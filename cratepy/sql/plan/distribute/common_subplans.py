@@ -1,12 +1,15 @@
 """Eliminates common subplans: finds aggregations that a statement computes more than once, and gives them the same
 number.
 
-They arise, for example, when a WITH query or a view is referenced twice.
+They arise, for example, when a WITH query or a view is referenced twice. A node keeps the result of a marked one for
+its other uses. That works only if it reads nothing but the node's shards, so one that needs an exchange instead becomes
+a phase with several readers (``FragmentBuilder.compute_once``).
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -14,7 +17,7 @@ import xxhash
 
 from cratepy import limits
 from cratepy.model.plan.expressions import Column, SubqueryValue
-from cratepy.model.plan.plans import Phase, QueryPlan
+from cratepy.model.plan.plans import QueryPlan, ShardSource
 from cratepy.model.plan.relations import (
     Aggregation,
     Item,
@@ -48,7 +51,9 @@ def mark_common_aggregations(plan: QueryPlan, estimates: Estimates) -> QueryPlan
     if len(found) < 2:
         return plan
     digests = {
-        id(operator): _fingerprint(operator, phase) for operator, phase in found if _may_be_shared(operator, estimates)
+        id(operator): _fingerprint(operator, phase.shards)
+        for operator, phase in found
+        if _may_be_shared(operator, estimates)
     }
     counts = Counter(digests.values())
 
@@ -63,6 +68,35 @@ def mark_common_aggregations(plan: QueryPlan, estimates: Estimates) -> QueryPlan
         return msgspec.structs.replace(query_plan, phases=phases, subplans=subplans)
 
     return with_marks(plan) if max(counts.values(), default=0) > 1 else plan
+
+
+def find_repeated_aggregations(relation: Relation, estimates: Estimates) -> dict[int, int]:
+    """Return the fingerprints of the aggregations that one query would compute several times, by their identities.
+
+    An aggregation does not count if it is repeated only because one above it is.
+    """
+    by_size: dict[int, list[Aggregation]] = {}
+    _list_by_size(relation, by_size)
+    alike = (groups for same_size in by_size.values() if len(same_size) > 1 for groups in same_size)
+    digests = {id(groups): _fingerprint(groups, ()) for groups in alike if _may_be_shared(groups, estimates)}
+    counts, waiting = Counter[int](), [relation]
+    while waiting:
+        operator = waiting.pop()
+        if (digest := digests.get(id(operator))) is not None:
+            counts[digest] += 1
+        if digest is None or counts[digest] == 1:
+            waiting += children(operator)
+    return {identity: digest for identity, digest in digests.items() if counts[digest] > 1}
+
+
+def _list_by_size(relation: Relation, found: dict[int, list[Aggregation]]) -> int:
+    """Add a tree's aggregations to ``found`` by the number of their operators, and return that of the tree."""
+    size = 1
+    for child in children(relation):
+        size += _list_by_size(child, found)
+    if isinstance(relation, Aggregation):
+        found.setdefault(size, []).append(relation)
+    return size
 
 
 def _may_be_shared(groups: Aggregation, estimates: Estimates) -> bool:
@@ -82,10 +116,10 @@ def _may_be_shared(groups: Aggregation, estimates: Estimates) -> bool:
     )
 
 
-def _fingerprint(groups: Aggregation, phase: Phase) -> int:
+def _fingerprint(groups: Aggregation, sources: Sequence[ShardSource]) -> int:
     """Return a non-zero hash of an aggregation's tree and the shards that it reads, ignoring column ids and names."""
     tables = {operator.table_uuid for operator in operators(groups) if isinstance(operator, Scan)}
-    shards = sorted(repr(source) for source in phase.shards if source.scanned_uuid in tables)
+    shards = sorted(repr(source) for source in sources if source.scanned_uuid in tables)
     tokens: list[object] = []
     _append_tokens(groups, {}, tokens)
     return xxhash.xxh3_64_intdigest(repr([*tokens, shards]).encode()) >> 1 | 1

@@ -53,5 +53,9 @@ def _keep_unread_columns(relation: Relation, *, phases: Sequence[Phase], totalle
     if not isinstance(source.output, HashPartition):
         return relation
     wanted = {column.id for column in relation.columns} | {*source.output.keys, *totalled}
-    columns = tuple(column for column in output_columns(source.relation) if column.id in wanted or relation.peer_step)
+    columns = tuple(
+        column
+        for column in output_columns(source.relation)
+        if column.id in wanted or relation.peer_step or relation.is_shared
+    )
     return msgspec.structs.replace(relation, columns=columns)

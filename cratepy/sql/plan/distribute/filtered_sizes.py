@@ -7,7 +7,7 @@ corrected from the top down, before any exchange is chosen.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from math import prod
 from typing import NamedTuple
 
@@ -28,15 +28,20 @@ class _KeyFilter(NamedTuple):
     passing_share: float
 
 
-def apply_filtered_sizes(relation: Relation, estimates: Estimates, *, nodes: int) -> Relation:
-    """Return the relation with lower ``likely_rows`` in the joins whose inputs are filtered by other joins."""
-    return _apply_filters(relation, (), estimates, nodes)
+def apply_filtered_sizes(relation: Relation, estimates: Estimates, *, nodes: int, shared: Container[int]) -> Relation:
+    """Return the relation with lower ``likely_rows`` in the joins whose inputs are filtered by other joins.
+
+    ``shared`` has the identities of the operators that have several readers, whose filters therefore end there.
+    """
+    return _apply_filters(relation, (), estimates, nodes, shared)
 
 
-def _apply_filters(relation: Relation, filters: Sequence[_KeyFilter], estimates: Estimates, nodes: int) -> Relation:
+def _apply_filters(
+    relation: Relation, filters: Sequence[_KeyFilter], estimates: Estimates, nodes: int, shared: Container[int]
+) -> Relation:
     inputs = children(relation)
     below: list[list[_KeyFilter]] = [[] for _ in inputs]
-    for keys, passing_share in filters:
+    for keys, passing_share in () if id(relation) in shared else filters:
         for of_input, traced in zip(below, trace_keys_to_children(relation, keys), strict=True):
             if traced.ids:
                 of_input.append(_KeyFilter(traced, passing_share))
@@ -52,7 +57,9 @@ def _apply_filters(relation: Relation, filters: Sequence[_KeyFilter], estimates:
             below[source.other] = _add_filter(below[source.other], added)
 
     pairs = zip(inputs, below, strict=True)
-    return with_children(relation, [_apply_filters(child, of_input, estimates, nodes) for child, of_input in pairs])
+    return with_children(
+        relation, [_apply_filters(child, of_input, estimates, nodes, shared) for child, of_input in pairs]
+    )
 
 
 def _list_own_filters(join: Join, source: Side, estimates: Estimates, nodes: int) -> list[_KeyFilter]:

@@ -8,7 +8,7 @@ the phase that reads it is closed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import field, replace
 from typing import Final
 
@@ -29,7 +29,7 @@ from cratepy.model.plan.plans import (
     ShardSource,
 )
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Item, Project, Relation, output_columns
-from cratepy.model.plan.walk import operators
+from cratepy.model.plan.walk import operators, reference
 from cratepy.model.settings.access_paths import AccessPath, note_path, pays
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
@@ -99,6 +99,9 @@ class FragmentBuilder:
     may_trust_estimates: bool = False
     #: The ids of the window functions whose rows may come from several nodes, in any order.
     reduced_windows: Set[int] = frozenset()
+    #: The result of ``find_repeated_aggregations``, and the readers of those that have become phases, by fingerprint.
+    repeated: Mapping[int, int] = field(default_factory=dict)
+    shared: dict[int, Fragment] = field(default_factory=dict)
     phases: list[Phase] = field(default_factory=list)
 
     @property
@@ -139,10 +142,7 @@ class FragmentBuilder:
         )
         for node in operators(fragment.relation):
             if isinstance(node, ExchangeInput) and not node.is_summary:
-                source = self.phases[node.phase]
-                assert source.output is not None
-                addressed = msgspec.structs.replace(source.output, phase=phase.id)
-                self.phases[node.phase] = msgspec.structs.replace(source, output=addressed)
+                self.phases[node.phase] = _add_reader(self.phases[node.phase], phase.id)
         self.phases.append(phase)
         return phase
 
@@ -210,6 +210,25 @@ class FragmentBuilder:
         sent = self._send(keyed, HashPartition(_UNASSIGNED_PHASE, tuple(ids), is_in_place=True))
         return Fragment(relation=sent, nodes=fragment.nodes, partitioning=fragment.partitioning)
 
+    def compute_once(self, groups: Aggregation, distribute: Callable[[], Fragment]) -> Fragment:
+        """Return a fragment with the rows of a repeated aggregation. Only its first occurrence is distributed."""
+        fingerprint = self.repeated[id(groups)]
+        if fingerprint not in self.shared:
+            earlier_phases = len(self.phases)
+            fragment = distribute()
+            if len(self.phases) == earlier_phases or self.placement.reads_rollups:
+                return fragment
+            # The kept rows get ids of their own, because the keys of one reader may filter them for another.
+            items = tuple(Item(self.new_id(), column.name, reference(column)) for column in output_columns(groups))
+            fragment = extend_fragment(fragment, Project(fragment.relation, items))
+            kept = self.compute_first(fragment, fragment.nodes)
+            self.shared[fingerprint] = replace(kept, relation=msgspec.structs.replace(kept.relation, is_shared=True))
+            note_path(AccessPath.SHARED_GROUPS, self.placement.paths)
+        reader = self.shared[fingerprint]
+        pairs = zip(output_columns(groups), output_columns(reader.relation), strict=True)
+        renamed = tuple(Item(wanted.id, wanted.name, reference(kept)) for wanted, kept in pairs)
+        return extend_fragment(reader, Project(reader.relation, renamed))
+
     def _compute_keys(self, fragment: Fragment, keys: Sequence[Expression]) -> tuple[Fragment, list[int]]:
         """Return the fragment with a column for each key, and the ids of those columns."""
         ids = [key.id if isinstance(key, Column) else self.new_id() for key in keys]
@@ -230,6 +249,13 @@ class FragmentBuilder:
 
 #: The placeholder for the id of a receiving phase that is not closed yet.
 _UNASSIGNED_PHASE: Final = -1
+
+
+def _add_reader(sender: Phase, reader_id: int) -> Phase:
+    assert sender.output is not None
+    if sender.output.phase in (_UNASSIGNED_PHASE, reader_id):
+        return msgspec.structs.replace(sender, output=msgspec.structs.replace(sender.output, phase=reader_id))
+    return msgspec.structs.replace(sender, further_readers=tuple(sorted({*sender.further_readers, reader_id})))
 
 
 def extend_fragment(fragment: Fragment, relation: Relation) -> Fragment:

@@ -102,7 +102,7 @@ class _KeyFilters:
         The phases that it reads are changed too. ``phase_id`` is None for the join's own phase, which needs no filter.
         """
         phases = self._builder.phases
-        if isinstance(relation, ExchangeInput):
+        if isinstance(relation, ExchangeInput) and not relation.is_shared:
             if not relation.is_summary:
                 filtered = self._push_down(phases[relation.phase].relation, keys, relation.phase, filter_rows)
                 phases[relation.phase] = replace(phases[relation.phase], relation=filtered)

@@ -78,7 +78,7 @@ from cratepy.resources.work_budget import count_steps_apart
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.cost.size_hints import add_size_hints
 from cratepy.sql.plan.distribute.aggregations import distribute_aggregation
-from cratepy.sql.plan.distribute.common_subplans import mark_common_aggregations
+from cratepy.sql.plan.distribute.common_subplans import find_repeated_aggregations, mark_common_aggregations
 from cratepy.sql.plan.distribute.eager_aggregation import apply_eager_aggregation
 from cratepy.sql.plan.distribute.exchanges import prune_exchange_columns
 from cratepy.sql.plan.distribute.filtered_sizes import apply_filtered_sizes
@@ -136,6 +136,12 @@ def plan_query(
             return phase
         return msgspec.structs.replace(phase, relation=map_all_expressions(phase.relation, without_refinements))
 
+    def find_repeated(relation: Relation, estimates: Estimates) -> dict[int, int]:
+        can_share = len(state.nodes) > 1 and state.all_nodes_have(Capability.SHARED_PHASES)
+        if not can_share or is_closed(AccessPath.SHARED_GROUPS, paths):
+            return {}
+        return find_repeated_aggregations(relation, estimates)
+
     def cut_into_phases(
         relation: Relation, wanted: tuple[OutputColumn, ...], estimates: Estimates, *, may_trust_estimates: bool
     ) -> tuple[Phase, ...]:
@@ -146,6 +152,7 @@ def plan_query(
             new_id=unused_ids(relation).__next__,
             placement=Placement(relation, state, handler_id, estimates, paths),
             may_trust_estimates=may_trust_estimates,
+            repeated=find_repeated(relation, estimates),
             reduced_windows=frozenset(find_reduced_windows(relation) if len(state.nodes) > 1 else ()),
         )
         last = builder.move_to_handler(distribute(relation, builder))
@@ -162,7 +169,8 @@ def plan_query(
         relation = split_mixed_distinct(relation, estimates, new_id, is_single_node=len(state.nodes) == 1)
         relation = add_size_hints(apply_eager_aggregation(relation, estimates, new_id), estimates)
         if len(state.nodes) > 1 and not is_closed(AccessPath.JOIN_FILTERS, paths):
-            relation = apply_filtered_sizes(relation, estimates, nodes=len(state.nodes))
+            shared = find_repeated(relation, estimates)
+            relation = apply_filtered_sizes(relation, estimates, nodes=len(state.nodes), shared=shared)
         phases = cut_into_phases(relation, wanted, estimates, may_trust_estimates=may_fall_back)
         if not any(isinstance(phase.output, Broadcast) and phase.output.rows_max is not None for phase in phases):
             return QueryPlan(phases=phases, columns=wanted)
@@ -265,6 +273,10 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
         case Filter() | Project() | ProjectSet() | Barrier():
             child = _pin_if_volatile(distribute(relation.child, builder), relation, builder)
             return extend_fragment(child, with_children(relation, [child.relation]))
+        case Aggregation(child=rows) as groups if id(groups) in builder.repeated:
+            return builder.compute_once(
+                groups, lambda: distribute_aggregation(groups, distribute(rows, builder), builder)
+            )
         case Aggregation():
             return distribute_aggregation(relation, distribute(relation.child, builder), builder)
         case WindowCalculation():
