@@ -58,4 +58,5 @@ def _keep_unread_columns(relation: Relation, *, phases: Sequence[Phase], totalle
         for column in output_columns(source.relation)
         if column.id in wanted or relation.peer_step or relation.is_shared
     )
-    return msgspec.structs.replace(relation, columns=columns)
+    # The operators above must not get them, because a set operation takes its columns by position.
+    return with_output(msgspec.structs.replace(relation, columns=columns), relation.columns)
