@@ -107,7 +107,9 @@ class FastPath:
             if rows is not None:
                 return rows
             return Unanswered.NEEDS_TASK if has_timeout else self._begin_read(plan, compiled, context, on_answer)
-        if has_timeout or compiled.columns is not None or not isinstance(plan, InsertPlan | UpdatePlan | DeletePlan):
+        if has_timeout or not isinstance(plan, InsertPlan | UpdatePlan | DeletePlan):
+            return Unanswered.NEEDS_TASK
+        if compiled.columns is not None and type(plan) is not UpdatePlan:
             return Unanswered.NEEDS_TASK
         return self._begin_write(plan, compiled, context, on_answer)
 
@@ -151,15 +153,18 @@ class FastPath:
 
     async def _read_in_task(self, waiting: PendingJob, compiled: CompiledStatement, context: StatementContext) -> None:
         """Retry a pending read by key in a task, after the remote node failed to answer or no longer has the shard."""
-        job = waiting.job
-
-        async def read() -> list[tuple[Any, ...]]:
-            result, rows = await self._run(job, compiled, context), list[tuple[Any, ...]]()
-            while (batch := await result.receive()) is not None:
-                rows += rows_of_batch(batch, result.columns or ())
-            return rows
-
+        read = partial(self._run_for_answer, waiting.job, compiled, context)
         await self._answer_in_task(waiting, read, JobKilled("Job killed."))
+
+    async def _run_for_answer(self, job: Job, compiled: CompiledStatement, context: StatementContext) -> Answer:
+        """Run a statement on the general path, and return its row count or its few rows."""
+        result = await self._run(job, compiled, context)
+        if result.columns is None:
+            return result.rowcount
+        rows: Rows = []
+        while (batch := await result.receive()) is not None:
+            rows += rows_of_batch(batch, result.columns)
+        return rows
 
     async def _answer_in_task(
         self, waiting: PendingJob, answer: Callable[[], Awaitable[Answer]], if_stopped: CrateError
@@ -197,7 +202,7 @@ class FastPath:
         waiting.job.record_writes((plan.table_uuid,), state_version=state_version)
 
         def done(outcome: Outcome, _error: BaseException | None) -> None:
-            if isinstance(outcome, int | CrateError):
+            if isinstance(outcome, int | list | CrateError):
                 waiting.complete(outcome)
             elif self.nursery is None:
                 waiting.complete(_shutdown_error())
@@ -227,12 +232,10 @@ class FastPath:
         """
         job = waiting.job
 
-        async def finish() -> int:
+        async def finish() -> Answer:
             with job.scope():
-                rowcount = await resolve_outcome(outcome)
-            if rowcount is not None:
-                return rowcount
-            return (await self._run(job, compiled, context)).rowcount
+                answer = await resolve_outcome(outcome)
+            return await self._run_for_answer(job, compiled, context) if answer is None else answer
 
         await self._answer_in_task(waiting, finish, _shutdown_error())
 

@@ -24,10 +24,11 @@ def before_first_read(node: Process | LocalNode, *statements: str) -> Iterator[N
             await node.sql(statement)
         return await read(*arguments, for_change=for_change, **options)
 
-    # Nothing can come between the read and the write of a single local row, so it takes the path of several rows.
+    # Nothing can come between the read and the write of a row on its primary, so it takes the path of several rows.
     with (
         mock.patch.object(RowReader, "read", interrupted),
-        mock.patch.object(SingleRowChanges, "begin_found", return_value=None),
+        mock.patch.object(SingleRowChanges, "begin_change", return_value=None),
+        mock.patch.object(SingleRowChanges, "send", return_value=None),
     ):
         yield
     assert not waiting

@@ -112,3 +112,56 @@ def test_a_row_that_changes_after_the_search_is_tested_again(assignment: str, co
         assert await fetch(node, "SELECT n FROM t") == [(value,)]
 
     run_script(script)
+
+
+@pytest.mark.parametrize("layout", ["", "CLUSTERED BY (b)", "PARTITIONED BY (a)"])
+def test_a_change_by_key_with_a_condition_and_returning_reads_its_row_once(layout: str) -> None:
+    take = "UPDATE t SET n = n - 1 WHERE a = 1 AND b = 'x' AND n > 0 RETURNING"
+    upsert = "INSERT INTO t VALUES (1, 'x', 5) ON CONFLICT (a, b) DO UPDATE SET n = 5 WHERE t.n = 0 RETURNING n"
+
+    async def script(node: Process) -> None:
+        await node.sql(f"CREATE TABLE t (a INT, b TEXT, n INT, PRIMARY KEY (a, b)) {layout}")
+        await node.sql("INSERT INTO t VALUES (1, 'x', 2)")
+        for statement, rows in (
+            (f"{take} *", [(1, "x", 1)]),
+            (f"{take} n, _version", [(0, 3)]),
+            (f"{take} n", []),
+            (upsert, [(5,)]),
+            (upsert, []),
+        ):
+            with (
+                mock.patch.object(Updater, "update", side_effect=AssertionError("the general path")),
+                mock.patch.object(Shard, "get", autospec=True, side_effect=Shard.get) as get,
+            ):
+                assert (await fetch(node, statement), get.call_count) == (rows, 1), statement
+
+    run_script(script)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        ("REAL", "0.1"),
+        ("DOUBLE PRECISION", "3"),
+        ("CHAR(4)", "'a'"),
+        ("VARCHAR(2)", "'a   '"),
+        ("NUMERIC(5, 2)", "1.005"),
+        ("DATE", "'2026-01-02'"),
+        ("TIMESTAMPTZ", "'2026-01-02 03:04:05.6789'"),
+        ("REAL[]", "[0.1, NULL]"),
+        ("JSONB", """'{"b": 1, "a": [2]}'"""),
+        ("BYTEA", "'ab'"),
+        ("INTERVAL", "'1 day'"),
+        ("OBJECT AS (a REAL)", "{a = 0.1}"),
+    ],
+)
+def test_a_change_by_key_returns_what_a_read_does(kind: str, value: str) -> None:
+    async def script(node: Process) -> None:
+        await node.sql(f"CREATE TABLE t (id INT PRIMARY KEY, v {kind}, n INT)")
+        await node.sql("INSERT INTO t (id) VALUES (1)")
+        for assignment in (f"v = {value}", "n = 1"):
+            returned = await fetch(node, f"UPDATE t SET {assignment} WHERE id = 1 RETURNING v, v::TEXT")
+            await node.sql("OPTIMIZE TABLE t")
+            assert repr(returned) == repr(await fetch(node, "SELECT v, v::TEXT FROM t"))
+
+    run_script(script)

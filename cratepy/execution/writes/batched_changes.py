@@ -42,7 +42,7 @@ from cratepy.execution.writes.rows.layout import LayoutCache
 from cratepy.execution.writes.rows.program import update_changes
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
-from cratepy.execution.writes.sent_changes import HAS_OLDER_NODES
+from cratepy.execution.writes.single_changes import HAS_OLDER_NODES
 from cratepy.execution.writes.unique_conflicts import make_update_rule
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import StatementContext, UpdatePlan

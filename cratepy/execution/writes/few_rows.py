@@ -224,7 +224,7 @@ class FewRowsWriter:
             except OutcomeUnknown as error:
                 outcome.errors.update(dict.fromkeys(started.decided, error))
                 duplicates = [row for row in duplicates if row not in outcome.errors]
-        if started.insert.change is not None:
+        if started.insert.updates_duplicates:
             unwritten += duplicates
         elif started.insert.skips_duplicates or started.has_given_ids:
             outcome.skipped.update(duplicates)
@@ -247,7 +247,7 @@ class FewRowsWriter:
             rest = await self._blocks.write(program, block, started.context)
         except CrateError as error:  # The caller has to learn that the other rows were written.
             outcome.errors.update(dict.fromkeys(indexes, error))
-            if started.insert.change is not None:  # It may have written some of these rows, so no count is right.
+            if started.insert.updates_duplicates:  # It may have written some of these rows, so no count is right.
                 raise first_error(outcome.errors) from None
         else:
             outcome.errors.update({indexes[row]: error for row, error in rest.errors.items()})

@@ -57,7 +57,6 @@ from cratepy.execution.writes.rows.program import WriteProgram, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
-from cratepy.execution.writes.sent_changes import ChangeSender
 from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS, SingleRowChanges, count_unless_refused
 from cratepy.execution.writes.unique_conflicts import may_upsert_change_keys
 from cratepy.model.plan.derived import derive
@@ -90,7 +89,6 @@ class InsertExecutor:
         run_query: RunQuery,
         reader: RowReader,
         changes: SingleRowChanges,
-        sender: ChangeSender,
         reserver: RowReserver,
         few_rows: FewRowsWriter,
         primary: PrimaryWriter,
@@ -106,7 +104,6 @@ class InsertExecutor:
         self._few_rows = few_rows
         self._primary = primary
         self._changes = changes
-        self._sender = sender
         self._reserver = reserver
         self._objects = objects
         self._combiner = InsertCombiner()
@@ -114,7 +111,7 @@ class InsertExecutor:
     async def insert(self, plan: InsertPlan, context: StatementContext) -> Result:
         """Execute an INSERT, and return the number of rows written or the rows of RETURNING."""
         written = await try_single_row_write(lambda: self.insert_nowait(plan, context))
-        if written is not None:
+        if isinstance(written, int):
             return Result(rowcount=written)
         with RestartGuard(self._cluster, plan) as guard:
             if plan.query is not None:
@@ -138,8 +135,8 @@ class InsertExecutor:
         if (rows := insert.build_rows(context, (context.parameters,), self._blocks.row_ids(layout, context))) is None:
             return NEEDS_COLUMNS
         row = rows.at(0)
-        if insert.change is not None:
-            return self._changes.begin_change(insert.change, *row, context)
+        if insert.updates_duplicates:
+            return self._changes.begin_change(plan, layout, *row, context)
         outcome_of = count_unless_refused if insert.skips_duplicates else _duplicate_is_error
         shard_key = insert.shard_key_of(self._cluster.state, *row)
         return self._router.write_row_nowait(layout.definition, shard_key, "insert", *row, outcome_of) or MUST_WAIT
@@ -174,8 +171,8 @@ class InsertExecutor:
         A failed write, such as a duplicate key, does not undo rows that were written, and the error counts them.
         """
         layout, may_send = self._layout(plan), plan.conflict is not None
-        if may_send and (writes := self._sender.build_tuple(plan, layout, context)) is not None:
-            if sent := await self._sender.send(plan, layout, writes, context):
+        if may_send and (writes := self._changes.build_tuple(plan, layout, context)) is not None:
+            if sent := await self._changes.send(plan, layout, writes, context):
                 return Result(rowcount=sent.written)
             may_send = False
         evaluate = partial(_evaluate_values_list, plan, self._layout(plan), context)
@@ -190,7 +187,7 @@ class InsertExecutor:
         if invalid := block.invalid:
             restart_if_widened(first_error(invalid), plan.table_columns, block.layout)
             raise first_error(invalid)
-        if may_send and started is None and (sent := await self._sender.upsert(plan, block, context)):
+        if may_send and started is None and (sent := await self._changes.upsert(plan, block, context)):
             outcome = BlockOutcome(1, block.layout, skipped=set() if sent.written else {0}, pieces=sent.pieces)
         else:
             wants_rows, guard.may_have_written = bool(plan.returning), count > 1
@@ -349,7 +346,7 @@ class InsertExecutor:
                 written = await try_single_row_write(lambda: self.insert_nowait(plan, single))
             except CrateError as error:
                 return [BulkItem(0, error)]
-            if written is not None:
+            if isinstance(written, int):
                 return [BulkItem(written)]
         elif (items := await self._insert_few(plan, context, parameter_rows, stops_at_error)) is not None:
             return items

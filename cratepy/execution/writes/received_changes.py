@@ -1,8 +1,8 @@
-"""Applies the changes by key that other nodes send to this node's primaries.
+"""Applies the changes by key that are sent to this node's primaries.
 
 The row is read, changed and written in its turn (:mod:`cratepy.shards.primary.reservations`). What reaches the translog
 and the replicas is an ordinary row with the change's request id, so a resent change is recognized like any other write.
-The sender is :mod:`cratepy.execution.writes.sent_changes`.
+The sender is :mod:`cratepy.execution.writes.single_changes`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from cratepy.execution.writes.rows.layout import LayoutCache
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.access_paths import Declined
-from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.primary.remote_writes import RemoteWrites
 from cratepy.shards.primary.write_requests import ShardWrite, ShardWritten, decode_rows, encode_rows
@@ -95,17 +94,11 @@ class ChangeReceiver:
         (stored,) = found or await run_in_thread(copy.get, write.ids, change.sources, None)
         if copy.definition.version != write.definition_version:
             return _UNDECIDED  # The row may have a column that was not read.
-        row: NewRow | Declined | None = None
+        proposed: NewRow | None = None
         if write.rows is not None:
-            row = (
-                decode_rows(write.rows) if write.schema is None else decode_tuple_row(write.rows, change.layout.schema)
-            )
-        if stored is not None:
-            proposed = () if row is None else change.list_values(row)
-            try:
-                row = WorkBudget().run(change.apply, stored, proposed, self._engine, request.context)
-            except NeedsWorkerThread:
-                return _UNDECIDED  # Long work belongs to the statement's job, which can be killed.
+            schema = change.layout.schema
+            proposed = decode_rows(write.rows) if write.schema is None else decode_tuple_row(write.rows, schema)
+        row = change.apply_inline(stored, proposed, self._engine, request.context)
         if row is None or isinstance(row, Declined):
             return NO_MATCH if row is None else _UNDECIDED
         return WriteBatch(

@@ -10,6 +10,7 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.errors import CrateError
+from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import Result
 from cratepy.execution.writes.rows.layout import TableLayout
@@ -50,6 +51,14 @@ class WrittenRows:
 
 def returning_columns(items: tuple[Item, ...]) -> tuple[OutputColumn, ...]:
     return tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
+
+
+def result_of_answer(items: tuple[Item, ...], answer: int | list[tuple[Any, ...]]) -> Result:
+    """Return the result of a write of one row, given its count or the values of its RETURNING."""
+    if isinstance(answer, int):
+        return Result(rowcount=answer)
+    columns = returning_columns(items)
+    return Result(columns=columns, batches=[batch_of_rows(answer, columns)] if answer else [])
 
 
 def returning_result(

@@ -1,101 +1,146 @@
-"""Starts an UPDATE, upsert or DELETE of one row by its key, inline on the event loop.
+"""Changes one row on its primary: an UPDATE or DELETE by key, or an upsert of one row.
 
-This fast path needs no search and no Arrow, only one read of the row on its primary. It gives the same result as the
-general path (:mod:`~cratepy.execution.writes.update_delete`), which takes over whenever a function here declines
-without having written anything.
-
-An update or upsert qualifies if its primary is on this node and its plan compiles to a
-:class:`~cratepy.execution.writes.rows.program.RowChange`. If a concurrent write changes the row first, the general path
-reads it again. An UPDATE for which the general path has found a single row continues here too.
+The primary's node reads the row, applies a `KeyChange` and writes the result. If that is this node and nothing has to
+wait, it happens inline, without a task. Otherwise the change is a request (``received_changes``), which is retried like
+any write. Whenever a method here returns None, nothing was written, and the statement takes the general path.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
-from cratepy.cluster.service import ClusterService
-from cratepy.errors import PartitionUnknown
+import msgspec
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
+from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, PeerUnavailable, RelationUnknown
+from cratepy.execution.engine.engine import Engine
 from cratepy.execution.scan.key_reads import KeyReads
-from cratepy.execution.writes.routing.pending import PendingWrite, pending_local_write, resolve_as_not_written
+from cratepy.execution.writes.received_changes import CHANGE, CHANGE_DECODER, NO_MATCH, ChangeRow
+from cratepy.execution.writes.returning import WrittenRows
+from cratepy.execution.writes.routing.attempts import find_remote_primary, unknown_outcome
+from cratepy.execution.writes.routing.first_writer import may_be_dropped_by_another
+from cratepy.execution.writes.routing.pending import (
+    PendingWrite,
+    RowAnswer,
+    pending_local_write,
+    resolve_as_not_written,
+)
+from cratepy.execution.writes.routing.reserving import get_holder
 from cratepy.execution.writes.routing.router import WriteRouter
+from cratepy.execution.writes.routing.shard_batches import Kind, RowWrites, ShardBatch, resolve_partition
+from cratepy.execution.writes.rows.identity import supports_single_row_routing
+from cratepy.execution.writes.rows.key_change import (
+    NEEDS_GENERAL_PATH,
+    BoundChange,
+    describe_change,
+    find_key_change,
+    find_single_key,
+)
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
-from cratepy.execution.writes.rows.program import RowChange, compile_row_change, update_changes
+from cratepy.execution.writes.rows.program import compile_row_insert
+from cratepy.execution.writes.rows.row_block import RowBlock
+from cratepy.execution.writes.rows.steps import is_single_row_evaluable
 from cratepy.execution.writes.schema_evolution import definition_of
+from cratepy.functions.evaluate import evaluate_expression
+from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import resolve_shard_key, shard_key_of_id
 from cratepy.model.plan.derived import derive
-from cratepy.model.plan.plans import DeletePlan, StatementContext, UpdatePlan, key_read
-from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
+from cratepy.model.plan.plans import DeletePlan, InsertPlan, StatementContext, UpdatePlan
+from cratepy.model.plan.relations import Item
+from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed, run_path, run_path_async
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
+from cratepy.shards.primary.write_requests import ShardWrite, ShardWritten, decode_rows
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.support.decoders import make_msgpack_decoder
+from cratepy.support.records import dataclass
+from cratepy.types.value_sizes import value_bytes
+
+#: The size of a change, of its parameters and of its proposed row. The primary decodes each on its event loop.
+SENT_CHANGE_BYTES_MAX: Final = 64 * limits.KIB
 
 NEEDS_COLUMNS: Final = Declined("a column, an expression or a value needs the general path")
 MUST_WAIT: Final = Declined("the row's primary is not on this node, or cannot take it at once")
 _CHANGED: Final = Declined("the row has changed since the search")
+HAS_OLDER_NODES: Final = Declined("a node runs an earlier version")
+_PARAMETERS: Final = make_msgpack_decoder(tuple[Any, ...])
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeOutcome:
+    """The durable outcome of a sent change. ``pieces`` has the written row if the statement has RETURNING."""
+
+    written: int
+    pieces: list[WrittenRows]
+
+
+class _OlderPrimary(Exception):
+    """A node of an earlier version has got the primary before the change was applied."""
 
 
 class SingleRowChanges:
-    """The fast path for single-row updates, upserts and deletes. Updates are compiled once per plan."""
+    """Starts the changes of single rows inline, or sends them to their primaries."""
 
     def __init__(
         self,
         *,
         cluster: ClusterService,
+        engine: Engine,
         router: WriteRouter,
         primary: PrimaryWriter,
         key_reads: KeyReads,
         layouts: LayoutCache,
     ) -> None:
         self._cluster = cluster
+        self._engine = engine
         self._router = router
         self._primary = primary
         self._key_reads = key_reads
         self._layouts = layouts
 
     def begin(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> PendingWrite | None:
-        """Start a single-row UPDATE on a local primary, or a DELETE on any node, without waiting.
+        """Start an UPDATE by key on a local primary, or a DELETE by key on any node, without waiting.
 
-        Return None if nothing was done. Raises CrateError, or StaleRouting if nothing was written.
+        Raises CrateError, or StaleRouting if nothing was written.
         """
-        if isinstance(plan, DeletePlan) and plan.drops_partitions:
+        if derive(plan, find_single_key) is None:
             return None
         layout = self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
         if isinstance(plan, UpdatePlan):
             return run_path(AccessPath.SINGLE_WRITES, context, self._update, plan, layout, context)
-        if not is_by_one_key(plan):
+        if not derive(plan, is_by_one_key):
             return None
         return run_path(AccessPath.SINGLE_WRITES, context, self._delete, plan, layout, context)
 
-    def _update(
-        self, plan: UpdatePlan, layout: TableLayout, context: StatementContext
-    ) -> PendingWrite | Declined | None:
-        if not derive(plan, is_by_one_key):
-            return None
-        if (change := derive(plan, _compile_row_update, layout)) is None:
-            return NEEDS_COLUMNS
-        row_id = self._key_reads.single_id(plan.find, context)
-        return NEEDS_COLUMNS if row_id is None else self.begin_change(change, row_id, None, context)
+    def _update(self, plan: UpdatePlan, layout: TableLayout, context: StatementContext) -> PendingWrite | Declined:
+        if (row_id := self._key_reads.single_id(plan.find, context)) is None:
+            (row_id,), _ = self._key_reads.keys_of_rows(plan.find, context, [context.parameters])
+        # The empty id also stands for a key that matches nothing.
+        return self.begin_change(plan, layout, row_id, None, context) if row_id else NEEDS_COLUMNS
 
     def begin_found(
         self, plan: UpdatePlan, layout: TableLayout, row_id: str, seen: tuple[int, int], context: StatementContext
     ) -> PendingWrite | None:
         """Do what :meth:`begin` does for a row that a search has found, if it still has the version ``seen``."""
-        if (change := derive(plan, _compile_row_update, layout)) is None:
+        if plan.returning or derive(plan, _bind_inline, layout) is None:
             return None
-        return run_path(AccessPath.SINGLE_WRITES, context, self.begin_change, change, row_id, None, context, seen)
+        return run_path(AccessPath.SINGLE_WRITES, context, self.begin_change, plan, layout, row_id, None, context, seen)
 
     def begin_change(
         self,
-        change: RowChange,
+        plan: UpdatePlan | InsertPlan,
+        layout: TableLayout,
         row_id: str,
         proposed: TupleRow | None,
         context: StatementContext,
         seen: tuple[int, int] | None = None,
     ) -> PendingWrite | Declined:
-        """Read a row from its local primary and write the changed row, or insert ``proposed`` if it does not exist.
-
-        If it does not exist and ``proposed`` is None, the pending write has a row count of 0.
-        """
-        layout, state = change.layout, self._cluster.state
+        """Read a row from its local primary and write the changed row, or insert ``proposed`` if it does not exist."""
+        if (change := derive(plan, _bind_inline, layout)) is None:
+            return NEEDS_COLUMNS
+        state = self._cluster.state
         shard_key = (
             shard_key_of_id(state, layout.definition, row_id) if layout.partitioned_by else layout.shard_of(row_id)
         )
@@ -104,27 +149,29 @@ class SingleRowChanges:
         except PartitionUnknown:
             return MUST_WAIT
         copy, term = self._router.local_primary(state, definition, shard)
-        if copy is None:
+        if copy is None or (rows := copy.get_nowait((row_id,), change.sources)) is None:
             return MUST_WAIT
-        if (rows := copy.get_nowait((row_id,), ("_seq_no", "_primary_term", *layout.schema.names))) is None:
-            return MUST_WAIT
-        (found,) = rows
-        if seen is not None and (found is None or found[:2] != seen):
+        (stored,) = rows
+        version = None if stored is None else (stored[-2], stored[-1])
+        if seen is not None and version != seen:
             return _CHANGED
-        if found is None and proposed is None:
-            return pending_local_write(self._primary, copy, copy.position, 0, resolve_as_not_written)
-        write = self._router.write_local_row_nowait
-        if found is None:
-            return (
-                write(definition, copy, "insert", row_id, proposed, _retry_if_rejected, primary_term=term) or MUST_WAIT
-            )
-        seq_no, seen_term, *before = found
-        changed = change.apply(context, before, None if proposed is None else proposed.decode_values())
-        if changed is None:
+        try:
+            row = change.apply_inline(stored, proposed, self._engine, context)
+            if row is None:
+                nothing: RowAnswer = [] if plan.returning else 0
+                return pending_local_write(self._primary, copy, copy.position, nothing, resolve_as_not_written)
+            if not isinstance(row, TupleRow):
+                return NEEDS_COLUMNS
+            answer = WorkBudget().run(_list_returned, plan.returning, layout, row, context) if plan.returning else 1
+        except (CrateError, NeedsWorkerThread):
             return NEEDS_COLUMNS
-        expected = seq_no, seen_term
-        pending = write(
-            definition, copy, "index", row_id, changed, _retry_if_rejected, primary_term=term, expected=expected
+
+        def answer_unless_refused(is_refused: bool) -> RowAnswer | None:
+            return None if is_refused else answer
+
+        kind: Kind = "insert" if stored is None else "index"
+        pending = self._router.write_local_row_nowait(
+            definition, copy, kind, row_id, row, answer_unless_refused, primary_term=term, expected=version
         )
         return pending or MUST_WAIT
 
@@ -138,10 +185,102 @@ class SingleRowChanges:
             or MUST_WAIT
         )
 
+    async def update(self, plan: UpdatePlan, layout: TableLayout, context: StatementContext) -> ChangeOutcome | None:
+        """Have the primary apply an UPDATE by one key. Raises CrateError."""
+        if not self._applies_to(plan, layout):
+            return None
+        ids, shards = self._key_reads.keys_of_rows(plan.find, context, [context.parameters])
+        if not ids[0]:
+            return None  # The empty id also stands for a key that matches nothing.
+        writes = RowWrites(definition=layout.definition, kind="index", ids=ids, shards=shards, rows=None)
+        return await self.send(plan, layout, writes, context)
 
-def _retry_if_rejected(is_refused: bool) -> int | None:
-    """Return a row count of 1, or None if a concurrent write caused a rejection and the general path must retry."""
-    return None if is_refused else 1
+    async def upsert(self, plan: InsertPlan, block: RowBlock, context: StatementContext) -> ChangeOutcome | None:
+        """Have the primary insert the only row of a block, or else apply DO UPDATE. Raises CrateError."""
+        layout = block.layout
+        if block.count != 1 or block.errors or block.conflicts or not self._applies_to(plan, layout):
+            return None
+        if (row := block.batch()).nbytes > SENT_CHANGE_BYTES_MAX:
+            return None
+        writes = RowWrites(definition=layout.definition, kind="insert", ids=block.ids, shards=block.shards, rows=row)
+        return await self.send(plan, layout, writes, context)
+
+    def build_tuple(self, plan: InsertPlan, layout: TableLayout, context: StatementContext) -> RowWrites | None:
+        """Return the only row of an upsert for `send`, if it needs no block. That spares both nodes Arrow."""
+        if len(plan.rows or ()) != 1 or not self._applies_to(plan, layout):
+            return None
+        insert = derive(plan, compile_row_insert, layout)
+        if insert is None or insert.id_of is None or is_closed(AccessPath.SINGLE_WRITES, context):
+            return None
+        if (rows := insert.build_rows(context, (context.parameters,), lambda _: [])) is None:
+            return None
+        row_id, row = rows.at(0)
+        # A primary of an earlier version would take the text of an object for the value of ``excluded``.
+        if row.has_objects or sum(map(value_bytes, row.values)) > SENT_CHANGE_BYTES_MAX:
+            return None
+        shard_key = insert.shard_key_of(self._cluster.state, row_id, row)
+        return RowWrites(definition=layout.definition, kind="insert", ids=(row_id,), shards=(shard_key,), rows=row)
+
+    async def send(
+        self, plan: UpdatePlan | InsertPlan, layout: TableLayout, writes: RowWrites, context: StatementContext
+    ) -> ChangeOutcome | None:
+        """Have the primary apply the plan's change to the one row that ``writes`` names. Raises CrateError."""
+        return await run_path_async(AccessPath.KEY_CHANGES, context, self._try_send, plan, layout, writes, context)
+
+    def _applies_to(self, plan: UpdatePlan | InsertPlan, layout: TableLayout) -> bool:
+        # A sent change would wait for its own statement's reservation.
+        return not get_holder() and derive(plan, find_key_change, layout) is not None
+
+    async def _try_send(
+        self, plan: UpdatePlan | InsertPlan, layout: TableLayout, writes: RowWrites, context: StatementContext
+    ) -> ChangeOutcome | Declined | None:
+        may_be_local = not is_closed(AccessPath.SINGLE_WRITES, context) and derive(plan, _needs_request, layout)
+        if (shard_batch := self._route(writes, may_be_local=may_be_local)) is None:
+            return None
+        # Any node may hold the primary by the time that the change has to be sent again.
+        if lowest_protocol_level(self._cluster) < Capability.KEY_CHANGES:
+            return HAS_OLDER_NODES
+        change = derive(plan, _encode_change, layout)
+        if change is None or context.catalog is not None or context.calls_user_functions:
+            return NEEDS_GENERAL_PATH
+        if encode_exactly(context.parameters, _PARAMETERS) is None:
+            return NEEDS_GENERAL_PATH
+        transport, sent_context = self._cluster.transport, context.for_other_node()
+
+        async def deliver(node_id: str, write: ShardWrite) -> ShardWritten:
+            if transport.message_version(node_id) < Capability.KEY_CHANGES:
+                if not transport.is_connected(node_id):
+                    raise PeerUnavailable(node_id, sent=False)
+                raise unknown_outcome(shard_batch) if write.sent_ms_ago else _OlderPrimary
+            request = ChangeRow(write=write, change=change, context=sent_context, wants_row=bool(plan.returning))
+            reply: ShardWritten = await transport.request(node_id, CHANGE, request, reply_type=ShardWritten)
+            return reply
+
+        try:
+            reply = await self._router.deliver_with_retries(shard_batch, deliver)
+        except _OlderPrimary:
+            return HAS_OLDER_NODES
+        except (RelationUnknown, PartitionUnknown):
+            return Declined("the row's shard has been replaced")
+        if reply.failures:
+            return ChangeOutcome(0, []) if reply.failures[0][1] == NO_MATCH else NEEDS_GENERAL_PATH
+        return ChangeOutcome(1, [_read_written_row(reply, layout, writes)] if plan.returning else [])
+
+    def _route(self, writes: RowWrites, *, may_be_local: bool) -> ShardBatch | None:
+        """Address a write to its shard, if that takes writes and its primary can be reached."""
+        state = self._cluster.state
+        try:
+            shard_batch = resolve_partition(ShardBatch(int(writes.shards[0]), None, writes), state)
+            check_blocks(shard_batch.writes.definition, "UPDATE")
+        except CrateError:
+            return None
+        definition = shard_batch.writes.definition
+        if may_be_local and self._router.local_primary(state, definition, shard_batch.shard)[0] is not None:
+            return shard_batch
+        target = find_remote_primary(self._cluster, definition, shard_batch.shard)
+        if target is None or may_be_dropped_by_another(state, writes.definition.uuid):
+            return None
+        return shard_batch if self._cluster.transport.is_connected(target.node_id) else None
 
 
 def count_unless_refused(is_refused: bool) -> int:
@@ -150,23 +289,58 @@ def count_unless_refused(is_refused: bool) -> int:
 
 
 def is_by_one_key(plan: UpdatePlan | DeletePlan) -> bool:
-    """Return True if the statement addresses exactly one primary key and has no further filter, RETURNING or version
-    check.
-    """
-    read = key_read(plan.find)
-    return (
-        read is not None
-        and len(read.keys) == 1
-        and not read.may_find_several
-        and not read.is_by_id
-        and read.filter is None
-        and not plan.returning
-        and not plan.expects_version
-    )
+    """Return True if the statement names one primary key, and has no further filter, RETURNING or version check."""
+    read = find_single_key(plan)
+    return read is not None and read.filter is None and not plan.returning and not plan.expects_version
 
 
-def _compile_row_update(plan: UpdatePlan, layout: TableLayout) -> RowChange | None:
-    """Compile an UPDATE into a change of a single row, or return None if it does not qualify."""
-    if plan.returning or (layout.partitioned_by and not layout.key):  # Only a key tells the partition of an id.
+def _bind_inline(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> BoundChange | None:
+    """Compile the change of a plan, or return None unless it and its RETURNING can be computed on tuples."""
+    if layout.partitioned_by and not layout.key:
+        return None  # Only a key tells the partition of an id.
+    if not all(
+        is_single_row_evaluable(item.expression, item.expression.type, layout.by_oid) for item in plan.returning
+    ):
         return None
-    return compile_row_change(update_changes(plan), layout)
+    if (change := describe_change(plan, layout)) is None:
+        return None
+    bound = BoundChange(change, layout)
+    return bound if bound.supports_tuples else None
+
+
+def _needs_request(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> bool:
+    """Return True if a change cannot start inline, so that even a primary on this node gets it as a request."""
+    inline = _bind_inline(plan, layout) if isinstance(plan, UpdatePlan) else compile_row_insert(plan, layout)
+    return inline is None and supports_single_row_routing(layout)
+
+
+def _list_returned(items: tuple[Item, ...], layout: TableLayout, row: TupleRow, context: StatementContext) -> RowAnswer:
+    values = dict(zip(layout.by_oid, row.decode_values(), strict=True))
+    return [tuple(evaluate_expression(item.expression, values, context) for item in items)]
+
+
+def _encode_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> bytes | None:
+    return encode_exactly(find_key_change(plan, layout), CHANGE_DECODER)
+
+
+def encode_exactly(
+    value: object, decoder: msgspec.msgpack.Decoder[Any], bytes_max: int = SENT_CHANGE_BYTES_MAX
+) -> bytes | None:
+    """Encode a value, or return None if it is large or would arrive changed, as a client's Decimal would."""
+    try:
+        data = msgspec.msgpack.encode(value)
+    except (OverflowError, TypeError, UnicodeEncodeError):
+        return None
+    is_exact = len(data) <= bytes_max and decoder.decode(data) == value
+    return data if is_exact else None
+
+
+def _read_written_row(reply: ShardWritten, layout: TableLayout, writes: RowWrites) -> WrittenRows:
+    if reply.row is None:
+        raise OutcomeUnknown("The row was written, but the values for RETURNING were lost with the primary's reply")
+    return WrittenRows(
+        positions=[0],
+        columns=dict(zip(layout.by_oid, decode_rows(reply.row).columns, strict=True)),
+        ids=list(writes.ids),
+        versions=[(reply.first_seq_no, reply.primary_term, reply.versions[0])],
+    )

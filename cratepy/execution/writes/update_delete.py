@@ -46,7 +46,7 @@ from cratepy.execution.writes.found_rows import (
 )
 from cratepy.execution.writes.inserts import execute_one_by_one
 from cratepy.execution.writes.replaced_tables import RestartGuard, submit_for_table
-from cratepy.execution.writes.returning import WrittenRows, returning_result
+from cratepy.execution.writes.returning import WrittenRows, result_of_answer, returning_result
 from cratepy.execution.writes.routing.pending import try_single_row_write
 from cratepy.execution.writes.routing.reserving import RowReserver
 from cratepy.execution.writes.routing.router import WriteRouter
@@ -57,7 +57,6 @@ from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import update_changes
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, try_returning
 from cratepy.execution.writes.schema_evolution import definition_of
-from cratepy.execution.writes.sent_changes import ChangeSender
 from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key
 from cratepy.execution.writes.unique_conflicts import list_changed_keys
 from cratepy.execution.writes.updater import Candidates, Decision, ReadRows, UpdateOutcome, Updater
@@ -103,7 +102,6 @@ class UpdateDeleteExecutor:
         run_query: RunQuery,
         counts: TableCounts,
         singles: SingleRowChanges,
-        sender: ChangeSender,
         batched: BatchedChanges,
     ) -> None:
         self._cluster = cluster
@@ -117,7 +115,6 @@ class UpdateDeleteExecutor:
         self._run_query = run_query
         self._counts = counts
         self._singles = singles
-        self._sender = sender
         self._batched = batched
 
     # --- statements --------------------------------------------------------------------------------------------------
@@ -133,10 +130,10 @@ class UpdateDeleteExecutor:
     async def _update_rows(self, plan: UpdatePlan, context: StatementContext, guard: RestartGuard) -> Result:
         single = await try_single_row_write(lambda: self._singles.begin(plan, context))
         if single is not None:
-            return Result(rowcount=single)
+            return result_of_answer(plan.returning, single)
         if has_widened(plan.table_columns, self._layout(plan)):  # An earlier row of a bulk request can cause that.
             raise StaleRouting("A column has been widened since the statement was compiled")
-        if (sent := await self._sender.update(plan, self._layout(plan), context)) is not None:
+        if (sent := await self._singles.update(plan, self._layout(plan), context)) is not None:
             guard.may_have_written = sent.written > 0
             return await self._make_result(plan, sent.written, sent.pieces, context)
         changes = update_changes(plan)
@@ -205,7 +202,7 @@ class UpdateDeleteExecutor:
     async def _delete_rows(self, plan: DeletePlan, context: StatementContext, guard: RestartGuard) -> Result:
         single = await try_single_row_write(lambda: self._singles.begin(plan, context))
         if single is not None:
-            return Result(rowcount=single)
+            return result_of_answer(plan.returning, single)
         if plan.drops_partitions:
             return await self._drop_partitions(plan, context)
         pieces: list[WrittenRows] = []

@@ -3,7 +3,7 @@
 A statement returns a Result, or one BulkItem per parameter row, and every row reported as written is durable. This
 module wires the components together. A write passes through these layers:
 - `InsertExecutor` and `UpdateDeleteExecutor` interpret the statement and decide what to do with failed rows.
-- `ChangeSender` and `BatchedChanges` save round trips for changes by key.
+- `SingleRowChanges` and `BatchedChanges` apply changes by key.
 - `BlockWriter` and `Updater` complete the rows with the write program, and run the optimistic update loop.
 - `WriteRouter` and `RetryingWrite` send rows to the primaries of their shards, and retry on stale routing.
 - `PrimaryWriter` and `RemoteWrites` write to the shard with group commit, applying each remote request at most once.
@@ -50,7 +50,6 @@ from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.layout import LayoutCache
 from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.schema_evolution import SchemaEvolution
-from cratepy.execution.writes.sent_changes import ChangeSender
 from cratepy.execution.writes.single_changes import SingleRowChanges
 from cratepy.execution.writes.update_delete import UpdateDeleteExecutor
 from cratepy.execution.writes.updater import Updater
@@ -136,7 +135,6 @@ class WriteService:
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)
         router = WriteRouter(cluster=cluster, primary=self._primary, clock=clock)
         self.reserver = RowReserver(cluster=cluster, clock=clock, local=self._primary.reservations)
-        sender = ChangeSender(cluster=cluster, router=router, key_reads=key_reads)
         self._receiver = ChangeReceiver(
             cluster=cluster, store=store, engine=engine, remote=self._remote, layouts=layouts
         )
@@ -165,7 +163,7 @@ class WriteService:
             sequences=sequences,
         )
         self._singles = SingleRowChanges(
-            cluster=cluster, router=router, primary=self._primary, key_reads=key_reads, layouts=layouts
+            cluster=cluster, engine=engine, router=router, primary=self._primary, key_reads=key_reads, layouts=layouts
         )
         self.objects = ObjectCache()
         self.few_rows = FewRowsWriter(
@@ -181,7 +179,6 @@ class WriteService:
             reader=reader,
             changes=self._singles,
             reserver=self.reserver,
-            sender=sender,
             few_rows=self.few_rows,
             primary=self._primary,
             objects=self.objects,
@@ -198,7 +195,6 @@ class WriteService:
             counts=TableCounts(cluster=cluster, store=store),
             singles=self._singles,
             reserver=self.reserver,
-            sender=sender,
             batched=BatchedChanges(
                 cluster=cluster,
                 engine=engine,

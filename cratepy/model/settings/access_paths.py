@@ -303,8 +303,8 @@ class AccessPath(StrEnum):
         "The rows are processed in Arrow columns.",
     )
     KEY_CHANGES = (
-        "key_changes", _WRITES, "execution.writes.sent_changes, execution.writes.batched_changes",
-        "An UPDATE by key or an upsert of one row, which its primary on another node computes, and a batch of UPDATEs "
+        "key_changes", _WRITES, "execution.writes.single_changes, execution.writes.batched_changes",
+        "An UPDATE by key or an upsert of one row, which its primary gets as a request, and a batch of UPDATEs "
         "by key, whose items share their round trips",
         "The handler node fetches each row, and sends it back.",
     )

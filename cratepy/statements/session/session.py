@@ -862,7 +862,7 @@ class Session:
     ) -> None:
         """Settle a write that was started without a task, and pass on its row count or error."""
         try:
-            settle(self, compiled, bound, context, answer)
+            settle(self, compiled, bound, context, len(answer) if type(answer) is list else answer)
         except CrateError as error:
             answer = error
         if context.written_settings:

@@ -225,7 +225,7 @@ def test_an_update_that_loses_a_race_reads_the_row_again(
             stale = next(
                 rows
                 for s in cluster.first.store.shards()
-                if (rows := read(s, ["1"], ["_seq_no", "_primary_term", "c1", "c2", "c3"]))[0]
+                if (rows := read(s, ["1"], ["c1", "c2", "c3", "_seq_no", "_primary_term"]))[0]
             )
             writes = cluster.first.writes
             assert (await writes.update(update(by_key(1), ("n", literal(50, BIGINT))), context())).rowcount == 1

@@ -11,6 +11,7 @@ general path, which waits and retries.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from typing import Any
 
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout, StaleRouting
 from cratepy.execution.writes.routing.attempts import check_write_reply
@@ -22,9 +23,10 @@ from cratepy.storage.operations import has_key_refusal
 from cratepy.storage.shard import Shard
 from cratepy.support.records import dataclass
 
-#: The result for the client: a row count or an error. None means that nothing was written and the general path must
-#: run.
-RowWriteResult = int | CrateError | None
+#: A row count, or the rows of RETURNING.
+RowAnswer = int | list[tuple[Any, ...]]
+#: The result for the client. None means that nothing was written and the general path must run.
+RowWriteResult = RowAnswer | CrateError | None
 #: Maps whether the shard rejected the row (True) or wrote it (False) to the result for the client.
 OutcomeOf = Callable[[bool], RowWriteResult]
 #: Determines the result of an in-doubt write. Raises CrateError.
@@ -44,7 +46,7 @@ PendingWrite = Future[Outcome]
 
 
 def pending_local_write(
-    primary: PrimaryWriter, copy: Shard, position: int, outcome: int | CrateError, resolve: Resolver | None
+    primary: PrimaryWriter, copy: Shard, position: int, outcome: RowAnswer | CrateError, resolve: Resolver | None
 ) -> PendingWrite:
     """Return a future that has ``outcome`` once a local primary's translog is durable up to ``position``.
 
@@ -101,8 +103,8 @@ async def resolve_as_not_written() -> None:
     """
 
 
-async def try_single_row_write(begin: Callable[[], PendingWrite | None]) -> int | None:
-    """Start a single-row write with ``begin``, wait for it in the calling task, and return its row count.
+async def try_single_row_write(begin: Callable[[], PendingWrite | None]) -> RowAnswer | None:
+    """Start a single-row write with ``begin``, wait for it in the calling task, and return its answer.
 
     Return None if nothing was written and the statement must run on the general path. Raises CrateError.
     """
@@ -115,8 +117,8 @@ async def try_single_row_write(begin: Callable[[], PendingWrite | None]) -> int 
     return await resolve_outcome(await pending.wait())
 
 
-async def resolve_outcome(outcome: Outcome) -> int | None:
-    """Return the row count of a pending write's outcome, first resolving it if it is in doubt, or raise its error.
+async def resolve_outcome(outcome: Outcome) -> RowAnswer | None:
+    """Return the answer of a pending write's outcome, first resolving it if it is in doubt, or raise its error.
 
     Return None if nothing was written and the statement must run on the general path.
     """

@@ -22,13 +22,13 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.program import Changes, compile_row_change, insert_program, update_changes
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.plan.expressions import Expression, SubqueryValue
-from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan, key_read
-from cratepy.model.plan.relations import Item, Project
+from cratepy.model.plan.plans import DeletePlan, InsertPlan, StatementContext, UpdatePlan, key_read
+from cratepy.model.plan.relations import Item, KeyRead, Project
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.resources.work_budget import spend_work
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget, spend_work
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.types.arrow import from_arrow
 from cratepy.types.value_sizes import value_bytes
@@ -61,17 +61,31 @@ def find_key_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> KeyCh
     """Return the change of a plan, or None unless it depends only on one row and may be computed more than once."""
     if any(may_fail(item.expression) for item in plan.returning):
         return None  # The primary would write the row before RETURNING has been tried.
+    if (isinstance(plan, UpdatePlan) and find_single_key(plan) is None) or not (
+        change := describe_change(plan, layout)
+    ):
+        return None
+    items = (*change.assignments, *change.generated, *change.checks)
+    return change if all(_is_repeatable(item.expression) for item in items) else None
+
+
+def find_single_key(plan: UpdatePlan | DeletePlan) -> KeyRead | None:
+    """Return the search of a statement if it only reads one row by its primary key, and perhaps tests that."""
+    read = key_read(plan.find)
+    if read is None or plan.find.subplans or len(read.keys) != 1 or read.may_find_several or read.is_by_id:
+        return None
+    relation = plan.find.phases[0].relation
+    while isinstance(relation, Project):
+        relation = relation.child
+    return read if relation is read and not any(map(is_volatile, read.keys[0])) else None
+
+
+def describe_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> KeyChange | None:
+    """Return what a plan does to a row that it has found, or None if that depends on more than the row."""
     if isinstance(plan, UpdatePlan):
-        read = key_read(plan.find)
-        if read is None or plan.find.subplans or len(read.keys) != 1 or read.may_find_several or read.is_by_id:
-            return None
-        relation = plan.find.phases[0].relation
-        while isinstance(relation, Project):
-            relation = relation.child
-        if relation is not read or any(map(is_volatile, read.keys[0])):
-            return None
-        changes, condition = update_changes(plan), read.filter
-        sources = {column.id: column.source for column in read.columns}
+        read = find_single_key(plan)
+        changes, condition = update_changes(plan), None if read is None else read.filter
+        sources = {} if read is None else {column.id: column.source for column in read.columns}
     else:
         conflict = insert_program(plan).conflict if plan.conflict and plan.conflict.handles_primary_key else None
         if conflict is None or not conflict.assignments or conflict.query is not None or plan.new_columns:
@@ -88,7 +102,7 @@ def find_key_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> KeyCh
     tested = () if condition is None else sorted(column_ids(condition))
     if any(abs(key) not in sources for key in tested) or layout.has_costly_analyzers:
         return None
-    if not all(map(_is_repeatable, filter(None, (condition, *(item.expression for item in items))))):
+    if condition is not None and not _is_repeatable(condition):
         return None
     return KeyChange(
         table_uuid=layout.definition.uuid,
@@ -113,6 +127,7 @@ class BoundChange:
         self.layout = layout
         self._changes = Changes(change.assignments, change.generated, change.checks, defaults=change.defaults)
         self._on_tuples = compile_row_change(self._changes, layout)
+        self.supports_tuples = self._on_tuples is not None
         self._condition = change.condition
         needed = list(dict.fromkeys((*layout.schema.names, *change.condition_sources.values())))
         self._tested = [(key, needed.index(source)) for key, source in change.condition_sources.items()]
@@ -141,6 +156,18 @@ class BoundChange:
             return self._apply_to_columns(before, proposed, engine, context)
         except CrateError:
             return NEEDS_GENERAL_PATH
+
+    def apply_inline(
+        self, stored: Sequence[Any] | None, proposed: NewRow | None, engine: Engine, context: StatementContext
+    ) -> NewRow | Declined | None:
+        """Do what `apply` does within the event loop's budget, or return ``proposed`` if no row is stored."""
+        if stored is None:
+            return proposed
+        excluded = () if proposed is None else self.list_values(proposed)
+        try:
+            return WorkBudget().run(self.apply, stored, excluded, engine, context)
+        except NeedsWorkerThread:
+            return NEEDS_GENERAL_PATH  # Long work belongs to the statement's job, which can be killed.
 
     def _apply_to_columns(
         self, before: Sequence[Any], proposed: Sequence[Any], engine: Engine, context: StatementContext

@@ -371,7 +371,7 @@ class RowInsert:
     shard_key_of: Callable[[ClusterState, str, TupleRow], int]
     skips_duplicates: bool
     #: ON CONFLICT DO UPDATE.
-    change: RowChange | None
+    updates_duplicates: bool
 
     def build_rows(
         self, context: StatementContext, parameter_rows: Sequence[Sequence[Any]], take_ids: TakeIds
@@ -503,7 +503,6 @@ def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | Non
     steps = _compile_row_steps(plan.generated, plan.checks, names.keys(), layout)
     if steps is None or len(values) < len(rows):
         return None
-    change = None
     if program.conflict is not None and program.conflict.assignments:
         change = compile_row_change(program.conflict, layout)
         if change is None or program.conflict.condition is not None or program.conflict.query is not None:
@@ -517,7 +516,7 @@ def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | Non
         id_of=make_row_id_function(layout),
         shard_key_of=make_row_router(layout),
         skips_duplicates=plan.conflict is not None,
-        change=change,
+        updates_duplicates=plan.conflict is not None and bool(plan.conflict.assignments),
     )
 
 
