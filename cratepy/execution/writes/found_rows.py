@@ -1,10 +1,8 @@
-"""Holds the rows that a search found for an UPDATE or DELETE, slices them to bound memory, and converts them for
-RETURNING.
-"""
+"""Holds the rows that a search found for an UPDATE or DELETE, and converts them for RETURNING."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import field
 
 import pyarrow as pa
@@ -15,7 +13,6 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.updater import ReadRows
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.resources.bulk import BatchSizer
 from cratepy.support.records import dataclass
 
 
@@ -31,18 +28,12 @@ class FoundRows:
     seen: list[tuple[int, int]] = field(default_factory=list)
     columns: dict[int, pa.Array] = field(default_factory=dict)
 
-    def slice(self, start: int, rows: int) -> FoundRows:
-        """Return ``rows`` of the rows, starting at index ``start``."""
-        columns = {key: array.slice(start, rows) for key, array in self.columns.items()}
-        return FoundRows(self.ids[start : start + rows], self.seen[start : start + rows], columns)
-
-    def split(self, sizer: BatchSizer) -> Iterator[FoundRows]:
-        """Yield slices of the rows, each as long as the sizer says at that moment."""
-        start = 0
-        while start < len(self.ids):
-            rows = sizer.rows
-            yield self if rows >= len(self.ids) and start == 0 else self.slice(start, rows)
-            start += rows
+    @staticmethod
+    def from_batch(batch: pa.RecordBatch, columns: Sequence[OutputColumn]) -> FoundRows:
+        """Return the rows in a batch of a search that has these columns."""
+        ids, seq_nos, terms, *others = batch.columns
+        seen = list(zip(seq_nos.to_pylist(), terms.to_pylist(), strict=True))
+        return FoundRows(ids.to_pylist(), seen, {c.id: array for c, array in zip(columns[3:], others, strict=True)})
 
     def subquery_columns(
         self, columns: Sequence[OutputColumn], table: Sequence[ColumnDefinition]

@@ -26,8 +26,9 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, DuplicateKey, Fault, OutcomeUnknown, SequenceExhausted, StaleRouting
 from cratepy.execution.batches import batch_bytes, split_batch
+from cratepy.execution.bound_statement import RowWrite
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.results import BulkItem, Result, RunQuery
+from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, NEEDS_CONVERSION, UnnestedArrays, as_unnested_arrays
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.block_writer import (
@@ -42,6 +43,7 @@ from cratepy.execution.writes.bulk_upserts import bind_update_parameters, can_up
 from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_combine, may_join
 from cratepy.execution.writes.few_rows import FewRowsWriter, StartedRows
 from cratepy.execution.writes.in_order import skip_rows_after_failure
+from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress
 from cratepy.execution.writes.refused_rows import has_refusing_partition
 from cratepy.execution.writes.replaced_tables import RestartGuard
 from cratepy.execution.writes.returning import WrittenRows, returning_result
@@ -86,7 +88,7 @@ class InsertExecutor:
         router: WriteRouter,
         blocks: BlockWriter,
         layouts: LayoutCache,
-        run_query: RunQuery,
+        run_query: RunWriteQuery,
         reader: RowReader,
         changes: SingleRowChanges,
         reserver: RowReserver,
@@ -203,7 +205,7 @@ class InsertExecutor:
             )
         return Result(rowcount=outcome.written)
 
-    def _layout(self, plan: InsertPlan) -> TableLayout:
+    def _layout(self, plan: RowWrite) -> TableLayout:
         """Return the layout for the current definition of the plan's table."""
         return self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
 
@@ -223,61 +225,14 @@ class InsertExecutor:
         An error stops further batches and is raised, but rows already written remain. A query that only unnests arrays
         into a single batch is not run; the arrays' elements are written directly.
         """
-        program = insert_program(plan, scope="all")
-        in_order = plan.conflict is not None or bool(plan.returning)
-        gate = BatchGate(1 if in_order else limits.WRITE_BATCHES_IN_FLIGHT_MAX)
-        pieces: list[WrittenRows] = []
-        failures: list[CrateError] = []
-        # The outcomes of the unfinished batches are not known, because they are still running or have raised an error.
-        written = unfinished = 0
-
-        async def write(read_columns: ReadColumns, count: int, first_row: int, size_bytes: int) -> None:
-            nonlocal written, unfinished
-            guard.may_have_written = True
-            try:
-                block, started = await self._blocks.build_and_start_write(
-                    program, read_columns, count, context, is_raw=False
-                )
-                if invalid := block.invalid:
-                    failures.append(first_error(invalid))
-                    return
-                unfinished += 1
-                outcome = await self._blocks.write(
-                    program, block, context, wants_rows=bool(plan.returning), started=started
-                )
-                unfinished -= 1
-                written += outcome.written
-                pieces.extend(piece.shift_positions(first_row) for piece in outcome.pieces)
-                if outcome.errors:
-                    failures.append(first_error(outcome.errors))
-            except CrateError as error:
-                failures.append(error)
-            finally:
-                gate.release(size_bytes)
-
-        async def write_batches() -> None:
-            read = 0
-            batches = await self._run_query(query, context)
-            try:
-                async with trio.open_nursery() as nursery, aclosing(_resize_batches(batches)) as combined:
-                    async for batch in combined:
-                        await gate.acquire(size_bytes := batch_bytes(batch))
-                        if failures:
-                            break
-                        columns: list[TargetValues] = list(batch.columns)
-                        nursery.start_soon(
-                            write, partial(_read_given_columns, columns), batch.num_rows, read, size_bytes
-                        )
-                        read += batch.num_rows
-            finally:
-                await batches.aclose()
+        progress = WriteProgress(plan, guard)
 
         async def write_elements(arrays: UnnestedArrays) -> bool | Declined | None:
             if not 0 < (count := max(arrays.lengths(context))) <= BATCH_ROWS:
                 return None  # There is no row, or more than one batch, so the query has to run.
-            await gate.acquire(0)  # The arrays are counted with their request.
+            read = partial(self._read_unnested, plan, arrays, context)
             try:
-                await write(partial(self._read_unnested, plan, arrays, context), count, 0, 0)
+                await self._write_batch(plan, read, count, context, progress)
             except _NeedsQuery:
                 return NEEDS_CONVERSION
             return True
@@ -285,17 +240,59 @@ class InsertExecutor:
         is_plain = len(query.phases) == 1 and not query.subplans
         arrays = as_unnested_arrays(query.phases[0].relation, allows_casts=True) if is_plain else None
         if arrays is None or not await run_path_async(AccessPath.UNNESTED_ARRAYS, context, write_elements, arrays):
-            with gate:
-                await write_batches()
-        guard.record_outcome(written=written + unfinished, errors=failures)
-        if failures:
-            if not written and not any(isinstance(error, OutcomeUnknown) for error in failures):
-                restart_if_widened(failures[0], plan.table_columns, self._layout(plan))
-            raise _error_with_row_count(first_error(dict(enumerate(failures))), written=written, count=None)
-        if not plan.returning:
-            return Result(rowcount=written)
-        layout = self._layout(plan)
-        return await compute_inline_or_in_thread(context, self._returning, plan, pieces, layout, context)
+            async with aclosing(await self._run_query(query, context, progress)) as rows:
+                await self.write_rows(plan, rows, context, progress)
+                await progress.wait_for_writers(rows)
+        written, errors = progress.written, progress.errors
+        guard.record_outcome(written=written + progress.unfinished, errors=errors)
+        if errors:
+            error = first_error(dict(enumerate(errors)))
+            if not written and not isinstance(error, OutcomeUnknown):
+                restart_if_widened(error, plan.table_columns, self._layout(plan))
+            raise _error_with_row_count(error, written=written, count=None)
+        return await progress.make_result(self._layout, self._engine, context)
+
+    async def write_rows(
+        self, plan: InsertPlan, rows: Result, context: StatementContext, progress: WriteProgress
+    ) -> None:
+        """Insert the rows that a query returns, until there is an error. Any node can do this."""
+        in_order = plan.conflict is not None or bool(plan.returning)
+        gate = BatchGate(1 if in_order else limits.WRITE_BATCHES_IN_FLIGHT_MAX)
+
+        async def write(batch: pa.RecordBatch, size_bytes: int) -> None:
+            try:
+                await self._write_batch(plan, lambda _: batch.columns, batch.num_rows, context, progress)
+            finally:
+                gate.release(size_bytes)
+
+        with gate:
+            async with trio.open_nursery() as nursery, aclosing(_resize_batches(rows)) as combined:
+                async for batch in combined:
+                    await gate.acquire(size_bytes := batch_bytes(batch))
+                    if progress.errors:
+                        break
+                    nursery.start_soon(write, batch, size_bytes)
+
+    async def _write_batch(
+        self, plan: InsertPlan, read: ReadColumns, count: int, context: StatementContext, progress: WriteProgress
+    ) -> None:
+        """Insert one batch of a query unless it has an invalid row, and add its outcome to the progress."""
+        program = insert_program(plan, scope="all")
+        progress.guard.may_have_written = True
+        try:
+            block, started = await self._blocks.build_and_start_write(program, read, count, context, is_raw=False)
+            if invalid := block.invalid:
+                progress.errors.append(first_error(invalid))
+                return
+            progress.unfinished += 1
+            outcome = await self._blocks.write(
+                program, block, context, wants_rows=bool(plan.returning), started=started
+            )
+        except CrateError as error:
+            progress.errors.append(error)
+        else:
+            progress.unfinished -= 1
+            progress.add_batch(read=count, written=outcome.written, pieces=outcome.pieces, errors=outcome.errors)
 
     def _read_unnested(
         self, plan: InsertPlan, arrays: UnnestedArrays, context: StatementContext, _block: RowBlock
@@ -504,11 +501,6 @@ async def _resize_batches(result: Result) -> AsyncGenerator[pa.RecordBatch, None
                 yield piece
     if held:
         yield pa.concat_batches(held)
-
-
-def _read_given_columns(columns: Sequence[TargetValues], _block: RowBlock) -> Sequence[TargetValues]:
-    """Return ``columns`` unchanged. This adapts ready columns to the `ReadColumns` interface."""
-    return columns
 
 
 def _duplicate_is_error(is_refused: bool) -> int | CrateError:

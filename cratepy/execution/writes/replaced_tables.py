@@ -43,6 +43,12 @@ class RestartGuard:
         self._cluster = cluster
         self._plan = plan
         self.may_have_written = False
+        #: True once another node has been allowed to write for the statement.
+        self.has_other_writers = False
+
+    @property
+    def may_restart(self) -> bool:
+        return not (self.may_have_written or self.has_other_writers)
 
     def record_outcome(self, *, written: int, errors: Iterable[CrateError]) -> None:
         """Record how many rows the write has written so far, and the errors of the others."""
@@ -52,7 +58,7 @@ class RestartGuard:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if self.may_have_written or not isinstance(error, CrateError):
+        if not self.may_restart or not isinstance(error, CrateError):
             return
         state = self._cluster.state
         read = (uuid for query in list_queries(self._plan) for uuid in query.tables if uuid != self._plan.table_uuid)

@@ -67,8 +67,9 @@ def returning_result(
     layout: TableLayout,
     engine: Engine,
     context: StatementContext,
+    others: Sequence[pa.RecordBatch] = (),
 ) -> Result:
-    """Evaluate the RETURNING items over the written rows, and return them as a result in statement order."""
+    """Evaluate the RETURNING items over the written rows, and return them in statement order, before ``others``."""
     batches = [_evaluate_returning(items, piece, layout, engine, context) for piece in pieces]
     positions = [position for piece in pieces for position in piece.positions]
     order = sorted(range(len(positions)), key=positions.__getitem__)
@@ -77,7 +78,7 @@ def returning_result(
         # views.
         whole = pa.concat_batches(batches)
         batches = [pa.concat_batches([whole.slice(index, 1) for index in order])]
-    return Result(columns=returning_columns(items), batches=[batch for batch in batches if batch.num_rows])
+    return Result(columns=returning_columns(items), batches=[batch for batch in (*batches, *others) if batch.num_rows])
 
 
 def _evaluate_returning(

@@ -65,7 +65,7 @@ NEEDS_COLUMNS: Final = Declined("a column, an expression or a value needs the ge
 MUST_WAIT: Final = Declined("the row's primary is not on this node, or cannot take it at once")
 _CHANGED: Final = Declined("the row has changed since the search")
 HAS_OLDER_NODES: Final = Declined("a node runs an earlier version")
-_PARAMETERS: Final = make_msgpack_decoder(tuple[Any, ...])
+PARAMETERS_DECODER: Final = make_msgpack_decoder(tuple[Any, ...])
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,7 +243,7 @@ class SingleRowChanges:
         change = derive(plan, _encode_change, layout)
         if change is None or context.catalog is not None or context.calls_user_functions:
             return NEEDS_GENERAL_PATH
-        if encode_exactly(context.parameters, _PARAMETERS) is None:
+        if encode_exactly(context.parameters, PARAMETERS_DECODER) is None:
             return NEEDS_GENERAL_PATH
         transport, sent_context = self._cluster.transport, context.for_other_node()
 

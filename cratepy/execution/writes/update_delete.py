@@ -12,7 +12,8 @@ Bulk requests that address rows by key and assign constants run in a single pass
 from __future__ import annotations
 
 import base64
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
+from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -30,6 +31,8 @@ from cratepy.errors import (
     UnsupportedFeature,
     VersionConflict,
 )
+from cratepy.execution.batches import batch_of_rows
+from cratepy.execution.bound_statement import RowWrite
 from cratepy.execution.column_values import evaluate_constants, to_storage_array
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result, RunQuery
@@ -45,8 +48,9 @@ from cratepy.execution.writes.found_rows import (
     returning_rows_from_search,
 )
 from cratepy.execution.writes.inserts import execute_one_by_one
+from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress
 from cratepy.execution.writes.replaced_tables import RestartGuard, submit_for_table
-from cratepy.execution.writes.returning import WrittenRows, result_of_answer, returning_result
+from cratepy.execution.writes.returning import result_of_answer
 from cratepy.execution.writes.routing.pending import try_single_row_write
 from cratepy.execution.writes.routing.reserving import RowReserver
 from cratepy.execution.writes.routing.router import WriteRouter
@@ -79,8 +83,9 @@ from cratepy.model.plan.plans import DeletePlan, QueryPlan, StatementContext, Up
 from cratepy.model.plan.relations import Item, RowCount, Scan
 from cratepy.plan_analysis.partition_pruning import whole_partitions
 from cratepy.resources import bulk
+from cratepy.storage.rows.ids import ids_at
 from cratepy.storage.segment.shredding import shred
-from cratepy.types.arrow import from_arrow, to_arrow
+from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import is_undetermined
 from cratepy.types.value_sizes import has_variable_size
 
@@ -100,6 +105,7 @@ class UpdateDeleteExecutor:
         key_reads: KeyReads,
         layouts: LayoutCache,
         run_query: RunQuery,
+        run_write_query: RunWriteQuery,
         counts: TableCounts,
         singles: SingleRowChanges,
         batched: BatchedChanges,
@@ -113,168 +119,153 @@ class UpdateDeleteExecutor:
         self._key_reads = key_reads
         self._layouts = layouts
         self._run_query = run_query
+        self._run_write_query = run_write_query
         self._counts = counts
         self._singles = singles
         self._batched = batched
 
     # --- statements --------------------------------------------------------------------------------------------------
 
-    async def update(self, plan: UpdatePlan, context: StatementContext) -> Result:
-        """Execute an UPDATE, and return the number of changed rows or the rows of RETURNING.
+    async def change(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> Result:
+        """Execute an UPDATE or DELETE, and return the number of changed rows or the rows of RETURNING.
 
         If a row fails, its error is raised, and the rows already changed stay changed.
         """
         with RestartGuard(self._cluster, plan) as guard:
-            return await self._update_rows(plan, context, guard)
-
-    async def _update_rows(self, plan: UpdatePlan, context: StatementContext, guard: RestartGuard) -> Result:
-        single = await try_single_row_write(lambda: self._singles.begin(plan, context))
-        if single is not None:
-            return result_of_answer(plan.returning, single)
-        if has_widened(plan.table_columns, self._layout(plan)):  # An earlier row of a bulk request can cause that.
-            raise StaleRouting("A column has been widened since the statement was compiled")
-        if (sent := await self._singles.update(plan, self._layout(plan), context)) is not None:
-            guard.may_have_written = sent.written > 0
-            return await self._make_result(plan, sent.written, sent.pieces, context)
-        changes = update_changes(plan)
-        pieces: list[WrittenRows] = []
-        changed = read = 0
-        before = self._cluster.state
-        # Stored rows and constants are measured in time, but computed values only when a whole round has them.
-        computed = (item.expression for item in changes.assignments if not is_constant(item.expression))
-        may_grow = any(has_variable_size(expression.type) for expression in computed)
-        sizer = bulk.BatchSizer(limits.WRITE_BATCH_ROWS, starts_short=may_grow)
-
-        async def change(found: FoundRows) -> UpdateOutcome:
-            nonlocal changed, read
-            candidates = await self._candidates(plan, found)
-            # A later failure has to report the rows that were changed before it, which only the updater does.
-            if len(found.ids) == 1 and not (read or candidates.computed):
-                begin = partial(
-                    self._singles.begin_found, plan, self._layout(plan), found.ids[0], found.seen[0], context
-                )
-                if await try_single_row_write(begin):
-                    changed = read = 1
-                    guard.may_have_written = True
-                    return UpdateOutcome(written={0})
-            guard.may_have_written |= len(found.ids) > 1
-            outcome = await self._updater.update(
-                candidates, changes, context, wants_rows=bool(plan.returning), sizer=sizer, scope="all"
-            )
-            changed += len(outcome.written)
-            guard.record_outcome(written=changed, errors=outcome.errors.values())
-            pieces.extend(piece.keep_columns_of(plan.returning).shift_positions(read) for piece in outcome.pieces)
-            read += len(found.ids)
-            if outcome.errors:
-                if not guard.may_have_written:
-                    restart_if_widened(first_error(outcome.errors), plan.table_columns, self._layout(plan))
-                raise _error_with_row_count(outcome.errors, changed=changed)
-            return outcome
-
-        async for block in self._find_rows(plan.find, context):
-            for found in block.split(sizer):
-                await self._write_until_decided(plan, found, context, change, lambda: changed)
-        if not changed and self._lost_version_to_resize(plan, before):
-            return await self._update_rows(plan, context, guard)
-        return await self._make_result(plan, changed, pieces, context)
-
-    async def _make_result(
-        self, plan: UpdatePlan, count: int, pieces: Sequence[WrittenRows], context: StatementContext
-    ) -> Result:
-        if not plan.returning:
-            return Result(rowcount=count)
-        return await compute_inline_or_in_thread(
-            context, returning_result, plan.returning, pieces, self._layout(plan), self._engine, context
-        )
+            if (answer := await try_single_row_write(lambda: self._singles.begin(plan, context))) is not None:
+                return result_of_answer(plan.returning, answer)
+            progress = WriteProgress(plan, guard)
+            if isinstance(plan, UpdatePlan):
+                if has_widened(plan.table_columns, self._layout(plan)):  # An earlier item of a batch can cause that.
+                    raise StaleRouting("A column has been widened since the statement was compiled")
+                if (sent := await self._singles.update(plan, self._layout(plan), context)) is not None:
+                    guard.may_have_written = sent.written > 0
+                    progress.written, progress.pieces = sent.written, sent.pieces
+                    return await progress.make_result(self._layout, self._engine, context)
+            elif plan.drops_partitions:
+                return await self._drop_partitions(plan, context)
+            before = self._cluster.state
+            async with aclosing(await self._search(plan.find, context, progress)) as rows:
+                await self.write_rows(plan, rows, context, progress)
+                await progress.wait_for_writers(rows)
+            if progress.errors:
+                error = first_error(dict(enumerate(progress.errors)))
+                if isinstance(plan, UpdatePlan) and guard.may_restart:
+                    restart_if_widened(error, plan.table_columns, self._layout(plan))
+                if not progress.written or isinstance(error, UnsupportedFeature):
+                    raise error
+                raise error.with_message(f"{error.message} ({progress.written} rows were changed)")
+            if progress.written or not self._lost_version_to_resize(plan, before):
+                return await progress.make_result(self._layout, self._engine, context)
+        return await self.change(plan, context)
 
     async def count_matches(self, plan: UpdatePlan, context: StatementContext) -> int:
         """Return the number of rows that an UPDATE would change."""
-        return sum([len(found.ids) async for found in self._find_rows(plan.find, context)])
+        async with aclosing(await self._search(plan.find, context)) as rows:
+            while await rows.receive() is not None:
+                pass
+        return rows.rowcount
 
-    async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
-        """Execute a DELETE, and return the number of deleted rows or, with RETURNING, the rows as they were.
-
-        If a row fails, its error is raised, and the rows already deleted stay deleted.
-        """
-        with RestartGuard(self._cluster, plan) as guard:
-            return await self._delete_rows(plan, context, guard)
-
-    async def _delete_rows(self, plan: DeletePlan, context: StatementContext, guard: RestartGuard) -> Result:
-        single = await try_single_row_write(lambda: self._singles.begin(plan, context))
-        if single is not None:
-            return result_of_answer(plan.returning, single)
-        if plan.drops_partitions:
-            return await self._drop_partitions(plan, context)
-        pieces: list[WrittenRows] = []
-        deleted = read = 0
-        before = self._cluster.state
-        read_by_key = key_read(plan.find)
-
-        async def remove(found: FoundRows) -> UpdateOutcome:
-            nonlocal deleted, read
-            if plan.returning:
-                columns = found.columns | {SYSTEM_COLUMN_IDS["_id"]: pa.array(found.ids, pa.string())}
-                if errors := await compute_inline_or_in_thread(
-                    context, try_returning, self._engine, plan.returning, columns, len(found.ids), context
-                ):
-                    raise _error_with_row_count(errors, changed=deleted)
-            candidates = await self._candidates(plan, found)
-            # A delete by key removes whichever row has the key now. A search or RETURNING refers to the version seen.
-            is_by_key = read_by_key is not None and read_by_key.filter is None and not plan.returning
-            guard.may_have_written |= len(found.ids) > 1
-            outcome = await self._delete(
-                candidates, context, is_by_key=is_by_key and not plan.expects_version, returning=plan.returning
-            )
-            deleted += len(outcome.written)
-            guard.record_outcome(written=deleted, errors=outcome.errors.values())
-            if plan.returning and outcome.written:
-                again = {position for piece in outcome.pieces for position in piece.positions}
-                as_found = returning_rows_from_search(found, sorted(outcome.written - again), self._layout(plan))
-                pieces.extend(piece.shift_positions(read) for piece in (as_found, *outcome.pieces) if piece.ids)
-            read += len(found.ids)
-            if outcome.errors:
-                raise _error_with_row_count(outcome.errors, changed=deleted)
-            return outcome
-
-        async for found in self._find_rows(plan.find, context):
-            await self._write_until_decided(plan, found, context, remove, lambda: deleted)
-        if not deleted and self._lost_version_to_resize(plan, before):
-            return await self._delete_rows(plan, context, guard)
-        if plan.returning:
-            return await compute_inline_or_in_thread(
-                context, returning_result, plan.returning, pieces, self._layout(plan), self._engine, context
-            )
-        return Result(rowcount=deleted)
+    async def write_rows(
+        self, plan: UpdatePlan | DeletePlan, rows: Result, context: StatementContext, progress: WriteProgress
+    ) -> None:
+        """Change the rows that a search returns, until there is an error. Any node can do this."""
+        # Stored rows and constants are measured in time, but computed values only when a whole round has them.
+        values = [item.expression for item in plan.assignments] if isinstance(plan, UpdatePlan) else []
+        may_grow = any(has_variable_size(value.type) for value in values if not is_constant(value))
+        sizer = bulk.BatchSizer(limits.WRITE_BATCH_ROWS, starts_short=may_grow)
+        while not progress.errors and (batch := await rows.receive()) is not None:
+            while batch.num_rows and not progress.errors:
+                found = FoundRows.from_batch(batch.slice(0, sizer.rows), plan.find.columns)
+                batch = batch.slice(len(found.ids))
+                await self._write_until_decided(plan, found, context, progress, sizer)
 
     async def _write_until_decided(
         self,
         plan: UpdatePlan | DeletePlan,
         found: FoundRows,
         context: StatementContext,
-        write: Callable[[FoundRows], Awaitable[UpdateOutcome]],
-        count_changed: Callable[[], int],
+        progress: WriteProgress,
+        sizer: bulk.BatchSizer,
     ) -> None:
         """Write the found rows, and search again for those whose subqueries or joins another writer has outdated."""
-        batches, recheck = [found], plan.recheck
+        parts, query = [found], plan.recheck.query
         with self._reserver.count_lost_rounds(plan.table_uuid) as lost:
             for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
                 ids: list[str] = []
-                for batch in batches:
-                    ids += [batch.ids[position] for position in sorted((await write(batch)).undecided)]
-                if not ids or recheck.query is None:
+                for part in parts:
+                    if isinstance(plan, UpdatePlan):
+                        outcome = await self._update_found(plan, part, context, progress, sizer)
+                    else:
+                        outcome = await self._delete_found(plan, part, context, progress.guard)
+                    written = len(outcome.written)
+                    progress.add_batch(
+                        read=len(part.ids), written=written, pieces=outcome.pieces, errors=outcome.errors
+                    )
+                    progress.guard.record_outcome(written=progress.written, errors=outcome.errors.values())
+                    if outcome.errors:
+                        return
+                    ids += ids_at(part.ids, sorted(outcome.undecided))
+                if ids and progress.hand_over is not None:
+                    await progress.hand_over(ids)
+                if not ids or query is None:
                     return
                 await lost.record(ids)
+                parts = []
                 try:
                     bound = context.with_parameters((*context.parameters, ids))
-                    batches = [batch async for batch in self._find_rows(recheck.query, bound)]
+                    async with aclosing(await self._search(query, bound)) as rows:
+                        while (batch := await rows.receive()) is not None:
+                            parts.append(FoundRows.from_batch(batch, query.columns))
                 except (CrateError, StaleRouting) as raised:
-                    if not count_changed():
+                    if progress.guard.may_restart:
                         raise
                     # StaleRouting would make the statement start again.
-                    error = raised if isinstance(raised, CrateError) else ShardUnavailable(str(raised))
-                    raise _error_with_row_count({0: error}, changed=count_changed()) from raised
-        error = VersionConflict(f"Rows changed by other writers in each of {limits.WRITE_CONFLICT_ROUNDS_MAX} attempts")
-        raise _error_with_row_count({0: error}, changed=count_changed())
+                    progress.errors.append(raised if isinstance(raised, CrateError) else ShardUnavailable(str(raised)))
+                    return
+        progress.errors.append(_make_conflict_error())
+
+    async def _update_found(
+        self,
+        plan: UpdatePlan,
+        found: FoundRows,
+        context: StatementContext,
+        progress: WriteProgress,
+        sizer: bulk.BatchSizer,
+    ) -> UpdateOutcome:
+        candidates = await self._candidates(plan, found)
+        # A later failure has to report the rows that were changed before it, which only the updater does.
+        if len(found.ids) == 1 and not (progress.read or candidates.computed):
+            begin = partial(self._singles.begin_found, plan, self._layout(plan), found.ids[0], found.seen[0], context)
+            if await try_single_row_write(begin):
+                return UpdateOutcome(written={0})
+        progress.guard.may_have_written |= len(found.ids) > 1
+        outcome = await self._updater.update(
+            candidates, update_changes(plan), context, wants_rows=bool(plan.returning), sizer=sizer, scope="all"
+        )
+        outcome.pieces = [piece.keep_columns_of(plan.returning) for piece in outcome.pieces]
+        return outcome
+
+    async def _delete_found(
+        self, plan: DeletePlan, found: FoundRows, context: StatementContext, guard: RestartGuard
+    ) -> UpdateOutcome:
+        if plan.returning:
+            columns = found.columns | {SYSTEM_COLUMN_IDS["_id"]: pa.array(found.ids, pa.string())}
+            if errors := await compute_inline_or_in_thread(
+                context, try_returning, self._engine, plan.returning, columns, len(found.ids), context
+            ):
+                return UpdateOutcome(errors=errors)
+        candidates = await self._candidates(plan, found)
+        # A delete by key removes whichever row has the key now. A search or RETURNING refers to the version seen.
+        read = key_read(plan.find)
+        is_by_key = read is not None and read.filter is None and not (plan.returning or plan.expects_version)
+        guard.may_have_written |= len(found.ids) > 1
+        outcome = await self._delete(candidates, context, is_by_key=is_by_key, returning=plan.returning)
+        if plan.returning and outcome.written:
+            again = {position for piece in outcome.pieces for position in piece.positions}
+            as_found = returning_rows_from_search(found, sorted(outcome.written - again), self._layout(plan))
+            outcome.pieces.insert(0, as_found)
+        return outcome
 
     def _lost_version_to_resize(self, plan: UpdatePlan | DeletePlan, before: ClusterState) -> bool:
         """Return True if a statement that expects a ``_seq_no`` may have missed its row only because of a concurrent
@@ -315,12 +306,9 @@ class UpdateDeleteExecutor:
     async def _query_partitions(self, find: QueryPlan, context: StatementContext) -> list[str]:
         """Run the query for the uuids of the partitions that a DELETE drops. It refreshes their table first."""
         uuids: list[str] = []
-        batches = await self._run_query(find, context)
-        try:
+        async with aclosing(await self._run_query(find, context)) as batches:
             while (batch := await batches.receive()) is not None:
                 uuids += batch.column(0).to_pylist()
-        finally:
-            await batches.aclose()
         return uuids
 
     async def _delete(
@@ -334,40 +322,28 @@ class UpdateDeleteExecutor:
         """
         outcome = UpdateOutcome()
         pending = list(range(len(candidates.ids)))
-        expected: dict[int, tuple[int, int]] = {}
+        ids, shards = candidates.ids, np.asarray(candidates.shards, dtype=np.int64)
+        expected = None if is_by_key else candidates.seen
         newer: ReadRows | None = None
-        if candidates.seen is not None and not is_by_key:
-            expected = dict(enumerate(candidates.seen))
 
         async def recheck(found: ReadRows) -> Decision:
             return await compute_inline_or_in_thread(context, self._updater.recheck, candidates, found, context)
 
         with self._reserver.count_lost_rounds(candidates.definition.uuid) as lost:
             for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
-                report = await self._router.write(
-                    RowWrites(
-                        definition=candidates.definition,
-                        kind="delete",
-                        ids=[candidates.ids[i] for i in pending],
-                        shards=np.asarray([candidates.shards[i] for i in pending], dtype=np.int64),
-                        rows=None,
-                        expected=[expected.get(i) for i in pending] if expected else None,
-                    )
+                writes = RowWrites(
+                    definition=candidates.definition,
+                    kind="delete",
+                    ids=ids,
+                    shards=shards,
+                    rows=None,
+                    expected=expected,
                 )
-                for row, error in report.errors.items():
-                    outcome.errors[pending[row]] = error
-                conflicts = []
-                done = []
-                for row, position in enumerate(pending):
-                    match report.refused.get(row):
-                        case None:
-                            if row not in report.errors:
-                                outcome.written.add(position)
-                                done.append(row)
-                        case "missing":
-                            outcome.missing.add(position)
-                        case _:
-                            conflicts.append(position)
+                report = await self._router.write(writes)
+                done = outcome.record_write(report, pending)
+                refused = {pending[row]: reason for row, reason in report.refused.items()}
+                outcome.missing.update(position for position, reason in refused.items() if reason == "missing")
+                conflicts = sorted(refused.keys() - outcome.missing)
                 if newer is not None and done:
                     outcome.pieces.append(returning_rows_from_reread(newer.take(done), candidates.ids))
                 if not conflicts or candidates.is_pinned:
@@ -384,41 +360,22 @@ class UpdateDeleteExecutor:
                         return outcome
                 if not pending:
                     return outcome
-                expected.update(zip(pending, newer.versions, strict=True))
-        raise VersionConflict(f"Rows changed by other writers in each of {limits.WRITE_CONFLICT_ROUNDS_MAX} attempts")
+                ids, expected = ids_at(candidates.ids, pending), newer.versions
+                shards = np.take(candidates.shards, pending)
+        raise _make_conflict_error()
 
     # --- finding -----------------------------------------------------------------------------------------------------
 
-    async def _find_rows(self, find: QueryPlan, context: StatementContext) -> Any:
-        """Yield the rows of a search, in `FoundRows` batches.
-
-        Only this module iterates this async generator, and always until it ends or fails.
-        """
+    async def _search(
+        self, find: QueryPlan, context: StatementContext, progress: WriteProgress | None = None
+    ) -> Result:
+        """Start a search. With ``progress``, other nodes may change the rows that they find, and leave them out."""
         if key_read(find) is not None:
             rows = await self._key_reads.read_for_update(find, context)
-            if not rows:
-                return
-            columns = list(zip(*rows, strict=True))
-            yield FoundRows(
-                ids=list(columns[0]),
-                seen=list(zip(columns[1], columns[2], strict=True)),
-                columns={
-                    column.id: to_arrow(list(values), column.type)
-                    for column, values in zip(find.columns[3:], columns[3:], strict=True)
-                },
-            )
-            return
-        batches = await self._run_query(find, context)
-        try:
-            while (batch := await batches.receive()) is not None:
-                ids, seq_nos, terms = (batch.column(i).to_pylist() for i in range(3))
-                yield FoundRows(
-                    ids=ids,
-                    seen=list(zip(seq_nos, terms, strict=True)),
-                    columns={c.id: batch.column(i + 3) for i, c in enumerate(find.columns[3:])},
-                )
-        finally:
-            await batches.aclose()
+            return Result(columns=find.columns, batches=[batch_of_rows(rows, find.columns)] if rows else [])
+        if progress is None:
+            return await self._run_query(find, context)
+        return await self._run_write_query(find, context, progress)
 
     async def _candidates(self, plan: UpdatePlan | DeletePlan, found: FoundRows) -> Candidates:
         """Combine found rows with their shards and the recheck condition, as input for the optimistic loop."""
@@ -497,7 +454,7 @@ class UpdateDeleteExecutor:
         holders = {row: shard for (row, shard), stored in zip(probes, found, strict=True) if stored is not None}
         return [holders.get(row, guess) for row, guess in enumerate(guesses)]
 
-    def _layout(self, plan: UpdatePlan | DeletePlan) -> TableLayout:
+    def _layout(self, plan: RowWrite) -> TableLayout:
         """Return the layout of the current definition of the plan's table."""
         return self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
 
@@ -522,7 +479,7 @@ class UpdateDeleteExecutor:
         # An item may take a unique key that an earlier one has freed, so those items have to keep their order.
         if not is_by_one_key(plan) or not are_constants or list_changed_keys(update_changes(plan), self._layout(plan)):
             items = await self._batched.update(
-                self.update, plan, context, parameter_rows, stops_at_error=stops_at_error
+                self.change, plan, context, parameter_rows, stops_at_error=stops_at_error
             )
             return _mark_missing_keys(plan, items, context, parameter_rows)
         ids, candidates = self._bulk_candidates(plan, context, parameter_rows)
@@ -549,7 +506,7 @@ class UpdateDeleteExecutor:
         A delete by key does not depend on the row's content, so only a shard failure can fail it.
         """
         if not is_by_one_key(plan):
-            items = await execute_one_by_one(self.delete, plan, context, parameter_rows, stops_at_error=stops_at_error)
+            items = await execute_one_by_one(self.change, plan, context, parameter_rows, stops_at_error=stops_at_error)
             return _mark_missing_keys(plan, items, context, parameter_rows)
         ids, candidates = self._bulk_candidates(plan, context, parameter_rows)
         return _to_bulk_items(ids, await self._delete(candidates, context, is_by_key=True))
@@ -624,9 +581,5 @@ def _routing_value_of_id(id: str) -> str:
             return data[offset : offset + length].decode()
 
 
-def _error_with_row_count(errors: dict[int, CrateError], *, changed: int) -> CrateError:
-    """Return the first error of a failed statement, adding the number of rows already changed to its message."""
-    error = first_error(errors)
-    if changed == 0 or isinstance(error, UnsupportedFeature):
-        return error
-    return error.with_message(f"{error.message} ({changed} rows were changed)")
+def _make_conflict_error() -> VersionConflict:
+    return VersionConflict(f"Rows changed by other writers in each of {limits.WRITE_CONFLICT_ROUNDS_MAX} attempts")

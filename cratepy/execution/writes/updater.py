@@ -45,7 +45,7 @@ from cratepy.execution.writes.recheck import recheck_rows
 from cratepy.execution.writes.refused_rows import find_refused_updates
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.reserving import RowReserver
-from cratepy.execution.writes.routing.router import WriteRouter
+from cratepy.execution.writes.routing.router import WriteReport, WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.assignments import apply_changes
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
@@ -105,6 +105,15 @@ class UpdateOutcome:
     undecided: set[int] = field(default_factory=set)
     errors: dict[int, CrateError] = field(default_factory=dict)
     pieces: list[WrittenRows] = field(default_factory=list)
+
+    def record_write(self, report: WriteReport, positions: list[int]) -> list[int]:
+        """Record the written and the failed rows of a write of these candidates, and return the former's indexes."""
+        done = list(range(len(positions)))
+        if report.failed:
+            done = [row for row in done if row not in report.refused and row not in report.errors]
+        self.errors.update({positions[row]: error for row, error in report.errors.items()})
+        self.written.update(map(positions.__getitem__, done))
+        return done
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -663,10 +672,7 @@ class Updater:
             ),
             wants_versions=wants_rows,
         )
-        for row, error in report.errors.items():
-            outcome.errors[positions[row]] = error
-        done = [i for i in range(len(positions)) if i not in report.refused and i not in report.errors]
-        outcome.written.update(positions[i] for i in done)
+        done = outcome.record_write(report, positions)
         if wants_rows and done:
             kept = batch.take(pa.array(done, type=pa.int64()))
             outcome.pieces.append(

@@ -32,6 +32,7 @@ from cratepy.errors import (
     StaleRouting,
     UnsupportedFeature,
 )
+from cratepy.execution.bound_statement import RowWrite
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result, RunQuery
 from cratepy.execution.scan.key_reads import KeyReads
@@ -43,14 +44,17 @@ from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.few_rows import FewRowsWriter
 from cratepy.execution.writes.inserts import InsertExecutor
 from cratepy.execution.writes.object_conflicts import ConflictCounts
+from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress
 from cratepy.execution.writes.received_changes import ChangeReceiver
 from cratepy.execution.writes.routing.pending import PendingWrite
 from cratepy.execution.writes.routing.reserving import RowReserver
 from cratepy.execution.writes.routing.router import WriteRouter
-from cratepy.execution.writes.rows.layout import LayoutCache
+from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.object_cache import ObjectCache
-from cratepy.execution.writes.schema_evolution import SchemaEvolution
+from cratepy.execution.writes.rows.program import update_changes
+from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of
 from cratepy.execution.writes.single_changes import SingleRowChanges
+from cratepy.execution.writes.unique_conflicts import list_changed_keys
 from cratepy.execution.writes.update_delete import UpdateDeleteExecutor
 from cratepy.execution.writes.updater import Updater
 from cratepy.model.cluster.partitions import tables_with_shards
@@ -120,7 +124,10 @@ class WriteService:
         key_reads: KeyReads,
         clock: Clock,
         sequences: Sequences | None = None,
+        run_write_query: RunWriteQuery | None = None,
     ) -> None:
+        run_write_query = run_write_query or (lambda plan, context, _: run_query(plan, context))
+        self._engine = engine
         self._cluster = cluster
         self._store = store
         self._transport = cluster.transport
@@ -130,7 +137,7 @@ class WriteService:
         #: refreshes.
         self._optimizing = limit_threads("optimizing", 1)
         self._building = limit_threads("index builds", INDEX_BUILDS_MAX)
-        layouts = LayoutCache()
+        self._layouts = layouts = LayoutCache()
         self._primary = PrimaryWriter(store=store, durability=durability)
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)
         router = WriteRouter(cluster=cluster, primary=self._primary, clock=clock)
@@ -175,7 +182,7 @@ class WriteService:
             router=router,
             blocks=blocks,
             layouts=layouts,
-            run_query=run_query,
+            run_query=run_write_query,
             reader=reader,
             changes=self._singles,
             reserver=self.reserver,
@@ -192,6 +199,7 @@ class WriteService:
             key_reads=key_reads,
             layouts=layouts,
             run_query=run_query,
+            run_write_query=run_write_query,
             counts=TableCounts(cluster=cluster, store=store),
             singles=self._singles,
             reserver=self.reserver,
@@ -244,7 +252,7 @@ class WriteService:
 
     async def update(self, plan: UpdatePlan, context: StatementContext) -> Result:
         """Execute an UPDATE, and return the number of changed rows or the rows of RETURNING."""
-        return await self._update_delete.update(plan, context)
+        return await self._update_delete.change(plan, context)
 
     async def count_matches(self, plan: UpdatePlan, context: StatementContext) -> int:
         """Return the number of rows that an UPDATE would change."""
@@ -252,7 +260,26 @@ class WriteService:
 
     async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Execute a DELETE, and return the number of deleted rows or the rows of RETURNING."""
-        return await self._update_delete.delete(plan, context)
+        return await self._update_delete.change(plan, context)
+
+    async def write_rows(self, progress: WriteProgress, rows: Result, context: StatementContext) -> Result:
+        """Write the rows that this node has found for another node's statement. Errors of rows go to ``progress``."""
+        if isinstance(progress.plan, InsertPlan):
+            await self._inserter.write_rows(progress.plan, rows, context, progress)
+        else:
+            await self._update_delete.write_rows(progress.plan, rows, context, progress)
+        return await progress.make_result(self._layout, self._engine, context)
+
+    def needs_one_writer(self, plan: RowWrite) -> bool:
+        """Return True if a write draws from a sequence, runs queries, or may pass unique keys from row to row."""
+        if isinstance(plan, InsertPlan):
+            if plan.conflict is not None and (plan.conflict.query is not None or self._layout(plan).unique_keys):
+                return True
+            return bool(plan.numbered)
+        return isinstance(plan, UpdatePlan) and bool(list_changed_keys(update_changes(plan), self._layout(plan)))
+
+    def _layout(self, plan: RowWrite) -> TableLayout:
+        return self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
 
     # --- bulk --------------------------------------------------------------------------------------------------------
 
