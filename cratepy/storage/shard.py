@@ -22,6 +22,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
@@ -55,12 +56,15 @@ from cratepy.storage.maintenance.summarizing import can_summarize, load_summary,
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.opening import open_copy
 from cratepy.storage.operations import Bounds, ColumnRange, SearchRequest, ShardStats, WriteBatch, WriteResult
+from cratepy.storage.read.column_lookup import get_columns
 from cratepy.storage.read.fetching import ShardView
 from cratepy.storage.read.lookup import ShardState, are_all_new_ids, get_rows, last_buffered_seq_no
+from cratepy.storage.read.read_budget import BudgetSpent, ReadBudget
 from cratepy.storage.read.scanning import ChooseBlocks, LiveBlock, live_blocks, stores_large_integer
 from cratepy.storage.replica.change_feed import ChangeFeed
 from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.replica.replication import ShardReplication
+from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.cold_segments import ColdSegments
@@ -401,6 +405,26 @@ class Shard:
     ) -> list[tuple[Any, ...] | None] | None:
         """Return what :meth:`get` does, or None if that needs a worker thread: the copy is idle, or the rows cold."""
         return None if self._core.is_idle else run_if_warm(self.get, ids, sources, bytes_max)
+
+    def get_columns(
+        self, ids: IdArray, definition: TableDefinition, budget: ReadBudget
+    ) -> tuple[np.ndarray, pa.RecordBatch] | None:
+        """Return many whole rows as :func:`~cratepy.storage.read.column_lookup.get_columns` does.
+
+        Return None if :meth:`get` has to read them, as it does if the copy has other columns than ``definition``.
+        """
+        core = self._core
+        core.raise_if_unusable()
+        layout = core.layout
+        if layout.definition.columns != definition.columns:
+            return None
+        try:
+            found = get_columns(core.state, ids, [f"c{column.oid}" for column in definition.columns], layout, budget)
+        except BudgetSpent:
+            return None
+        except SegmentDamaged as error:
+            raise core.health.fail_with(error) from error
+        return found if core.layout is layout else None
 
     def are_all_new(self, ids: Sequence[str], rows: pa.RecordBatch | None = None) -> bool:
         """Return True if the ids are distinct and none has a row.

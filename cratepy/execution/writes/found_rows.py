@@ -32,7 +32,7 @@ class FoundRows:
     def from_batch(batch: pa.RecordBatch, columns: Sequence[OutputColumn]) -> FoundRows:
         """Return the rows in a batch of a search that has these columns."""
         ids, seq_nos, terms, *others = batch.columns
-        seen = list(zip(seq_nos.to_pylist(), terms.to_pylist(), strict=True))
+        seen = list(zip(seq_nos.to_numpy().tolist(), terms.to_numpy().tolist(), strict=True))
         return FoundRows(ids.to_pylist(), seen, {c.id: array for c, array in zip(columns[3:], others, strict=True)})
 
     def subquery_columns(

@@ -25,6 +25,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager
 from dataclasses import field, replace
 from functools import partial
+from itertools import compress
 from typing import Final
 
 import msgspec
@@ -38,6 +39,7 @@ from cratepy.errors import CircuitBreaking, CrateError, OutcomeUnknown, ShardUna
 from cratepy.execution.column_values import column_of_values
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import RunQuery
+from cratepy.execution.scan.column_reads import read_local_columns
 from cratepy.execution.scan.row_reader import Row, RowReader
 from cratepy.execution.writes.conflict_subqueries import run_conflict_query
 from cratepy.execution.writes.object_conflicts import ConflictCounts
@@ -61,6 +63,7 @@ from cratepy.model.plan.walk import referenced_columns
 from cratepy.resources import bulk
 from cratepy.resources.memory import LEDGER, Use
 from cratepy.resources.work_budget import run_if_warm
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.storage.operations import ConflictRule, FailureScope, KeyRefusal
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
@@ -131,6 +134,23 @@ class ReadRows:
     unread_count: int = 0
     #: What one of the rows has counted in the reader's budget. For arrays and objects, that is more than in Arrow.
     sample_bytes: int = 0
+
+    @staticmethod
+    def from_tuples(layout: TableLayout, rows: list[Row | None], positions: list[int]) -> ReadRows:
+        """Convert the rows that were read for the first of these positions."""
+        unread_count = len(positions) - len(rows)
+        if not (values := list(filter(None, rows))):
+            return ReadRows(layout=layout, positions=[], versions=[], counts=[], columns={}, unread_count=unread_count)
+        seq_nos, terms, counts, *columns = map(list, zip(*values, strict=True))
+        return ReadRows(
+            layout=layout,
+            positions=list(compress(positions, rows)),
+            versions=list(zip(seq_nos, terms, strict=True)),
+            counts=counts,
+            unread_count=unread_count,
+            sample_bytes=sum(map(value_bytes, values[-1])),
+            columns={c.oid: column_of_values(cells, c.type) for c, cells in zip(layout.columns, columns, strict=True)},
+        )
 
     @property
     def size_bytes(self) -> int:
@@ -515,38 +535,40 @@ class Updater:
         ids = [candidates.ids[position] for position in positions]
         shards = [candidates.shards[position] for position in positions]
         with _unknown_after_writes(outcome):
-            layout, rows = await self._read_whole_rows(
-                candidates.definition, ids, shards, must_be_durable, may_stop=may_stop
-            )
-        present: list[int] = []
-        values: list[Row] = []
-        for position, row in zip(positions, rows, strict=not may_stop):
-            if row is not None:
-                present.append(position)
-                values.append(row)
-        unread_count = len(positions) - len(rows)
-        if not present:
-            return ReadRows(layout=layout, positions=[], versions=[], counts=[], columns={}, unread_count=unread_count)
-        columns = list(zip(*values, strict=True))
-        found = ReadRows(
-            layout=layout,
-            positions=present,
-            versions=list(zip(columns[0], columns[1], strict=True)),
-            counts=list(columns[2]),
-            unread_count=unread_count,
-            sample_bytes=sum(map(value_bytes, values[-1])),
-            columns={
-                column.oid: column_of_values(list(columns[i + 3]), column.type)
-                for i, column in enumerate(layout.columns)
-            },
-        )
-        if candidates.key_conflicts is None:
+            found = None
+            if not must_be_durable and len(ids) > limits.GET_INLINE_KEYS:
+                found = await run_in_thread(self._read_local_columns, candidates.definition, ids, shards, positions)
+            if found is None:
+                read = await self._read_whole_rows(
+                    candidates.definition, ids, shards, must_be_durable, may_stop=may_stop
+                )
+                found = ReadRows.from_tuples(*read, positions)
+        present = found.positions
+        if candidates.key_conflicts is None or not present:
             return found
         arbiters, proposed = candidates.key_conflicts
         pairs = [arbiters[position] for position in present], _take_columns(proposed, present), found.columns
-        if (kept := run_if_warm(list_still_conflicting, *pairs, layout)) is None:
-            kept = await trio.to_thread.run_sync(list_still_conflicting, *pairs, layout)
-        return replace(found.take(kept), unread_count=unread_count)
+        if (kept := run_if_warm(list_still_conflicting, *pairs, found.layout)) is None:
+            kept = await trio.to_thread.run_sync(list_still_conflicting, *pairs, found.layout)
+        return replace(found.take(kept), unread_count=found.unread_count)
+
+    def _read_local_columns(
+        self, definition: TableDefinition, ids: list[str], shards: list[int], positions: list[int]
+    ) -> ReadRows | None:
+        """Read many rows without making Python values of them, or return None if that is not possible."""
+        layout = self._newest_layout(definition)
+        found = read_local_columns(self._cluster.state, self._router.local_primary, layout.definition, ids, shards)
+        if found is None or self._newest_layout(definition).columns != layout.columns:
+            return None
+        indexes, batch = found
+        seq_nos, terms, counts = (array.to_numpy().tolist() for array in batch.columns[:3])
+        return ReadRows(
+            layout=layout,
+            positions=np.take(positions, indexes).tolist(),
+            versions=list(zip(seq_nos, terms, strict=True)),
+            counts=counts,
+            columns=dict(zip(layout.by_oid, batch.columns[3:], strict=True)),
+        )
 
     async def _read_whole_rows(
         self, definition: TableDefinition, ids: list[str], shards: list[int], must_be_durable: bool, *, may_stop: bool
@@ -597,6 +619,8 @@ class Updater:
     def recheck(self, candidates: Candidates, found: ReadRows, context: StatementContext) -> Decision:
         """Keep the rows that are as the search saw them, and those that have changed and still match its WHERE."""
         seen, recheck = candidates.seen, candidates.recheck
+        if seen == found.versions:
+            return Decision(rows=found)
         versions = enumerate(zip(found.positions, found.versions, strict=True))
         changed = {index: at for index, (at, version) in versions if seen is not None and seen[at] != version}
         if not changed:
@@ -716,7 +740,7 @@ def _split_first_occurrences(
 
     With ``keeps_order``, the first list ends at the first repeated id, so that all of it precedes the rest.
     """
-    if len(pending) <= 1:
+    if len(set(map(ids.__getitem__, pending))) == len(pending):
         return pending, []
     seen: set[str] = set()
     first: list[int] = []

@@ -79,6 +79,8 @@ _COLUMN_BYTES: Final = 350
 #: The time in nanoseconds for taking any rows from a column of a chunk, and for each row.
 _TAKE_NS: Final = 10_000
 _TAKE_ROW_NS: Final = 100
+#: With more rows than these for each chunk, numbers are taken as arrays.
+_TAKEN_ROWS_MIN: Final = 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -497,8 +499,8 @@ class WriteBuffer:
             if len(positions):
                 self._resolve_hash_matches(found, ids, positions, rows)
         if self.rows_by_id:
-            get = self.rows_by_id.get
-            newer = np.fromiter((get(text, UNKNOWN) for text in ids.texts), dtype=np.int64, count=len(ids))
+            known = map(self.rows_by_id.get, ids.texts, itertools.repeat(UNKNOWN))
+            newer = np.fromiter(known, dtype=np.int64, count=len(ids))
             found = np.where(newer == UNKNOWN, found, newer)
         return found
 
@@ -536,6 +538,18 @@ class WriteBuffer:
             return chunks.read_cells(rows, chunks.id_readers.__getitem__)
         return chunks.read_cells(rows, lambda index: _number_reader(chunks.row_versions[index].numbers_of(source)))
 
+    def read_numbers(self, source: str, rows: np.ndarray) -> np.ndarray:
+        """Return the ``_seq_no``, ``_primary_term`` or ``_version`` of ascending rows (int64)."""
+        chunks = self._chunks
+        if self.head is not None or len(rows) <= _TAKEN_ROWS_MIN * len(chunks.starts):
+            return np.array(self.read_system_column(source, rows), dtype=np.int64)
+        parts = []
+        for index, positions in chunks.group(rows):
+            first, last = int(positions[0]), int(positions[-1])
+            numbers = _slice_numbers(chunks.row_versions[index].numbers_of(source), first, last + 1)
+            parts.append(numbers[positions - first])
+        return np.concatenate(parts)
+
     def read_column(self, make_reader: Callable[[BufferBlock], CellReader], rows: np.ndarray) -> list[Any]:
         """Return a value for each of many ascending rows, from the reader that ``make_reader`` gives for its block."""
         if self.head is not None and len(rows) and rows[-1] >= FIRST_HEAD_ROW:
@@ -556,11 +570,11 @@ class WriteBuffer:
         numbers, position = chunks.row_versions[chunk_index], row - chunks.starts[chunk_index]
         return int(numbers.seq_nos[position]), int(numbers.primary_terms[position]), int(numbers.versions[position])
 
-    def delete(self, id: str, seq_no: int) -> None:
-        """Record a tombstone for an id. The caller marks its previous row dead afterwards."""
-        if id not in self.rows_by_id:
-            self.buffered_bytes += _ROW_BYTES
-        self.rows_by_id[id] = _TOMBSTONES - seq_no
+    def delete(self, ids: Sequence[str], first_seq_no: int) -> None:
+        """Record tombstones with consecutive seq_nos. The caller marks the previous rows of the ids dead afterwards."""
+        known = len(self.rows_by_id)
+        self.rows_by_id.update(zip(ids, itertools.count(_TOMBSTONES - first_seq_no, -1)))
+        self.buffered_bytes += _ROW_BYTES * (len(self.rows_by_id) - known)
 
     def last_seq_no_of(self, id: str) -> int | None:
         """Return the seq_no of the last operation on an id outside the head, or None if there is none."""

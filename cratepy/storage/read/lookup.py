@@ -216,7 +216,7 @@ def find_rows(state: ShardState, wanted: WantedIds) -> RowLocations:
             places, numbers = places[is_left[places]], numbers[is_left[places]]
         if len(numbers) and live.deletes is not None:
             # An id is alive in at most one segment.
-            alive = np.fromiter((row not in live.deletes for row in numbers.tolist()), dtype=bool, count=len(numbers))
+            alive = ~np.fromiter(map(live.deletes.__contains__, numbers.tolist()), dtype=bool, count=len(numbers))
             places, numbers = places[alive], numbers[alive]
         if len(numbers):
             holder_of[places] = len(holders)
@@ -238,7 +238,7 @@ def seq_nos_of(holder: RowHolder, rows: np.ndarray) -> tuple[np.ndarray, np.ndar
 def _read_system_column(holder: RowHolder, source: str, rows: np.ndarray) -> np.ndarray:
     """Read a numeric system column, which is never NULL, for the given rows (int64)."""
     if isinstance(holder, WriteBuffer):
-        return np.array(holder.read_system_column(source, rows), dtype=np.int64)
+        return holder.read_numbers(source, rows)
     segment = holder.segment
     located = segment.locate_many(rows)
     column = segment.number_column(source, located)

@@ -21,6 +21,12 @@ class ReadBudget:
     def __init__(self, size_bytes: int) -> None:
         self._left_bytes = size_bytes
 
+    def spend(self, size_bytes: int) -> None:
+        """Count values that have been read. Raises BudgetSpent."""
+        self._left_bytes -= size_bytes
+        if self._left_bytes < 0:
+            raise BudgetSpent
+
     def meter(self, read: CellReader, data_type: DataType) -> CellReader:
         """Return a reader of the same values that raises BudgetSpent at the first one that does not fit."""
 

@@ -222,12 +222,22 @@ class _BlockKeys:
         rest = index.take(index.searchsorted(hashed), mode="clip") ^ hashed
         is_hit = rest <= _POSITION
         chosen, positions = chosen[is_hit], rest[is_hit].view(np.int64)
-        if not len(chosen) or all(self.are_at(positions.tolist(), keys.values_at(chosen))):
+        if not len(chosen) or self.match_keys(positions, keys, chosen).all():
             return chosen, positions
         # Two keys share a hash, which is rare.
         return _find_each(lambda key: self.find(key, hash_key(key)), keys, chosen)
 
-    def are_at(self, positions: list[int], values: Sequence[list[Any]]) -> list[bool]:
+    def match_keys(self, positions: np.ndarray, keys: KeyBatch, chosen: np.ndarray) -> np.ndarray:
+        """Return a mask that says whether the row at each position has the chosen key at the same index."""
+        are_numbers = bool(self._recipe) and all(part.is_number for part in self._recipe)
+        if not are_numbers or not self._block.is_worth_decoding(len(positions)):
+            return np.array(self._are_at(positions.tolist(), keys.values_at(chosen)), dtype=bool)
+        matches: np.ndarray = np.ones(len(positions), dtype=bool)
+        for part, wanted in zip(self._recipe, keys.columns, strict=True):
+            matches &= key_values(part, self._block.values(part.source, positions)) == wanted[chosen]
+        return matches
+
+    def _are_at(self, positions: list[int], values: Sequence[list[Any]]) -> list[bool]:
         """Return whether the row at each position has the key whose values, by column, are at the same index."""
         if self._recipe:
             stored = [list(map(read, positions)) for read in self._readers()]

@@ -417,11 +417,9 @@ class Segment:
         search = self.key_search
         # Comparing the key columns is several times faster than making ids from them.
         if search is not None and (keys := wanted.keys(search.shape)).count == len(wanted.ids):
-            values = keys.values_at(positions)
             for block, start, end in self.group_by_block(rows):
-                first = self.starts[block]
-                at = [row - first for row in rows[start:end]]
-                matches += search.blocks[block].are_at(at, [column[start:end] for column in values])
+                at = np.array(rows[start:end]) - self.starts[block]
+                matches += search.blocks[block].match_keys(at, keys, positions[start:end]).tolist()
         else:
             ids = wanted.ids.array.take(positions).to_pylist()
             for block, start, end in self.group_by_block(rows):

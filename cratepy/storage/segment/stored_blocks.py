@@ -45,6 +45,9 @@ _READER_BYTES: Final = 2_048
 _OFFSET_BYTES: Final = 4
 
 _T = TypeVar("_T")
+#: Decoding a column takes as long as reading this many cells, and one more for so many of its rows.
+_DECODED_CELLS_MIN: Final = 100
+_DECODED_ROWS_PER_CELL: Final = 100
 
 
 class SegmentDamaged(ShardFailed):
@@ -293,6 +296,10 @@ class StoredBlock:
         """Decode a column in storage representation, or return None if it was added later."""
         column_index = self._columns.column_indexes.get(source)
         return None if column_index is None else self._decode_column(column_index)
+
+    def is_worth_decoding(self, count: int) -> bool:
+        """Return True if decoding a column takes less time than reading so many of its values one by one."""
+        return count >= _DECODED_CELLS_MIN + self.row_count // _DECODED_ROWS_PER_CELL
 
     def values(self, source: str, positions: np.ndarray | None) -> pa.Array:
         """Decode the rows at ``positions`` (all if None) of a stored column in storage representation."""

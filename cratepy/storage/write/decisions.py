@@ -9,6 +9,7 @@ delete).
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Final
 
 import numpy as np
@@ -85,7 +86,8 @@ def decide_distinct(batch: WriteBatch, locations: RowLocations) -> Decision:
             versions[positions] = versions_of(holder, rows) + 1
             replaced.append((holder, rows.tolist()))
     versions[refused > 0] = 0
-    failures = [(row, _REFUSALS[refused[row]]) for row in np.flatnonzero(refused).tolist()]
+    failing = np.flatnonzero(refused)
+    failures = list(zip(failing.tolist(), map(_REFUSALS.__getitem__, refused[failing].tolist()), strict=True))
     accepted = np.flatnonzero(refused == 0).tolist() if failures else None
     return Decision(accepted, failures, versions.tolist(), replaced, ())
 
@@ -101,7 +103,10 @@ class _ExpectedVersions:
     @staticmethod
     def of(expected: Sequence[tuple[int, int] | None]) -> _ExpectedVersions:
         """Convert (sequence number, primary term) pairs to arrays. None means that the row has no condition."""
-        pairs = np.array([(-1, -1) if pair is None else pair for pair in expected], dtype=np.int64).reshape(-1, 2)
+        if None in expected:
+            expected = [pair or (-1, -1) for pair in expected]
+        numbers = chain.from_iterable(filter(None, expected))
+        pairs = np.fromiter(numbers, np.int64, 2 * len(expected)).reshape(-1, 2)
         # Valid sequence numbers are never negative.
         return _ExpectedVersions(pairs[:, 0] >= 0, pairs[:, 0], pairs[:, 1])
 

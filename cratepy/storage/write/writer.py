@@ -566,8 +566,7 @@ class ShardWriter:
         active = self._core.state.active
         first_row = active.row_count
         if rows is None:
-            for seq_no, deleted in enumerate(ids, first_seq_no):
-                active.delete(deleted, seq_no)
+            active.delete(ids, first_seq_no)
             self._core.tombstones.add(ids, first_seq_no=first_seq_no, primary_term=primary_term, versions=versions)
         else:
             if self._core.tombstones.by_id:

@@ -27,7 +27,7 @@ def test_an_id_maps_to_its_newest_row_across_batches_of_any_size(seed: int) -> N
         if chance.random() < 0.3:
             victim = chance.choice(names)
             old = buffer.find(victim)
-            buffer.delete(victim, seq_no)
+            buffer.delete([victim], seq_no)
             if old is not None and old >= 0:
                 buffer.dead.add(old)
             model[victim] = buffer.find(victim)

@@ -1,0 +1,58 @@
+"""Reads the newest versions of many whole rows from this node's primaries, as Arrow columns."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import PartitionUnknown
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.partitions import resolve_shard_key
+from cratepy.model.cluster.state import ClusterState
+from cratepy.resources import bulk
+from cratepy.storage.read.read_budget import ReadBudget
+from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.shard import Shard
+from cratepy.types.value_sizes import ELEMENT_BYTES
+
+#: Returns a shard's primary if it is on this node and takes writes, with its term.
+FindPrimary = Callable[[ClusterState, TableDefinition, int], tuple[Shard | None, int]]
+
+
+def read_local_columns(
+    state: ClusterState,
+    find_primary: FindPrimary,
+    definition: TableDefinition,
+    ids: Sequence[str],
+    shard_keys: Sequence[int],
+) -> tuple[np.ndarray, pa.RecordBatch] | None:
+    """Return the ascending indexes of the ids that have a row, and those rows as ``Shard.get_columns`` gives them.
+
+    They may not be durable yet. Return None if ``RowReader.read`` has to read them: a primary is elsewhere, or the rows
+    are scattered, or too large for one round of an update. Call this on a worker thread.
+    """
+    if len(ids) * len(definition.columns) * ELEMENT_BYTES > bulk.round_bytes_max():
+        return None
+    keys = np.asarray(shard_keys)
+    copies: dict[int, Shard] = {}
+    for key in sorted(set(shard_keys)):
+        try:
+            copy, _ = find_primary(state, *resolve_shard_key(state, definition, key))
+        except PartitionUnknown:
+            return None
+        if copy is None:
+            return None
+        copies[key] = copy
+    wanted, budget = IdArray.of(ids), ReadBudget(bulk.round_bytes_max())
+    indexes, batches = [], []
+    for key, copy in copies.items():
+        of_shard = np.flatnonzero(keys == key)
+        if (found := copy.get_columns(wanted.take(of_shard), definition, budget)) is None:
+            return None
+        indexes.append(of_shard[found[0]])
+        batches.append(found[1])
+    unordered = np.concatenate(indexes)
+    order = np.argsort(unordered)
+    return unordered[order], pa.concat_batches(batches).take(pa.array(order))

@@ -1,0 +1,57 @@
+"""Checks that an update which reads its rows as columns writes back what one that reads them as tuples does."""
+
+from __future__ import annotations
+
+from typing import Final
+from unittest import mock
+
+import pytest
+
+from cratepy.storage.shard import Shard
+from tests.simulation.nodes.node import Process
+from tests.simulation.nodes.scripts import fetch, run_script
+
+_VALUES: Final = {
+    "TEXT": "'kind ' || g % 3",
+    "VARCHAR(40)": "md5(g::TEXT)",
+    "REAL": "g / 7.0",
+    "BOOLEAN": "g % 2 = 0",
+    "NUMERIC(9, 2)": "g / 3.0",
+    "DATE": "'2026-01-01'::DATE + g",
+    "TIMESTAMPTZ": "g::BIGINT * 1001",
+    "INT[]": "[g, NULL]",
+    "OBJECT AS (a INT)": "{a = g}",
+}
+
+
+@pytest.mark.parametrize("layout", ["", "PARTITIONED BY (part)"])
+def test_rows_of_segments_and_buffers_keep_their_values(layout: str) -> None:
+    columns = ", ".join(f"v{number} {kind}" for number, kind in enumerate(_VALUES))
+    names = ", ".join(f"v{number}" for number in range(len(_VALUES)))
+    values = ", ".join(f"CASE WHEN g % 11 > 0 THEN {value} END" for value in _VALUES.values())
+
+    async def change(node: Process) -> list[tuple[object, ...]]:
+        await node.sql("DROP TABLE IF EXISTS t")
+        await node.sql(
+            f"CREATE TABLE t (id INT, part INT, n INT, {columns}, PRIMARY KEY (id, part)) "
+            f"CLUSTERED INTO 2 SHARDS {layout} WITH (column_policy = 'dynamic')"
+        )
+        insert = f"INSERT INTO t (id, part, n, inferred, {names}) SELECT g, g % 2, 0, g, {values} FROM generate_series"
+        await node.sql(f"{insert}(1, 2000) g")
+        await node.sql("OPTIMIZE TABLE t")
+        await node.sql(f"{insert}(2001, 4000) g")
+        await node.sql("ALTER TABLE t ADD COLUMN added INT DEFAULT 7")
+        await node.sql("INSERT INTO t (id, part, n, inferred) VALUES (0, 0, 0, 0.5)")
+        assert await node.sql("UPDATE t SET n = n + 1 WHERE id % 5 < 4") == 3201
+        assert await node.sql(f"{insert}(1, 4000) g ON CONFLICT (id, part) DO UPDATE SET n = t.n + excluded.id") == 4000
+        await node.sql("REFRESH TABLE t")
+        return await fetch(node, "SELECT *, _version FROM t ORDER BY id")
+
+    async def script(node: Process) -> None:
+        with mock.patch.object(Shard, "get_columns", return_value=None):
+            expected = await change(node)
+        with mock.patch.object(Shard, "get", autospec=True, side_effect=Shard.get) as get:
+            assert await change(node) == expected
+        assert sum(len(call.args[1]) for call in get.call_args_list) < 400
+
+    run_script(script)
