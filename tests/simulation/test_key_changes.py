@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from cratepy.cluster.transport.transport import Transport
-from cratepy.errors import CrateError, OutcomeUnknown, PeerUnavailable
+from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, PeerUnavailable
 from cratepy.execution.writes.received_changes import CHANGE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.storage.replica.replication import ShardReplication
@@ -197,3 +197,26 @@ def test_no_change_is_sent_while_an_older_node_could_become_the_primary() -> Non
         assert await fetch(shards.handler, _READ) == [(12,)]
 
     _run(script)
+
+
+def test_a_change_by_key_cannot_take_a_unique_key_that_another_shard_has() -> None:
+    async def script(world: World) -> None:
+        node = find_master(world)
+        await node.sql(
+            "CREATE TABLE t (id INT, k DOUBLE PRECISION, u INT, PRIMARY KEY (id, k), UNIQUE (k, u)) "
+            "CLUSTERED BY (k) INTO 1 SHARDS"
+        )
+        await node.sql("ALTER TABLE t SET (number_of_shards = 8)")
+        await node.sql("INSERT INTO t VALUES (1, '-0', 1), (2, 0, 2)")
+        await node.sql("REFRESH TABLE t")
+        assert await fetch(node, "SELECT max(num_docs) FROM sys.shards WHERE table_name = 't'") == [(1,)]
+        await wait_all_started(world)
+        for handler in world.living:
+            for statement in (
+                "UPDATE t SET u = 1 WHERE id = 2 AND k = 0",
+                "INSERT INTO t VALUES (3, 0, 1) ON CONFLICT (id, k) DO UPDATE SET u = 3",
+            ):
+                with pytest.raises(DuplicateKey):
+                    await handler.sql(statement)
+
+    run_scenario(script)

@@ -29,7 +29,6 @@ from cratepy.execution.writes.routing.pending import (
 from cratepy.execution.writes.routing.reserving import get_holder
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import Kind, RowWrites, ShardBatch, resolve_partition
-from cratepy.execution.writes.rows.identity import supports_single_row_routing
 from cratepy.execution.writes.rows.key_change import (
     NEEDS_GENERAL_PATH,
     BoundChange,
@@ -38,12 +37,14 @@ from cratepy.execution.writes.rows.key_change import (
     find_single_key,
 )
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
-from cratepy.execution.writes.rows.program import compile_row_insert
+from cratepy.execution.writes.rows.program import compile_row_insert, update_changes
 from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.execution.writes.rows.steps import is_single_row_evaluable
 from cratepy.execution.writes.schema_evolution import definition_of
+from cratepy.execution.writes.unique_conflicts import list_changed_keys
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.catalog.unique_placement import list_scattered_indexes
 from cratepy.model.cluster.partitions import resolve_shard_key, shard_key_of_id
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, StatementContext, UpdatePlan
@@ -228,6 +229,9 @@ class SingleRowChanges:
         return await run_path_async(AccessPath.KEY_CHANGES, context, self._try_send, plan, layout, writes, context)
 
     def _applies_to(self, plan: UpdatePlan | InsertPlan, layout: TableLayout) -> bool:
+        if layout.unique_keys and list_scattered_indexes(layout.definition):
+            if isinstance(plan, InsertPlan) or list_changed_keys(update_changes(plan), layout):
+                return False  # Other shards have to be asked for the key.
         # A sent change would wait for its own statement's reservation.
         return not get_holder() and derive(plan, find_key_change, layout) is not None
 
@@ -311,7 +315,7 @@ def _bind_inline(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> BoundCha
 def _needs_request(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> bool:
     """Return True if a change cannot start inline, so that even a primary on this node gets it as a request."""
     inline = _bind_inline(plan, layout) if isinstance(plan, UpdatePlan) else compile_row_insert(plan, layout)
-    return inline is None and supports_single_row_routing(layout)
+    return inline is None
 
 
 def _list_returned(items: tuple[Item, ...], layout: TableLayout, row: TupleRow, context: StatementContext) -> RowAnswer:
