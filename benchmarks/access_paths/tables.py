@@ -150,6 +150,7 @@ EVENTS: Final = Table(
 )
 USERS: Final = Table("users", f"{_USER_COLUMNS} CLUSTERED INTO 6 SHARDS {_NO_REPLICAS}", _generate_users)
 ACCOUNTS: Final = Table("accounts", USERS.definition, _generate_users, "CREATE INDEX ON accounts (name)")
+MEMBERS: Final = Table("members", USERS.definition, lambda: _generate_users(120_000))
 STAFF: Final = Table("staff", f"{_USER_COLUMNS} WITH (number_of_replicas = '0-all')", lambda: _generate_users(1000))
 METRICS: Final = Table(
     "metrics",

@@ -368,6 +368,13 @@ WORKLOADS: Final[Mapping[AccessPath, Workload]] = {
         _prepared("UPDATE counters SET n = n + 1 WHERE id = %s", lambda chance: [chance.randrange(1000)]),
         node_count=3,
     ),
+    AccessPath.PLACED_WRITES: Workload(
+        "An UPDATE of 120,000 rows, on the busiest node",
+        [tables.MEMBERS],
+        _prepared("UPDATE members SET name = name"),
+        node_count=3,
+        spreads_work=True,
+    ),
     AccessPath.KNOWN_OBJECTS: Workload("A bulk insert of 1,000 objects with ten keys", [WRITTEN], _insert_objects),
     AccessPath.SERIES_ROWS: Workload("A remote write of 2,000 known series", [], _write_samples),
     AccessPath.ID_POOLS: Workload("A bulk insert of 100 rows", [WRITTEN], _insert_bulk(connections=1)),

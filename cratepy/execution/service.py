@@ -33,6 +33,7 @@ from cratepy.errors import (
     TooManyRequests,
 )
 from cratepy.execution.abandoned_work import STOPPING_S_MAX
+from cratepy.execution.bound_statement import RowWrite
 from cratepy.execution.cluster_totals import ClusterTotals
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.duplicates import DuplicateSearch
@@ -43,6 +44,7 @@ from cratepy.execution.commands.verifications import Verifications
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
 from cratepy.execution.distributed.freshness import Freshness
 from cratepy.execution.distributed.phases import NodeServices, to_client_error
+from cratepy.execution.distributed.placed_writes import PlacedWrites
 from cratepy.execution.distributed.queries import QueryRunner
 from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.execution.distributed.query_stream import OnEnd
@@ -70,6 +72,7 @@ from cratepy.execution.system.load_history import LoadHistory
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.writes.admission import WriteAdmission
 from cratepy.execution.writes.inserts import StaleInBulk
+from cratepy.execution.writes.progress import WriteProgress
 from cratepy.execution.writes.replaced_tables import explain_for_plan, restart_unwritten_bulk
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import evaluate_expression
@@ -154,6 +157,7 @@ class ExecutionService:
         self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state, jobs=self._jobs)
         self._running_queries = running_queries
         self.cluster_totals = ClusterTotals(cluster, self._jobs.totals)
+        self._placed_writes = PlacedWrites(cluster)
         self._parts = NodeServices(
             node_id=cluster.node_id,
             engine=engine,
@@ -162,6 +166,7 @@ class ExecutionService:
             jobs=self._jobs,
             system_tables=system_tables,
             view=self.local_view,
+            placed_writes=self._placed_writes,
             cluster_totals=self.cluster_totals,
             spill_path=spill_path if spill_path is not None else Path(tempfile.gettempdir()),
             name_of=self._node_name,
@@ -206,9 +211,11 @@ class ExecutionService:
             key_reads=key_reads,
             sequences=sequences,
             run_query=self.run_query,
+            run_write_query=self.run_query,
             show_everywhere=shards.replicator.wait_visible_on_replicas,
             clock=clock,
         )
+        self._placed_writes.writes = self._writes
         self._doubts = DoubtfulReads(cluster)
         self._fast_path = FastPath(
             cluster=cluster,
@@ -281,6 +288,7 @@ class ExecutionService:
             self.cluster_totals.register()
             self.alter_cluster.register()
             self._writes.register()
+            self._placed_writes.register()
             self._admission.register()
             self._duplicates.register()
             self._readers.register()
@@ -604,7 +612,7 @@ class ExecutionService:
     async def _refresh(self, plan: RefreshPlan) -> Result:
         return await self._writes.refresh(plan)
 
-    async def run_query(self, plan: QueryPlan, context: StatementContext) -> Result:
+    async def run_query(self, plan: QueryPlan, context: StatementContext, write: WriteProgress | None = None) -> Result:
         """Run a query on behalf of a running statement, such as INSERT … SELECT or the search for the rows of an
         UPDATE.
 
@@ -613,6 +621,8 @@ class ExecutionService:
         """
         job = self._jobs.job(context.job_id)
         assert job is not None, f"job {context.job_id} is not running here"
+        if job.statement is None or not isinstance(job.statement.plan, RowWrite | CreateTableAsPlan):
+            write = None  # The steps of a larger statement share its reservations and its retries.
         if job.early_results and job.early_results[0][0] is plan:
             _, rows = job.early_results.pop(0)
             return Result(columns=plan.columns, batches=list(rows.result.partitions[0]))
@@ -623,7 +633,12 @@ class ExecutionService:
             if is_short and (done := inline.run_query(query, context, math.inf)) is not None:
                 return Result(columns=query.columns, batches=done.as_batches(query.columns) or [])
             return await self._queries.query(
-                job, query, context, state_version=self._cluster.state.version, on_end=lambda error, rows: None
+                job,
+                query,
+                context,
+                state_version=self._cluster.state.version,
+                on_end=lambda error, rows: None,
+                write=write,
             )
 
         try:

@@ -39,6 +39,8 @@ from tests.chaos.copies import differing_copies
 from tests.chaos.drills import Check, Drills
 from tests.chaos.faults import KINDS, REPLICAS, Round, first_ready, make_plan, run_round, wait_green
 from tests.chaos.history import Finding, History
+from tests.chaos.large_writes import CHECKS as LARGE_CHECKS
+from tests.chaos.large_writes import LargeWrites
 from tests.chaos.ledgers import Period
 from tests.chaos.logins import CHECKS as LOGIN_CHECKS
 from tests.chaos.logins import Logins
@@ -172,12 +174,17 @@ class Run:
             *COLD_CHECKS,
             *WORKER_CHECKS,
             *LOGIN_CHECKS,
+            *LARGE_CHECKS,
             "rewrites",
             "scrapes",
             "grown tables",
             *optional,
         )
+        large = LargeWrites(drills.counts)
         others = [
+            Activity(large.change, REWRITE_PAUSE_S / 2),
+            Activity(large.copy, REWRITE_PAUSE_S),
+            Activity(large.resize, 3 * REWRITE_PAUSE_S, creates_shards=True),
             Activity(self._prices.rewrite, REWRITE_PAUSE_S, creates_shards=True),
             Activity(self._prices.write, WRITE_PAUSE_S),
             Activity(self._events.write, WRITE_PAUSE_S, creates_shards=True),
@@ -214,6 +221,7 @@ class Run:
             self._operations.create_tables()
             create_views(network.nodes[0], self._clients)
             self._prices.create(self._session)
+            LargeWrites.create(self._session)
             self._events.create(self._session)
             self._archive.create(self._session)
             self._samples.create(self._session, is_grouped=self._session.chance.random() < 1 / 2)

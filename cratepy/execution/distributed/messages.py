@@ -36,6 +36,18 @@ STATUS: Final = "job/status"
 KILL: Final = "job/kill"
 
 
+class PlacedWrite(msgspec.Struct, frozen=True, kw_only=True):
+    """The write in which a phase may end (:mod:`cratepy.execution.distributed.placed_writes`)."""
+
+    phase: int
+    #: The indexes of the phase's columns that are the result of the query.
+    columns: tuple[int, ...]
+    #: The encoded plan of the INSERT, UPDATE or DELETE.
+    plan: bytes
+    #: For CREATE TABLE AS, the uuid of its table.
+    filled_table: str
+
+
 class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The phases and context of a query execution. They are the same for every node, so they are encoded once."""
 
@@ -52,6 +64,7 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
     has_page_samples: bool = False
     #: See :attr:`QueryPlan.snapshots`.
     snapshots: dict[str, int] = {}
+    write: PlacedWrite | None = None
 
 
 class StartRun(msgspec.Struct, frozen=True, kw_only=True):

@@ -53,6 +53,7 @@ from cratepy.execution.distributed.hash_sender import ConsumeBatch, HashSender
 from cratepy.execution.distributed.key_streams import KeyCollector, drop_open_filters, name_key_stream
 from cratepy.execution.distributed.pass_through import PassThrough, PassThroughRunner, as_pass_through
 from cratepy.execution.distributed.peer_steps import PeerStepRunner
+from cratepy.execution.distributed.placed_writes import PlacedWrites
 from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.distributed.query_context import QueryContext
 from cratepy.execution.distributed.side_streams import SideStreams
@@ -132,6 +133,7 @@ class NodeServices:
     short_fragments: ShortFragments
     is_on_this_machine: Callable[[str], bool] = lambda _: False
     cluster_totals: ClusterTotals | None = None
+    placed_writes: PlacedWrites | None = None
     profiles: Profiles = field(default_factory=Profiles)
     clock: Clock = field(default_factory=SystemClock)
     exchange_memory_bytes: int = field(default_factory=lambda: min(EXCHANGE_MEMORY_BYTES_MAX, bulk.run_bytes()))
@@ -333,7 +335,11 @@ class PhaseExecution:
                 self._operation.rows_given += batch.num_rows
                 return True
 
-            if hashing is None:
+            if query.plan.write is not None and query.plan.write.phase == phase.id:
+                assert services.placed_writes is not None
+                written = await services.placed_writes.run_phase(query, partial(self._compute, inputs, None), send)
+                self._operation.rows_given += written
+            elif hashing is None:
                 await self._compute(inputs, None, lambda _, batch: send(own_partition, batch))
             else:
                 await hashing.send_rows(partial(self._compute, inputs), send, self._create_buffer)

@@ -9,6 +9,7 @@ A query over few rows skips all this: it runs in the caller's task and returns i
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -54,6 +55,7 @@ from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.sources import resolve_shards
 from cratepy.execution.scan.table_counts import TableCounts
+from cratepy.execution.writes.progress import WriteProgress
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import (
     MATERIALIZED_FOR_STEPS,
@@ -140,11 +142,13 @@ class QueryRunner:
         on_end: OnEnd,
         allow_tuple_rows: bool = False,
         materialized: dict[int, MaterializedRows] | None = None,
+        write: WriteProgress | None = None,
     ) -> Result:
         """Run a query as part of the job, and return when its first rows are available or it is known to have none.
 
         With ``allow_tuple_rows``, a small result may be returned as ``rows`` instead of batches. A subplan can read the
         WITH queries that were ``materialized`` before it. ``on_end`` is called exactly once, even if this raises.
+        With ``write``, other nodes may write their rows instead of returning them.
 
         Raise StaleRouting if stale routing prevented the start, or the CrateError of any failure before the first row.
         """
@@ -191,8 +195,14 @@ class QueryRunner:
             if allow_tuple_rows and result.rows is not None:
                 return Result(columns=columns, rows=result.rows)
             return Result(columns=columns, batches=result.as_batches(columns) or [])
+        query.write = write
         stream = self._start_stream(job, plan, query, state_version, on_end)
-        first = await stream.receive()
+        try:
+            first = await stream.receive()
+        except trio.Cancelled:
+            if write is not None and write.writers:
+                await stream.aclose()  # This waits for them.
+            raise
         if first is None:
             return Result(columns=columns)
         return Result(columns=columns, batches=[first], source=stream)
@@ -407,24 +417,30 @@ class QueryRunner:
         context = query.plan.context
         note_path(AccessPath.TABLE_SIZES, context, "a broadcast had more rows than estimated, or than fit in memory")
         phases = prune_phases(plan.fallback_phases, self._cluster.state, context)
-        await self._execute(self._new_execution(job, plan, phases, context, query.materialized), state_version, stream)
+        again = self._new_execution(job, plan, phases, context, query.materialized)
+        again.write = query.write
+        await self._execute(again, state_version, stream)
 
     async def _execute(self, query: QueryContext, state_version: int, stream: QueryStream) -> None:
         """Run the query's phases on all nodes, deliver its rows to ``stream``, and raise its error if it fails."""
         others = sorted(query.node_ids - {self._services.node_id})
-        self._registry.add(query)
-        try:
-            with query.scope:
-                await self._remote_nodes.start(query, others, state_version)
-                if not others:
-                    await run_phases(query, self._services, stream.deliver)
-                else:
-                    await self._run_and_monitor(query, others, stream)
-        finally:
-            self._registry.end(query)
-            if not query.is_drained:
-                for node_id in others:
-                    self._remote_nodes.cancel(node_id, query.id)
+        placed = self._services.placed_writes
+        async with contextlib.nullcontext() if placed is None else placed.coordinate(query) as coordinator:
+            self._registry.add(query)
+            try:
+                with query.scope:
+                    await self._remote_nodes.start(query, others, state_version)
+                    if coordinator is not None:
+                        coordinator.record_start()
+                    if not others:
+                        await run_phases(query, self._services, stream.deliver)
+                    else:
+                        await self._run_and_monitor(query, others, stream)
+            finally:
+                self._registry.end(query)
+                if not query.is_drained:
+                    for node_id in others:
+                        self._remote_nodes.cancel(node_id, query.id)
         if isinstance(query.error, NodeUnavailable) and not stream.rows:
             # The client has not seen a row yet, so the statement can be retried on the remaining nodes.
             raise Unroutable(

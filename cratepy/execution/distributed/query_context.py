@@ -22,6 +22,7 @@ from cratepy.execution.distributed.unroutable import node_lost_error
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.sources import Shards
+from cratepy.execution.writes.progress import WriteProgress
 from cratepy.model.plan.plans import Phase
 from cratepy.support.records import dataclass
 
@@ -43,6 +44,8 @@ class QueryContext:
     materialized: Mapping[int, MaterializedRows] = field(default_factory=dict)
     #: The inputs of the only phase, if they have already been read.
     ready_inputs: list[FragmentInput] | None = None
+    #: On the handler node, the write that takes the rows, if other nodes may share it.
+    write: WriteProgress | None = None
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     error: CrateError | None = None
     is_stopped: bool = False

@@ -6,7 +6,7 @@ never waits for others to arrive.
 
 Each request keeps its own job and gets the items of its own rows, once they are durable. If the group fails as a whole
 before anything is written, each request runs again alone, so an error reaches only the request that caused it. See
-docs/architecture/life-of-a-write.md#a-few-rows.
+docs/architecture/small-writes.md#a-few-rows.
 """
 
 from __future__ import annotations

@@ -308,6 +308,12 @@ class AccessPath(StrEnum):
         "by key, whose items share their round trips",
         "The handler node fetches each row, and sends it back.",
     )
+    PLACED_WRITES = (
+        "placed_writes", _WRITES, "execution.distributed.placed_writes",
+        "A large UPDATE, DELETE, INSERT from a query or CREATE TABLE AS, for which each node writes the rows that it "
+        "has found",
+        "All rows pass through the handler node.",
+    )
     KNOWN_OBJECTS = (
         "known_objects", _WRITES, "execution.writes.rows.known_objects",
         "Written objects that have no new key and whose values already have the right types",

@@ -321,6 +321,7 @@ def _plan_phases(
         split_keys=partial(_split_keys, context, key_paths, slots, query.written_tables),
         fresh_tables=query.fresh_tables,
         first_slot=first_slot,
+        changed_id=columns[0].id if is_for_change and not context.is_step else None,
     )
     optimized = replace(optimized, steps=tuple(changes))
     verify_types((query.relation, optimized.relation), plan)

@@ -4,7 +4,7 @@ The ids of a table without a primary key are arbitrary, and so are the shards of
 needs one translog record, one fsync and one message to each replica, instead of that many for every shard. Rows are
 still routed by the hash of their id, so nothing else knows about this choice. Consecutive single rows stay together in
 the same way, so that concurrent clients share their fsyncs. See
-docs/architecture/life-of-a-write.md#one-shard-for-a-small-batch.
+docs/architecture/small-writes.md#one-shard-for-a-small-batch.
 """
 
 from __future__ import annotations

@@ -120,13 +120,14 @@ def plan_query(
     split_keys: Callable[[Relation], KeySplit | None] = lambda _: None,
     fresh_tables: Collection[str] = (),
     first_slot: int = 0,
+    changed_id: int | None = None,
 ) -> QueryPlan:
     """Build the physical plan of an optimized query and of the subqueries that run before it.
 
     With ``slots``, the inputs of lookup joins and the first rows of tables with cold partitions get subplans under
     those numbers. ``split_keys`` takes the reads by key out of a tree. The ``fresh_tables`` are refreshed before they
     are scanned. ``first_slot`` is that of the first subquery. The changes of the join rules are appended to ``steps``.
-    Raises ShardUnavailable.
+    ``changed_id`` is the column with the ids of the rows that a write changes. Raises ShardUnavailable.
     """
 
     has_older_nodes = not state.all_nodes_have(Capability.MEAN_REFINEMENTS)
@@ -150,7 +151,7 @@ def plan_query(
             handler_id=handler_id,
             estimates=estimates,
             new_id=unused_ids(relation).__next__,
-            placement=Placement(relation, state, handler_id, estimates, paths),
+            placement=Placement(relation, state, handler_id, estimates, paths, changed_id),
             may_trust_estimates=may_trust_estimates,
             repeated=find_repeated(relation, estimates),
             reduced_windows=frozenset(find_reduced_windows(relation) if len(state.nodes) > 1 else ()),

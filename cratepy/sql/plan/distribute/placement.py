@@ -38,8 +38,9 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.rollup_reads import as_placeholder
 from cratepy.model.plan.walk import column_ids, expressions_of, operators, output_ids, subexpressions
-from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try, note_path, take_path
+from cratepy.model.settings.access_paths import AccessPath, PlanningScope, is_closed, may_try, note_path, take_path
 from cratepy.plan_analysis.partition_pruning import remaining_partitions
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.sql.plan.cost.cardinality import is_lookup
 from cratepy.sql.plan.cost.estimates import Estimates
@@ -56,6 +57,7 @@ class Placement:
         handler_id: str,
         estimates: Estimates,
         paths: PlanningScope,
+        changed_id: int | None = None,
     ) -> None:
         self.paths = paths
         self._state, self._handler_id, self._busy = state, handler_id, estimates.busy_nodes
@@ -74,6 +76,10 @@ class Placement:
         self._spread = {s.table_uuid for s in others if estimates.should_spread(s) and not is_lookup(s, estimates)}
         #: True if the query reads small tables, or looks up few rows of large ones, and nothing else.
         self.reads_few_rows = bool(scans) and not self._spread
+        is_placed = state.all_nodes_have(Capability.PLACED_WRITES) and not is_closed(AccessPath.PLACED_WRITES, paths)
+        self._changed_id = changed_id if is_placed else None
+        #: The large table that a write changes. It is read on its primaries, which then write their own rows.
+        self._changed = self._spread & {scan.table_uuid for scan in scans if self._finds_changed_rows(scan)}
         #: For each column id, the number of operators that join, group or partition their rows by it.
         self.key_uses = Counter(column for step in steps for column in _find_key_ids(step))
         #: For the tables whose copies were chosen together, the numbers of the shards that each node reads.
@@ -95,7 +101,7 @@ class Placement:
                 handler_id=self._handler_id,
                 is_large=scan.table_uuid in self._spread,
                 busy=self._busy,
-                primaries_only=self._primaries_only,
+                primaries_only=self._primaries_only or scan.table_uuid in self._changed,
             )
         if len(self._state.nodes) > 1 and any(map(self._reads_replica, sources)):
             note_path(AccessPath.REPLICA_READS, self.paths)
@@ -129,6 +135,14 @@ class Placement:
         holders = ({copy.node_id for copy in shard.copies if copy.state == "started"} for shard in table.routing)
         return set(self._state.nodes).intersection(*holders)
 
+    def keeps_changed_rows(self, relation: Relation, keys: Set[int]) -> bool:
+        """Return True if the keys include the id of a write's rows, and those are still on the nodes that read them."""
+        scans = (step for step in operators(relation) if isinstance(step, Scan) and not step.reads_whole_table)
+        return self._changed_id in keys and any(map(self._finds_changed_rows, scans))
+
+    def _finds_changed_rows(self, scan: Scan) -> bool:
+        return any(column.id == self._changed_id and column.source == "_id" for column in scan.columns)
+
     def _reads_replica(self, source: ShardSource) -> bool:
         routing = self._state.tables[source.table_uuid].routing
         copies = (copy for shard in source.shards for copy in routing[shard].copies)
@@ -151,7 +165,8 @@ class Placement:
             tables = [self._state.tables[uuid] for uuid in sorted(uuids)]
             if len(counts := {(len(table.routing), table.definition.routing_shards) for table in tables}) == 1:
                 common, members = groups.get(count := counts.pop(), (tables[0], []))
-                if (narrowed := self._intersect_copies(common, tables)) is not None:
+                primaries_only = self._primaries_only or table_uuid in self._changed
+                if (narrowed := self._intersect_copies(common, tables, primaries_only=primaries_only)) is not None:
                     groups[count] = narrowed, [*members, table_uuid]
         for common, members in groups.values():
             is_large = not self._spread.isdisjoint(members)
@@ -160,7 +175,9 @@ class Placement:
             )
             self._aligned.update(dict.fromkeys(members, chosen))
 
-    def _intersect_copies(self, common: TableState, tables: Sequence[TableState]) -> TableState | None:
+    def _intersect_copies(
+        self, common: TableState, tables: Sequence[TableState], *, primaries_only: bool
+    ) -> TableState | None:
         """Return ``common`` with only the copies whose nodes can read the same shard of all ``tables``.
 
         Return None if that leaves a shard without a copy.
@@ -172,7 +189,7 @@ class Placement:
                 nodes &= {
                     copy.node_id
                     for copy in table.routing[routing.shard].copies
-                    if copy.state == "started" and (copy.is_primary or not self._primaries_only)
+                    if copy.state == "started" and (copy.is_primary or not primaries_only)
                 }
             copies = tuple(copy for copy in routing.copies if copy.node_id in nodes and copy.state == "started")
             if not copies:

@@ -51,6 +51,8 @@ def distribute_window(window: WindowCalculation, fragment: Fragment, builder: Fr
             fragment = share_windows(items, fragment, builder)
         elif not keys:
             fragment = _compute_in_place(step, builder.move_to_one_node(fragment))
+        elif builder.placement.keeps_changed_rows(fragment.relation, ids):
+            fragment = _compute_in_place(step, fragment)
         elif fragment.has_whole_groups(ids):
             builder.note_colocation(fragment)
             fragment = _compute_in_place(step, fragment)
