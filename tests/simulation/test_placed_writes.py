@@ -155,6 +155,12 @@ def test_a_killed_statement_or_handler_node_leaves_no_work(shape: str, is_crash:
     async def script(world: World, node: Process) -> None:
         survivor = next(other for other in world.living if other is not node)
 
+        def list_working_jobs() -> set[str]:
+            return {phase.job_id for other in world.living for phase in other.statements.execution.jobs.operations()}
+
+        # The engine's real threads may not have let go of the statements that filled the tables.
+        earlier = list_working_jobs()
+
         async def kill(_: Process) -> None:
             if is_crash:
                 world.crash(node.name, is_power_cut=True)
@@ -164,7 +170,7 @@ def test_a_killed_statement_or_handler_node_leaves_no_work(shape: str, is_crash:
         with _while_writing(world, kill), pytest.raises(Exception if is_crash else JobKilled):
             await node.sql(_SHAPES[shape][0])
         await trio.sleep(20)
-        assert [other.statements.execution.jobs.operations() for other in world.living] == [()] * len(world.living)
+        assert list_working_jobs() <= earlier
         assert await _count_written(survivor, shape) < _ROWS
 
     _run(script, replicas=1)
