@@ -61,10 +61,10 @@ def measure_usage(nodes: Sequence[Node], work: Callable[[], object], *, samples_
             stack.enter_context(_count_samples(pids[0], *options)) if samples_lock else []
             for options in (["--gil"], [])
         )
-        traffic_before, cpu_before = _read_traffic(nodes), list(map(read_cpu_seconds, pids))
+        traffic_before, cpu_before = read_traffic(nodes), list(map(read_cpu_seconds, pids))
         work()
         cpu_s = [read_cpu_seconds(pid) - before for pid, before in zip(pids, cpu_before, strict=True)]
-        traffic = _read_traffic(nodes) - traffic_before
+        traffic = read_traffic(nodes) - traffic_before
     share = min(1.0, sum(locked) / sum(active)) if sum(active) >= _SAMPLES_MIN else None
     return Usage(cpu_s, [traffic[pid, "sent"] for pid in pids], [traffic[pid, "segments"] for pid in pids], share)
 
@@ -74,7 +74,7 @@ def read_cpu_seconds(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | 2)
 
 
-def _read_traffic(nodes: Sequence[Node]) -> Counter[tuple[int, str]]:
+def read_traffic(nodes: Sequence[Node]) -> Counter[tuple[int, str]]:
     """Return the bytes (``sent``) and the ``segments`` that each pid has sent on its connections to other nodes."""
     ports = {node.transport_port for node in nodes}
     traffic = Counter[tuple[int, str]]()
