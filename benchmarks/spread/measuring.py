@@ -35,6 +35,12 @@ class Cost:
     elapsed_ms: float
     sent_bytes: int
 
+    def describe(self, alone_ms: float) -> str:
+        return (
+            f"| gain {alone_ms / self.busiest_ms:4.1f}, all nodes {self.total_ms:5.0f} ms, "
+            f"{self.sent_bytes / 1e6:5.1f} MB, elapsed {self.elapsed_ms:5.0f} ms"
+        )
+
 
 class Client:
     """A connection to the first node of a cluster, which measures all its nodes."""
@@ -44,6 +50,8 @@ class Client:
         self._connection = psycopg.connect(nodes[0].dsn, autocommit=True)
         self._connection.execute(f"SET search_path = {search_path}")
         self._idle_shares = [0.0] * len(nodes)
+        #: The rows that the last measurement has returned or changed.
+        self.rowcount = 0
 
     def close(self) -> None:
         self._connection.close()
@@ -63,10 +71,10 @@ class Client:
             if self.measure_idle_use() < _QUIET_SHARE:
                 return
 
-    def measure(self, sql: str) -> tuple[list[float], float]:
+    def measure(self, sql: str, parameter_rows: Sequence[Any] = (None,)) -> tuple[list[float], float]:
         """Return each node's processor time for a query without its idle use, and the elapsed time, in milliseconds."""
         before, began = list(map(read_cpu_seconds, self._pids)), time.perf_counter()
-        self.ask(sql)
+        self.rowcount = sum(self._connection.execute(sql, row).rowcount for row in parameter_rows)
         elapsed = time.perf_counter() - began
         used = [
             read_cpu_seconds(pid) - earlier - idle_share * elapsed

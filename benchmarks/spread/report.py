@@ -14,11 +14,13 @@ from typing import Final
 from benchmarks.common import Claim
 from benchmarks.spread.measuring import Client, Cost, keep_writing, measure_in_turns
 from benchmarks.spread.workloads import WORKLOADS, Workload
+from benchmarks.spread.writes import measure_writes
 from harness.installs import InstalledCluster
 from harness.processes import Cluster, Node
 
 PINNED: Final = "pinned"
-PARTS: Final = (*WORKLOADS, PINNED)
+WRITES: Final = "writes"
+PARTS: Final = (*WORKLOADS, WRITES, PINNED)
 _PINNED_AIM: Final = 1.3
 
 
@@ -33,12 +35,17 @@ class Options:
     is_installed: bool = True
 
 
-def run(parts: Sequence[str] = ("tpch", "by_order", "others", PINNED), options: Options | None = None) -> list[Claim]:
+def run(
+    parts: Sequence[str] = ("tpch", "by_order", "others", WRITES, PINNED), options: Options | None = None
+) -> list[Claim]:
     options, claims = options or Options(), []
     if names := [name for name in parts if name != PINNED]:
         with _start_clusters([1, *options.nodes], options) as clusters:
             for name in names:
-                claims += _compare_gains(name, _measure(WORKLOADS[name], clusters, options), options.nodes)
+                if name == WRITES:
+                    claims += measure_writes(clusters, factor=options.factor, only=options.only)
+                else:
+                    claims += _compare_gains(name, _measure(WORKLOADS[name], clusters, options), options.nodes)
     if PINNED in parts:
         with _start_clusters([1, 2], options, is_pinned=True) as clusters:
             costs = _measure(WORKLOADS["tpch"], clusters, options).values()
@@ -81,11 +88,7 @@ def _measure(workload: Workload, clusters: Sequence[Sequence[Node]], options: Op
         for name, sql in workload.list_queries().items():
             if re.search(options.only, name):
                 alone, *others = costs[name] = measure_in_turns(clients, sql, options.runs)
-                shown = (
-                    f"| gain {alone.total_ms / cost.busiest_ms:4.1f}, all nodes {cost.total_ms:5.0f} ms, "
-                    f"{cost.sent_bytes / 1e6:5.1f} MB, elapsed {cost.elapsed_ms:5.0f} ms"
-                    for cost in others
-                )
+                shown = (cost.describe(alone.total_ms) for cost in others)
                 print(f"{name:18} one node {alone.total_ms:5.0f} ms", *shown, flush=True)
     return costs
 

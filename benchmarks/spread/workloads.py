@@ -13,7 +13,7 @@ from harness.processes import Node
 
 SHARDS: Final = 6
 _LOAD_TIMEOUT_S: Final = 3_600
-_LAYOUT: Final = f"INTO {SHARDS} SHARDS WITH (number_of_replicas = 0)"
+LAYOUT: Final = f"INTO {SHARDS} SHARDS WITH (number_of_replicas = 0)"
 
 OTHER_QUERIES: Final = {
     "distinct values": "SELECT count(DISTINCT l_partkey), count(DISTINCT l_comment) FROM lineitem",
@@ -80,13 +80,23 @@ def _load_tpch_table(node: Node, factor: float, schema: str, name: str, layout: 
 
 def _load_tpch(node: Node, factor: float) -> None:
     for name in tpch.KEYS:
-        layout = "INTO 1 SHARDS WITH (number_of_replicas = 0)" if name in ("region", "nation") else _LAYOUT
+        layout = "INTO 1 SHARDS WITH (number_of_replicas = 0)" if name in ("region", "nation") else LAYOUT
         _load_tpch_table(node, factor, "doc", name, layout)
+
+
+def load_written_sources(node: Node, factor: float, *, has_quantities: bool) -> None:
+    """Load the orders and, if asked, the only two columns of their lines that a write reads."""
+    _load_tpch_table(node, factor, "doc", "orders", LAYOUT)
+    if has_quantities and not _has_table(node, "doc", "quantities"):
+        node.sql(f"CREATE TABLE quantities (l_orderkey bigint, l_quantity double) CLUSTERED {LAYOUT}")
+        file = tpch.files(factor)["lineitem"]
+        node.sql(f"COPY quantities (l_orderkey, l_quantity) FROM '{file}'", timeout_s=_LOAD_TIMEOUT_S)
+        node.sql("OPTIMIZE TABLE quantities", timeout_s=_LOAD_TIMEOUT_S)
 
 
 def _load_lines_by_order(node: Node, factor: float) -> None:
     _load_tpch(node, factor)
-    _load_tpch_table(node, factor, "by_order", "lineitem", f"BY (l_orderkey) {_LAYOUT}")
+    _load_tpch_table(node, factor, "by_order", "lineitem", f"BY (l_orderkey) {LAYOUT}")
 
 
 def _load_copied_dimensions(node: Node, factor: float) -> None:
@@ -99,7 +109,7 @@ def _load_copied_dimensions(node: Node, factor: float) -> None:
 def _load_views(node: Node, factor: float) -> None:
     _load_tpch(node, factor)
     if not _has_table(node, "doc", "views"):
-        node.sql(f"CREATE TABLE views (order_id bigint, seconds double) CLUSTERED {_LAYOUT}")
+        node.sql(f"CREATE TABLE views (order_id bigint, seconds double) CLUSTERED {LAYOUT}")
         rows = "SELECT CASE WHEN l_partkey % 2 = 0 THEN 1 ELSE l_orderkey END, l_quantity FROM lineitem"
         node.sql(f"INSERT INTO views {rows}", timeout_s=_LOAD_TIMEOUT_S)
         node.sql("OPTIMIZE TABLE views", timeout_s=_LOAD_TIMEOUT_S)
