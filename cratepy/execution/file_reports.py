@@ -27,6 +27,11 @@ class FileReport:
             self._skipped_rows += count
             self._first_skipped = set(sorted({*self._first_skipped, *first_rows})[: limits.FILE_WARNINGS_MAX])
 
+    def list_first_skipped(self) -> list[tuple[str, int, str]]:
+        """Return the file, line and error message of the first skipped rows."""
+        with self._lock:
+            return sorted(self._first_skipped)
+
     def add_note(self, note: str, subject: str | None = None) -> None:
         """Add a warning, truncated to the length limit.
 

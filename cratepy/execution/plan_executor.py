@@ -170,6 +170,7 @@ class PlanExecutor:
         snapshots: SnapshotService,
         mirrors: MirrorService,
         readers: DistributedCopy,
+        exporter: CopyToExecutor,
         external: ExternalData,
         outside: ExternalAccessPolicy,
         run_query: Callable[[QueryPlan, StatementContext], Awaitable[Result]],
@@ -194,7 +195,7 @@ class PlanExecutor:
         self._freshness = freshness
         self._count = count
         self._value_of = value_of
-        self._exporter = CopyToExecutor(cluster=cluster, run_query=run_query, outside=outside)
+        self._exporter = exporter
         self._receiver_tests = ReceiverTests(outside)
         self._readers = readers
         self._external = external

@@ -52,6 +52,7 @@ from cratepy.execution.distributed.resumption import ResumableQuery
 from cratepy.execution.distributed.unroutable import unroutable_error
 from cratepy.execution.doubtful_reads import DoubtfulReads
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.external.files.copy_to import CopyToExecutor
 from cratepy.execution.external.files.local_copy import LocalCopy
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.fast_path import FastPath
@@ -241,6 +242,16 @@ class ExecutionService:
         self._readers = DistributedCopy(
             cluster, copy=self._local_copy.copy_from, execute=partial(self.execute, timeout_s=None)
         )
+        self._exporter = CopyToExecutor(
+            cluster=cluster,
+            run_query=self.run_query,
+            run_part=lambda job, plan, context: self._queries.query(
+                job, plan, context, state_version=cluster.state.version, on_end=lambda error, rows: None
+            ),
+            jobs=self._jobs,
+            turns=self._local_copy.turns,
+            outside=outside,
+        )
         self._plans = PlanExecutor(
             cluster=cluster,
             clock=clock,
@@ -251,6 +262,7 @@ class ExecutionService:
             snapshots=shards.snapshots,
             mirrors=shards.mirrors,
             readers=self._readers,
+            exporter=self._exporter,
             external=self.external,
             outside=outside,
             run_query=self.run_query,
@@ -292,6 +304,8 @@ class ExecutionService:
             self._admission.register()
             self._duplicates.register()
             self._readers.register()
+            self._local_copy.register()
+            self._exporter.register()
             self._shards.start(nursery)
             nursery.start_soon(self.verifications.run)
             nursery.start_soon(

@@ -476,6 +476,8 @@ class CopyToPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_to", kw_o
     csv: CopyFormat | None = None
     bucket: dict[str, str] = {}
     waits: bool = True
+    #: Whether all nodes can write to the directory. If None, that is assumed of a bucket.
+    is_shared: bool | None = None
 
 
 class CopyStreamPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_stream", kw_only=True):
