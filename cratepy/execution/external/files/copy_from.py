@@ -6,19 +6,20 @@
 Failed rows do not fail the statement. They are counted by message, with line numbers, and without RETURN SUMMARY a
 warning gives their number and the first error. An unreadable or truncated file, or a statement that could not write any
 row, is an error (CrateDB returns a row count) unless RETURN SUMMARY reports it. ``distributed_copy.py`` decides which
-nodes read the files.
+nodes read the files, and ``shared_chunks.py`` lets others parse and write the chunks of a large one.
 """
 
 from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import fields, replace
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final, TypeVar
 
+import msgspec
 import pyarrow as pa
 import trio
 
@@ -26,6 +27,7 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import BadRequest, ColumnUnknown, CrateError, JobKilled
 from cratepy.execution.column_values import evaluate_constants
+from cratepy.execution.external.files.chunk_messages import ChunkReport, ImportChunk
 from cratepy.execution.external.files.chunks import read_beginning, read_chunks
 from cratepy.execution.external.files.detection import choose_line_options, is_log_for_copy
 from cratepy.execution.external.files.formats.csv_header import match_table_columns
@@ -47,14 +49,23 @@ from cratepy.execution.external.files.options import CopyOptions, parse_copy_opt
 from cratepy.execution.external.files.path_columns import add_path_columns, read_path_values
 from cratepy.execution.external.files.progress import CopyProgress, FileSummary
 from cratepy.execution.external.files.record_detection import choose_record_options, holds_log_records
+from cratepy.execution.external.files.shared_chunks import (
+    FileSetup,
+    Helpers,
+    Place,
+    WriteOrder,
+    decode_chunk,
+    encode_chunk,
+)
 from cratepy.execution.external.files.sources import SourceFile, find_files
+from cratepy.execution.external.files.turns import Turns
 from cratepy.execution.external.files.values.cells import convert_strings
 from cratepy.execution.external.files.values.json_types import finalize_type, infer_type
 from cratepy.execution.external.files.values.log_times import check_time_options, read_time_fields, spell_time_numbers
 from cratepy.execution.external.files.values.missing_cells import clear_missing_cells
 from cratepy.execution.external.files.values.rounded_times import choose_parsed_layout, round_times
 from cratepy.execution.results import Result
-from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
+from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter, SchemaChangeNeeded
 from cratepy.execution.writes.early_columns import EarlyColumns
 from cratepy.execution.writes.key_columns import assign_columns
 from cratepy.execution.writes.rows.layout import TableLayout, make_layout
@@ -66,10 +77,15 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.log_reader.context import is_log_table
 from cratepy.resources.batch_gate import BatchGate
-from cratepy.resources.scheduler import limit_threads
+from cratepy.resources.bulk import BATCH_COPIES
+from cratepy.resources.memory import LEDGER, Use
+from cratepy.resources.scheduler import CURRENT_USER, limit_threads
 from cratepy.types.data_types import BIGINT, OBJECT, TEXT, UNDEFINED, DataType, is_undetermined
 
 _T = TypeVar("_T")
+
+#: How long a node waits for the cluster state of a chunk's sender, before it leaves the chunk to that.
+CHUNK_STATE_WAIT_S: Final = 5.0
 
 #: RETURN SUMMARY's columns, as in CrateDB.
 SUMMARY_COLUMNS: Final = (
@@ -84,7 +100,10 @@ SUMMARY_COLUMNS: Final = (
 class CopyFromExecutor:
     """Executes COPY FROM on this node and tracks its progress."""
 
-    def __init__(self, *, cluster: ClusterService, blocks: BlockWriter, outside: ExternalAccessPolicy) -> None:
+    def __init__(
+        self, *, cluster: ClusterService, blocks: BlockWriter, outside: ExternalAccessPolicy, turns: Turns
+    ) -> None:
+        self._turns = turns
         self._outside = outside
         self._cluster = cluster
         self._blocks = blocks
@@ -107,6 +126,9 @@ class CopyFromExecutor:
             find_files, uris, options, self._outside, limiter=self._threads, abandon_on_cancel=True
         )
         number, readers = plan.share or (0, 1)
+        helpers = self._find_helpers(plan, options, uris)
+        # Files that are small beside a reader's share keep all readers busy without help.
+        helped_bytes_min = 0 if readers == 1 else sum(file.size_bytes for file in files) // (2 * readers)
         files = [file for file in files if zlib.crc32(file.uri.encode(errors="replace")) % readers == number]
         if not plan.returns_summary:
             for file in files:
@@ -119,7 +141,7 @@ class CopyFromExecutor:
             copy_state = _CopyFromState(early, self._blocks, plan, options, context, progress, self._threads)
             with early.writing():
                 for file in files:
-                    await copy_state.copy_file(file)
+                    await copy_state.copy_file(file, helpers if file.size_bytes >= helped_bytes_min else None)
         finally:
             del self._running[context.job_id]
         if plan.returns_summary:
@@ -129,12 +151,48 @@ class CopyFromExecutor:
             _raise_if_all_rows_failed(progress)
         return Result(rowcount=progress.rows_written, warnings=_warnings(progress, options))
 
+    def _find_helpers(self, plan: CopyFromPlan, options: CopyOptions, uris: Sequence[str]) -> Helpers | None:
+        """Return the nodes that share the work on large files, or None if this node works alone.
+
+        Only one node draws from a sequence, so that the numbers follow the file and the session knows the last.
+        """
+        is_in_buckets = all(uri.startswith(("s3://", "az://")) for uri in uris)
+        if plan.insert.numbered or not (is_in_buckets if options.is_shared is None else options.is_shared):
+            return None
+        helpers = Helpers(self._cluster, self._turns, plan, options)
+        return helpers if helpers.count else None
+
+    async def import_chunk(self, request: ImportChunk) -> ChunkReport | None:
+        """Import a chunk that another node has read. Return None if it needs new columns or memory is short.
+
+        Waiting for memory could deadlock, because later chunks hold theirs until this one is written.
+        """
+        account, size_bytes = LEDGER.accounts[Use.BULK_WRITES], BATCH_COPIES * len(request.data)
+        if not account.try_reserve(size_bytes):
+            return None
+        try:
+            version = request.state_version
+            await self._cluster.wait_for(lambda state: state.version >= version, timeout_s=CHUNK_STATE_WAIT_S)
+            chunk, setup = await trio.to_thread.run_sync(decode_chunk, request, limiter=self._threads)
+            CURRENT_USER.set(setup.context.user)
+            state = _CopyFromState.for_chunk(setup, cluster=self._cluster, blocks=self._blocks, threads=self._threads)
+            return await state.import_in_turn(chunk, setup.uri, partial(self._turns.wait_turn, request.ticket))
+        finally:
+            account.release(size_bytes)
+
     def _summary(self, progress: CopyProgress) -> list[tuple[Any, ...]]:
         """Return the RETURN SUMMARY rows of this node, one per file."""
         node_id = self._cluster.node_id
         info = self._cluster.state.nodes.get(node_id)
         node = {"id": node_id, "name": node_id if info is None else info.name}
         return [(node, file.uri, file.success_count, file.error_count, file.errors()) for file in progress.files]
+
+
+class _FixedColumns(EarlyColumns):
+    """Refuses new columns, whose types must not come from a chunk that is parsed ahead of its turn."""
+
+    async def add(self, types: dict[str, DataType], keys: Mapping[str, str]) -> TableDefinition:
+        raise SchemaChangeNeeded(types)
 
 
 class _CopyFromState:
@@ -175,6 +233,35 @@ class _CopyFromState:
         self._path_values: dict[str, str | None] = {}
         self._use_layout(layout)
 
+    @classmethod
+    def for_chunk(
+        cls, setup: FileSetup, *, cluster: ClusterService, blocks: BlockWriter, threads: trio.CapacityLimiter
+    ) -> _CopyFromState:
+        """Return a state that parses like the one that `_describe` was called on, but has counts of its own."""
+        plan, context = setup.plan, setup.context
+        options = replace(parse_copy_options(plan.options, plan.format), **setup.options)
+        early = _FixedColumns(cluster, plan.table_uuid, plan.table, context.author)
+        state = cls(early, blocks, plan, options, context, CopyProgress(), threads)
+        state._positional, state._unknown, state._csv.mode = setup.positional, setup.unknown, setup.csv_mode
+        state._line_targets, state._path_values = setup.line_targets, setup.path_values
+        state._use_layout(make_layout(setup.definition))
+        return state
+
+    def _describe(self, uri: str) -> FileSetup:
+        options = {field.name: getattr(self._options, field.name) for field in fields(CopyOptions)}
+        return FileSetup(
+            plan=self._plan,
+            context=msgspec.structs.replace(self._context.for_other_node(), warnings={}),
+            definition=self._layout.definition,
+            uri=uri,
+            options={name: value for name, value in options.items() if value != getattr(self._given_options, name)},
+            positional=self._positional,
+            unknown=self._unknown,
+            line_targets=self._line_targets,
+            path_values=self._path_values,
+            csv_mode=self._csv.mode,
+        )
+
     def _latest_definition(self) -> TableDefinition:
         return self._early.read_definition()
 
@@ -192,7 +279,7 @@ class _CopyFromState:
             self._wanted, self._parsed_layout, needs_absent=needs_absent, rename=self._rename_keys
         )
 
-    async def copy_file(self, file: SourceFile) -> None:
+    async def copy_file(self, file: SourceFile, helpers: Helpers | None) -> None:
         """Import all chunks of one file, and record its summary in the statement's progress.
 
         Read errors and failed rows are recorded in the summary, not raised. An error that aborts a whole chunk, as with
@@ -218,15 +305,44 @@ class _CopyFromState:
             for chunk in read_chunks(file, options)
             for piece in split_sparse_chunk(chunk, columns=len(self._wanted))
         )
+        copy = partial(self._copy_chunks, file, summary=summary, start_bytes=self._progress.bytes_done)
         with BatchGate(limits.COPY_CHUNKS_AHEAD) as gate:
-            await self._copy_chunks(file, chunks, summary, gate)
+            # The first chunks add the file's columns, and are all that a small file has.
+            first = chunks if helpers is None else islice(chunks, limits.COPY_CHUNKS_AHEAD)
+            await copy(first, gate=gate, helpers=None)
+        if helpers is not None and summary.broken is None:
+            with BatchGate(helpers.chunks_max) as gate:
+                await copy(chunks, gate=gate, helpers=helpers)
 
     async def _copy_chunks(
-        self, file: SourceFile, chunks: Iterator[Chunk], summary: FileSummary, gate: BatchGate
+        self,
+        file: SourceFile,
+        chunks: Iterator[Chunk],
+        *,
+        summary: FileSummary,
+        start_bytes: int,
+        gate: BatchGate,
+        helpers: Helpers | None,
     ) -> None:
         """Read the chunks of a file in turn, and parse and write as many of them at once as the gate admits."""
         failures: list[CrateError] = []
-        start_bytes = self._progress.bytes_done
+        order = WriteOrder(1 if self._options.overwrite_duplicates else limits.COPY_CHUNKS_AHEAD)
+
+        async def run(copy: Callable[[], Awaitable[None]], place: Place) -> None:
+            try:
+                await copy()
+            except CrateError as error:
+                failures.append(error)
+            finally:
+                place.begun.set()
+                place.ended.set()
+                gate.release(limits.COPY_CHUNK_BYTES)
+
+        async def wait_turn(place: Place) -> None:
+            await place.wait_turn()
+            if failures:
+                raise JobKilled("Job killed. An earlier chunk has failed")
+
         async with trio.open_nursery() as nursery:
             while not failures:
                 await gate.acquire(limits.COPY_CHUNK_BYTES)
@@ -245,7 +361,10 @@ class _CopyFromState:
                     break
                 self._add_notices(file, chunk.header.notices if chunk.header else ())
                 self._progress.bytes_done = start_bytes + chunk.bytes_done
-                nursery.start_soon(self._copy_chunk, chunk, summary, gate, failures)
+                copy, place = partial(self._copy_chunk, chunk, summary), order.append()
+                if helpers is not None:
+                    copy = partial(self._share_chunk, chunk, summary, helpers, partial(wait_turn, place))
+                nursery.start_soon(run, copy, place)
         if failures:
             raise failures[0]
 
@@ -401,25 +520,56 @@ class _CopyFromState:
             definition = await self._early.add(added, {})
             self._use_layout(make_layout(definition))
 
-    async def _copy_chunk(
-        self, chunk: Chunk, summary: FileSummary, gate: BatchGate, failures: list[CrateError]
+    async def _share_chunk(
+        self, chunk: Chunk, summary: FileSummary, helpers: Helpers, wait_turn: Callable[[], Awaitable[None]]
     ) -> None:
-        """Parse and write one chunk, then release ``gate``. A CrateError is appended to ``failures``."""
+        """Have the next node import a chunk. If it cannot, import the chunk here once its turn has come."""
+        self._follow_new_columns()
+        setup, node_id = self._describe(summary.uri), helpers.choose()
+        report = None
+        if self._early.list_planned():
+            pass  # Only this state knows those columns.
+        elif node_id is None:
+            state = self.for_chunk(setup, cluster=self._early.cluster, blocks=self._blocks, threads=self._threads)
+            report = await state.import_in_turn(chunk, summary.uri, wait_turn)
+        elif encoded := await self._run_in_thread(partial(encode_chunk, chunk, setup)):
+            report = await helpers.send(node_id, encoded, job_id=self._context.job_id, wait_turn=wait_turn)
+        if report is None:
+            await wait_turn()
+            await self._copy_chunk(chunk, summary)
+        else:
+            self._progress.add_chunk(summary, report)
+            self._context.warnings.update(dict.fromkeys(report.warnings))
+
+    async def import_in_turn(
+        self, chunk: Chunk, uri: str, wait_turn: Callable[[], Awaitable[None]]
+    ) -> ChunkReport | None:
+        """Prepare a chunk, and write it in its turn. Return None without waiting if it would change the schema."""
+        summary = FileSummary(uri, is_partial=True)
         try:
-            if self._unknown == "added":
-                # Once the first chunk has added its columns, later chunks can use the fast parser.
-                newest = self._latest_definition()
-                if newest.version != self._layout.definition.version:
-                    self._use_layout(make_layout(newest))
-            parse = partial(self._parse, chunk, self._parsed_layout, self._layout, self._wanted, self._json)
-            parsed = await trio.to_thread.run_sync(parse, limiter=self._threads)
-            self._progress.column_warnings |= parsed.warnings
-            for part in _split_block(parsed, limits.WRITE_BATCH_ROWS * limits.WRITE_BATCHES_IN_FLIGHT_MAX):
-                self._record_outcome(part, await self._write(part), summary)
-        except CrateError as error:
-            failures.append(error)
-        finally:
-            gate.release(limits.COPY_CHUNK_BYTES)
+            await self._copy_chunk(chunk, summary, wait_turn)
+        except SchemaChangeNeeded:
+            return None
+        return self._progress.report_chunk(summary, tuple(self._context.warnings))
+
+    async def _copy_chunk(
+        self, chunk: Chunk, summary: FileSummary, wait_turn: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        """Parse and write one chunk. Nothing is changed before ``wait_turn`` has returned."""
+        self._follow_new_columns()
+        parse = partial(self._parse, chunk, self._parsed_layout, self._layout, self._wanted, self._json)
+        parsed = await trio.to_thread.run_sync(parse, limiter=self._threads)
+        self._progress.column_warnings |= parsed.warnings
+        for part in _split_block(parsed, limits.WRITE_BATCH_ROWS * limits.WRITE_BATCHES_IN_FLIGHT_MAX):
+            self._record_outcome(part, await self._write(part, wait_turn), summary)
+            wait_turn = None
+
+    def _follow_new_columns(self) -> None:
+        """Use the columns that earlier chunks have added, so that later ones can use the fast parser."""
+        if self._unknown == "added":
+            newest = self._latest_definition()
+            if newest.version != self._layout.definition.version:
+                self._use_layout(make_layout(newest))
 
     def _parse(
         self, chunk: Chunk, layout: TableLayout, stored: TableLayout, wanted: tuple[str, ...], memory: JsonParseState
@@ -455,7 +605,7 @@ class _CopyFromState:
         round_times(parsed, layout, stored)
         return parsed
 
-    async def _write(self, parsed: ParsedBlock) -> BlockOutcome:
+    async def _write(self, parsed: ParsedBlock, wait_turn: Callable[[], Awaitable[None]] | None) -> BlockOutcome:
         """Insert the parsed rows with their defaults and partition values, and return the outcome."""
         columns = [
             self._with_defaults(name, values, parsed)
@@ -473,7 +623,8 @@ class _CopyFromState:
             targets=tuple(name for name, _ in kept),
             overwrites=self._options.overwrite_duplicates and bool(self._layout.key),
         )
-        program = replace(program, new_columns=(*program.new_columns, *self._early.list_planned()))
+        new_columns = (*program.new_columns, *self._early.list_planned())
+        program = replace(program, new_columns=new_columns, may_change_schema=wait_turn is None)
         block = await self._blocks.build(
             program,
             [values for _, values in kept],
@@ -483,6 +634,8 @@ class _CopyFromState:
             errors=parsed.errors,
             absent={name: rows for name, rows in parsed.absent.items() if name not in fixed},
         )
+        if wait_turn is not None:
+            await wait_turn()
         return await self._blocks.write(program, block, self._context)
 
     def _with_defaults(

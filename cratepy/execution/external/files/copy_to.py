@@ -5,63 +5,109 @@ The query for a table returns the exported values and, as its last column, the r
   query ──batches──► lines, by shard (thread) ──append──► .c_0_.json.<job>.part ──on success──► c_0_.json
 
 The files get their final names together at the end. A statement that fails or is killed leaves no files, and the files
-of an earlier export remain until they are replaced. Like COPY FROM, this runs on the handler node (in CrateDB each node
-writes its shards' files to its own disk). It exports the rows visible as of the last refresh. File names, options and
-messages follow the CrateDB docs for "COPY TO", ``FileWriterProjector`` and ``LocalFsFileOutput``.
+of an earlier export remain until they are replaced. The handler node writes them, unless the directory is shared or in
+a bucket (``shared_export.py``). It exports the rows visible as of the last refresh. File names, options and messages
+follow the CrateDB docs for "COPY TO", ``FileWriterProjector`` and ``LocalFsFileOutput``.
 """
 
 from __future__ import annotations
 
+import contextlib
 import gzip
+import logging
+import math
 import os
 import tempfile
-from collections.abc import Sequence
+import uuid
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
 import pyarrow as pa
 import trio
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.node_directory import sync_directory
-from cratepy.errors import BadRequest, DiskFull, OutputFailed, UnsupportedFeature
+from cratepy.errors import (
+    BadRequest,
+    Condition,
+    CrateError,
+    DiskFull,
+    JobKilled,
+    OutputFailed,
+    UnsupportedFeature,
+    first_cause,
+)
 from cratepy.execution.batches import split_batch
 from cratepy.execution.column_values import evaluate_constants
 from cratepy.execution.external.files.formats.parquet_export import ParquetColumns
+from cratepy.execution.external.files.shared_export import (
+    EXPORT_SHARDS,
+    ExportReport,
+    ExportShards,
+    can_divide,
+    narrow_to_node,
+)
+from cratepy.execution.external.files.turns import Turns
+from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.results import Result, RunQuery
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import PartitionValues, partition_ident
 from cratepy.model.cluster.routing import key_text, shard_of, shards_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.plans import CopyToPlan, StatementContext
+from cratepy.model.plan.plans import CopyToPlan, QueryPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.http.replies import JsonLines
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.protocols.postgres.copy_output import LineOutput
 from cratepy.resources import bulk
-from cratepy.resources.scheduler import limit_threads
+from cratepy.resources.scheduler import CURRENT_USER, limit_threads
 from cratepy.runtime import portability
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.types.arrow import from_arrow
 
+log = logging.getLogger(__name__)
+
+#: How long a node waits for the handler node's cluster state, before it leaves the export to that.
+EXPORT_STATE_WAIT_S: Final = 5.0
 #: The bytes that are gathered for one row group of a Parquet file.
 PARQUET_ROW_GROUP_BYTES: Final = 16 * limits.MIB
 _GZIP_LEVEL: Final = 6
 _NULLS_NOTICE: Final = "NULLs were written as empty cells; COPY FROM reads them with unquoted_empty_as_null = true"
+_SHARDS_CHANGED: Final = "the shards of the table have changed"
 _NO_SPACE: Final = frozenset({28, 122})  # ENOSPC, EDQUOT
 
 
 class CopyToExecutor:
-    """Executes COPY TO on the handler node."""
+    """Executes COPY TO, and this node's part of another node's.
 
-    def __init__(self, *, cluster: ClusterService, run_query: RunQuery, outside: ExternalAccessPolicy) -> None:
+    ``run_part`` runs a query exactly as it is planned, while ``run_query`` may read other copies of its shards.
+    """
+
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        run_query: RunQuery,
+        run_part: Callable[[Job, QueryPlan, StatementContext], Awaitable[Result]],
+        jobs: JobRegistry,
+        turns: Turns,
+        outside: ExternalAccessPolicy,
+    ) -> None:
+        self._run_part, self._jobs, self._turns = run_part, jobs, turns
         self._outside = outside
         self._cluster = cluster
         self._run_query = run_query
         self._threads = limit_threads("copy to", limits.WRITE_THREADS_MAX)
+
+    def register(self) -> None:
+        self._cluster.transport.register(EXPORT_SHARDS, ExportShards, self._on_export)
 
     async def copy_to(self, plan: CopyToPlan, context: StatementContext) -> Result:
         """Export the query's rows to a local directory or a bucket.
@@ -71,38 +117,141 @@ class CopyToExecutor:
         (directory,) = evaluate_constants((plan.directory,), context)
         if not isinstance(directory, str):
             raise BadRequest("The directory of COPY TO must not be NULL")
-        # imports the HTTP client, which few nodes need
-        from cratepy.execution.external.files.remote import BUCKET_SCHEMES, Bucket
+        warnings: tuple[str, ...] = ()
+        if self._can_share(plan, directory):
+            try:
+                return await self._share(plan, directory, context)
+            except* (CrateError, Condition) as errors:
+                cause = first_cause(errors)
+            if isinstance(cause, JobKilled):
+                raise cause
+            log.info("job %s repeats its export on one node: %s", context.job_id, type(cause).__name__)
+            warnings = (f"One node has written all files, because the nodes could not share the export: {cause}",)
+        async with self._stage(plan, directory) as local:
+            files = self._make_output_files(plan, local, job_id=context.job_id)
+            async with self._publishing(files):
+                result = await self._fill(files, await self._run_query(plan.query, context))
+        result.warnings += warnings
+        return result
 
-        if directory.partition("://")[0] not in BUCKET_SCHEMES:
-            return await self._write(plan, local_path(directory), context)
+    def _can_share(self, plan: CopyToPlan, directory: str) -> bool:
+        is_shared = _is_in_bucket(directory) if plan.is_shared is None else plan.is_shared
+        if not is_shared or plan.table is None or plan.is_parquet or plan.csv is not None or not can_divide(plan.query):
+            return False
+        levels = [self._cluster.transport.message_version(source.node_id) for source in plan.query.phases[0].shards]
+        return min(levels, default=0) >= Capability.SHARED_FILES
+
+    async def _share(self, plan: CopyToPlan, directory: str, context: StatementContext) -> Result:
+        """Have each node write the files of its shards. None gets its final name before all are complete."""
+        is_in_bucket = _is_in_bucket(directory)
+        # With an id of their own, the parts share no file and no query with a repetition of the export.
+        part_id = str(uuid.uuid5(uuid.NAMESPACE_OID, self._next_execution_id(context)))
+        files = self._make_output_files(plan, "" if is_in_bucket else local_path(directory), job_id=part_id)
+        assert isinstance(files, _JsonFiles)
+        shares, version = files.divide(plan.query), self._cluster.state.version
+        unfinished, all_finished, reports = set(shares), trio.Event(), list[ExportReport]()
+
+        async def wait_for_others(node_id: str) -> None:
+            unfinished.discard(node_id)
+            if not unfinished:
+                all_finished.set()
+            await all_finished.wait()
+
+        async def export(node_id: str) -> None:
+            with self._turns.issue(part_id, partial(wait_for_others, node_id)) as ticket:
+                request = ExportShards(
+                    plan=plan,
+                    context=replace(context.for_other_node(), job_id=part_id, handler_id=node_id),
+                    directory=directory,
+                    state_version=version,
+                    names=frozenset(shares[node_id]),
+                    ticket=ticket,
+                )
+                report = await self._cluster.transport.request(
+                    node_id, EXPORT_SHARDS, request, reply_type=ExportReport, timeout_s=math.inf
+                )
+            if not is_in_bucket:
+                await run_in_thread(files.check_sizes, report.sizes, limiter=self._threads)
+            reports.append(report)
+
+        async with (
+            contextlib.nullcontext() if is_in_bucket else self._publishing(files),
+            trio.open_nursery() as nursery,
+        ):
+            for node_id in shares:
+                nursery.start_soon(export, node_id)
+        context.warnings.update({warning: None for report in reports for warning in report.warnings})
+        return Result(rowcount=sum(report.rows for report in reports))
+
+    def _next_execution_id(self, context: StatementContext) -> str:
+        job = self._jobs.job(context.job_id)
+        assert job is not None
+        return job.next_execution_id()
+
+    async def _on_export(self, _source: str, request: ExportShards) -> ExportReport:
+        """Export this node's shards as a job, which ends if the request is cancelled or its sender is lost."""
+        version = request.state_version
+        await self._cluster.wait_for(lambda state: state.version >= version, timeout_s=EXPORT_STATE_WAIT_S)
+        CURRENT_USER.set(request.context.user)
+        job = self._jobs.start(request.context, classification="COPY", timeout_s=None)
+        try:
+            with job.scope():
+                return await self._export_part(job, request)
+        finally:
+            self._jobs.discard(job)
+
+    async def _export_part(self, job: Job, request: ExportShards) -> ExportReport:
+        """Fill the temporary files that the handler node has created, or upload files of its own to a bucket."""
+        plan, context, is_in_bucket = request.plan, request.context, _is_in_bucket(request.directory)
+        async with self._stage(plan, request.directory) as local:
+            files = self._make_output_files(plan, local, job_id=context.job_id)
+            files.keep_only(request.names)
+            async with self._publishing(files) if is_in_bucket else contextlib.nullcontext():
+                query = narrow_to_node(plan.query, self._cluster.node_id)
+                result = await self._fill(files, await self._run_part(job, query, context))
+                sizes = await run_in_thread(files.sync, limiter=self._threads)
+            if is_in_bucket:
+                await self._turns.wait_turn(request.ticket)
+        return ExportReport(rows=result.rowcount, sizes=sizes, warnings=(*result.warnings, *context.warnings))
+
+    @contextlib.asynccontextmanager
+    async def _stage(self, plan: CopyToPlan, directory: str) -> AsyncIterator[str]:
+        """Yield the local directory to write to. For a bucket, its files are uploaded if the block succeeds."""
+        if not _is_in_bucket(directory):
+            yield local_path(directory)
+            return
+        # imports the HTTP client, which few nodes need
+        from cratepy.execution.external.files.remote import Bucket
+
         bucket = await run_in_thread(Bucket, directory, plan.bucket, self._outside, limiter=self._threads)
         with tempfile.TemporaryDirectory(dir=self._outside.scratch_path) as scratch:
-            result = await self._write(plan, scratch, context)
+            yield scratch
             for path in await trio.Path(scratch).iterdir():
                 await run_in_thread(bucket.put, Path(path), limiter=self._threads, abandon_on_cancel=True)
                 await path.unlink()
-        return result
 
-    async def _write(self, plan: CopyToPlan, directory: str, context: StatementContext) -> Result:
-        """Run the query, write its rows to temporary files, and publish those in ``directory``."""
-        files = self._make_output_files(plan, directory, job_id=context.job_id)
-        rows = 0
+    @contextlib.asynccontextmanager
+    async def _publishing(self, files: _OutputFiles) -> AsyncIterator[None]:
+        """Create the temporary files, and give them their final names if the block succeeds."""
         try:
             await run_in_thread(files.create, limiter=self._threads)
-            result = await self._run_query(plan.query, context)
-            try:
-                while (batch := await result.receive()) is not None:
-                    for piece in split_batch(batch, batch.num_rows, bulk.batch_bytes()):
-                        await run_in_thread(files.append, piece, limiter=self._threads)
-                    rows += batch.num_rows
-            finally:
-                await result.aclose()
+            yield
             await run_in_thread(files.publish, limiter=self._threads)
         finally:
             # Remove the temporary files even if the statement was cancelled. This takes only a few unlinks.
             with trio.CancelScope(shield=True):
                 await run_in_thread(files.discard)
+
+    async def _fill(self, files: _OutputFiles, result: Result) -> Result:
+        """Write the rows of a query to the temporary files, and close its result."""
+        rows = 0
+        try:
+            while (batch := await result.receive()) is not None:
+                for piece in split_batch(batch, batch.num_rows, bulk.batch_bytes()):
+                    await run_in_thread(files.append, piece, limiter=self._threads)
+                rows += batch.num_rows
+        finally:
+            await result.aclose()
         return Result(rowcount=rows, notices=files.notices, warnings=result.warnings)
 
     def _make_output_files(self, plan: CopyToPlan, directory: str, *, job_id: str) -> _OutputFiles:
@@ -125,6 +274,10 @@ class CopyToExecutor:
         stems = [stem] if plan.table is None or shards is None else [f"{plan.table.name}_{n}" for n in shards.names]
         lines = JsonLines(columns, plan.names, omitted_nulls=omitted_nulls)
         return _JsonFiles(plan, lines, shards, directory, [f"{stem}.json{suffix}" for stem in stems], job_id=job_id)
+
+
+def _is_in_bucket(directory: str) -> bool:
+    return directory.startswith(("s3://", "az://"))
 
 
 def local_path(directory: str) -> str:
@@ -151,9 +304,12 @@ class _Shards:
         self._partitions: dict[PartitionValues, tuple[TableDefinition, int]] = {}
         #: The file name suffix of each shard.
         self.names = [f"{shard}_" for shard in range(0 if definition.partitioned_by else definition.shards)]
+        #: The index of the first shard of the table or of each partition, by its uuid.
+        self.starts = {definition.uuid: 0}
         read = {source.table_uuid for phase in plan.query.phases for source in phase.shards if source.part_of}
-        for uuid in sorted(set(map(state.current_uuid, read)) & state.tables.keys()):
-            partition = state.tables[uuid].definition
+        for table_uuid in sorted(set(map(state.current_uuid, read)) & state.tables.keys()):
+            partition = state.tables[table_uuid].definition
+            self.starts[table_uuid] = len(self.names)
             assert partition.partition is not None
             self._partitions[partition.partition.values] = partition, len(self.names)
             self.names += [
@@ -185,9 +341,17 @@ class _OutputFiles:
         self._directory = Path(directory)
         self._compression = plan.compression
         self.notices: tuple[str, ...] = ()
-        #: The final and the temporary path of each file.
-        self._paths = [os.path.join(directory, name) for name in names]
-        self._temporary_paths = [os.path.join(directory, f".{name}.{job_id}.part") for name in names]
+        self._names = names
+        #: The final and the temporary path of each file that this node writes, by its index.
+        self._paths = {n: os.path.join(directory, name) for n, name in enumerate(names)}
+        self._temporary_paths = {n: os.path.join(directory, f".{name}.{job_id}.part") for n, name in enumerate(names)}
+
+    def keep_only(self, names: Collection[str]) -> None:
+        """Leave all other files to other nodes. This does not block."""
+        self._paths = {index: path for index, path in self._paths.items() if self._names[index] in names}
+        self._temporary_paths = {index: self._temporary_paths[index] for index in self._paths}
+        if len(self._paths) != len(names):
+            raise OutputFailed(_SHARDS_CHANGED)
 
     def create(self) -> None:
         """Create the directory and the empty temporary files, so that a failure is reported before any row is read."""
@@ -198,7 +362,7 @@ class _OutputFiles:
                 sync_directory(created.parent)
         except OSError as error:
             raise _output_error("open", str(self._directory), error) from error
-        for path, part in zip(self._paths, self._temporary_paths, strict=True):
+        for path, part in zip(self._paths.values(), self._temporary_paths.values(), strict=True):
             try:
                 with open(part, "xb") as file:
                     file.write(self._compress(b""))
@@ -211,10 +375,12 @@ class _OutputFiles:
 
     def _append_bytes(self, index: int, data: bytes) -> None:
         """Append data, compressed if requested, to the temporary file of output ``index``."""
+        if index not in self._paths:
+            raise OutputFailed("a row belongs in the file of another node")
         try:
             # Concatenated gzip members form a valid file. It is reopened each time because there may be a thousand
-            # shards.
-            with open(self._temporary_paths[index], "ab") as file:
+            # shards. It is never created here, so a node notices if it does not see the handler node's directory.
+            with open(os.open(self._temporary_paths[index], os.O_WRONLY | os.O_APPEND), "ab") as file:
                 file.write(self._compress(data))
         except OSError as error:
             raise _output_error("write", self._paths[index], error) from error
@@ -224,19 +390,33 @@ class _OutputFiles:
             return pa.compress(data, "zstd", asbytes=True)
         return gzip.compress(data, compresslevel=_GZIP_LEVEL, mtime=0) if self._compression else data
 
+    def sync(self) -> dict[str, int]:
+        """Fsync the temporary files, and return their sizes by their final names."""
+        return {self._names[index]: self._sync_file(index) for index in self._paths}
+
+    def check_sizes(self, sizes: Mapping[str, int]) -> None:
+        """Raise OutputFailed unless this node sees all bytes that another has written."""
+        for index, name in enumerate(self._names):
+            if name in sizes and self._sync_file(index) != sizes[name]:
+                raise OutputFailed(f"the nodes see different versions of {self._paths[index]}")
+
+    def _sync_file(self, index: int) -> int:
+        try:
+            with open(self._temporary_paths[index], "rb") as file:
+                portability.sync_file(file.fileno())
+                return os.fstat(file.fileno()).st_size
+        except OSError as error:
+            raise _output_error("write", self._paths[index], error) from error
+
     def publish(self) -> None:
         """Fsync the temporary files, rename them to their final names, and fsync the directory.
 
         Existing files of those names are replaced. If this fails partway, the files already renamed remain.
         """
-        for path, part in zip(self._paths, self._temporary_paths, strict=True):
+        self.sync()
+        for index, path in self._paths.items():
             try:
-                descriptor = os.open(part, os.O_RDONLY)
-                try:
-                    portability.sync_file(descriptor)
-                finally:
-                    os.close(descriptor)
-                os.replace(part, path)
+                os.replace(self._temporary_paths[index], path)
             except OSError as error:
                 raise _output_error("write", path, error) from error
         try:
@@ -246,7 +426,7 @@ class _OutputFiles:
 
     def discard(self) -> None:
         """Delete any temporary files that have not been published."""
-        for part in self._temporary_paths:
+        for part in self._temporary_paths.values():
             try:
                 os.unlink(part)
             except (FileNotFoundError, NotADirectoryError):
@@ -269,6 +449,18 @@ class _JsonFiles(_OutputFiles):
         super().__init__(plan, directory, names, job_id=job_id)
         self._lines = lines
         self._shards = shards
+
+    def divide(self, query: QueryPlan) -> dict[str, list[str]]:
+        """Return the names of the files that each node writes. One node also gets those of unread shards."""
+        assert self._shards is not None
+        sources, starts = query.phases[0].shards, self._shards.starts
+        if any(source.table_uuid not in starts for source in sources):
+            raise OutputFailed(_SHARDS_CHANGED)
+        nodes = {starts[source.table_uuid] + shard: source.node_id for source in sources for shard in source.shards}
+        shares: dict[str, list[str]] = {source.node_id: [] for source in sources}
+        for index, name in enumerate(self._names):
+            shares[nodes.get(index, sources[0].node_id)].append(name)
+        return shares
 
     def append(self, batch: pa.RecordBatch) -> None:
         """Append each row as a JSON line to the file of its shard."""

@@ -38,6 +38,9 @@ def analyze_copy_to(context: Context, node: statement_tree.CopyToNode) -> Analyz
     is_whole = table is not None and not node.columns
     if is_whole and line_format == "json_array":
         raise UnsupportedFeature("Output format not supported without specifying columns.")
+    is_shared = boolean_value(options["shared"]) if "shared" in options else None
+    if is_shared and (table is None or line_format in ("csv", "parquet")):
+        raise UnsupportedFeature("Setting 'shared' needs a table and a JSON format; any other export is a single file")
     source = node.query if table is None else _table_query(context, table, node)
     assert source is not None
     result = analyze_query(context, source, parent=None, with_names={})
@@ -64,6 +67,7 @@ def analyze_copy_to(context: Context, node: statement_tree.CopyToNode) -> Analyz
         csv=_csv_format(options) if line_format == "csv" else None,
         bucket={name: str(options[name]) for name in BUCKET_OPTIONS if name in options},
         waits=boolean_value(options.get("wait_for_completion", True)),
+        is_shared=is_shared,
     )
     return AnalyzedCopyTo(plan=plan, query=query)
 
@@ -118,7 +122,7 @@ def _default_columns(table: TableDefinition, node: statement_tree.CopyToNode) ->
 def _validate_options(options: dict[str, object]) -> tuple[str | None, str | None]:
     """Validate the options, and return the compression and the file format. None stands for the default."""
     for name in options:
-        if name not in ("compression", "format", "wait_for_completion", *_FORMAT_OPTIONS, *BUCKET_OPTIONS):
+        if name not in ("compression", "format", "shared", "wait_for_completion", *_FORMAT_OPTIONS, *BUCKET_OPTIONS):
             raise SQLParseError(f"Setting '{name}' is not supported")
     file_format = _one_of(options.get("format"), _FORMATS)
     for name, needed in _FORMAT_OPTIONS.items():

@@ -1,0 +1,40 @@
+"""Defines the messages with which another node imports a chunk of a file, without loading the readers of files."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from cratepy.execution.external.files.turns import Ticket
+
+IMPORT_CHUNK: Final = "copy.chunk"
+
+
+class ImportChunk(msgspec.Struct, frozen=True, kw_only=True):
+    """A request to parse a chunk, and to write its rows in the ticket's turn."""
+
+    ticket: Ticket
+    state_version: int
+    #: See ``shared_chunks.encode_chunk``.
+    description: bytes
+    data: bytes
+
+
+class ChunkReport(msgspec.Struct, frozen=True, kw_only=True):
+    """What has become of the rows of a chunk."""
+
+    written: int
+    failed: int
+    #: The number of rows and the first lines of each message.
+    errors: dict[str, tuple[int, list[int]]]
+    #: The class, the message and the line of the first error.
+    first: tuple[str, str, int | None] | None
+    skipped: list[tuple[str, int, str]]
+    column_warnings: dict[str, str]
+    warnings: tuple[str, ...]
+
+
+class ChunkReply(msgspec.Struct, frozen=True):
+    #: None if the node leaves the chunk to the sender.
+    report: ChunkReport | None

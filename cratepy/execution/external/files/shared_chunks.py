@@ -1,0 +1,195 @@
+"""Shares the chunks of a large file among nodes, which parse them and write their rows.
+
+One node cuts the file, exactly as it does when it works alone. The writes begin in the order of the file. See
+``docs/architecture/shared-files.md``.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+import msgspec
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import Condition, CrateError, OutcomeUnknown
+from cratepy.execution.external.files.chunk_messages import IMPORT_CHUNK, ChunkReply, ChunkReport, ImportChunk
+from cratepy.execution.external.files.encodings import Encoding
+from cratepy.execution.external.files.formats.csv_header import Header
+from cratepy.execution.external.files.formats.line_records import LineFormat
+from cratepy.execution.external.files.formats.parsed_block import Chunk, UnknownNames
+from cratepy.execution.external.files.options import CopyOptions
+from cratepy.execution.external.files.turns import Turns
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.plan.plans import CopyFromPlan, StatementContext
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.support.decoders import make_msgpack_decoder
+
+log = logging.getLogger(__name__)
+
+#: The chunks of a shared file that are in flight. Two for each node keep it busy, but the reader holds them all.
+SHARED_CHUNKS_MAX: Final = 32
+#: A larger chunk has a very long record. It is not sent, because a message is copied on the event loop.
+SHARED_CHUNK_BYTES_MAX: Final = 12 * limits.MIB
+#: With so many helpers, cutting and sending the file is a full share of the work.
+_HELPERS_FOR_ALL_CHUNKS: Final = 4
+
+
+class FileSetup(msgspec.Struct, frozen=True, kw_only=True):
+    """The statement, and all that the reader of a file has decided about it."""
+
+    plan: CopyFromPlan
+    context: StatementContext
+    definition: TableDefinition
+    uri: str
+    #: The fields of `CopyOptions` that differ from the statement's.
+    options: dict[str, Any]
+    positional: tuple[str, ...]
+    unknown: UnknownNames
+    line_targets: dict[str, str]
+    path_values: dict[str, str | None]
+    csv_mode: str
+
+
+class _Description(msgspec.Struct, frozen=True, kw_only=True):
+    """The fields of a `Chunk` without its data."""
+
+    setup: FileSetup
+    is_batch: bool
+    first_line: int
+    encoding: Encoding
+    header: Header | None
+    is_regular: bool
+    row_lines: list[int] | None
+    faults: dict[int, str]
+    line_format: LineFormat | None
+    record_before: str
+
+
+_DESCRIPTIONS: Final = make_msgpack_decoder(_Description)
+
+
+class Place:
+    """A chunk's place in the order of writes."""
+
+    def __init__(self, earlier: Sequence[trio.Event]) -> None:
+        self._earlier = earlier
+        self.begun, self.ended = trio.Event(), trio.Event()
+
+    async def wait_turn(self) -> None:
+        for event in self._earlier:
+            await event.wait()
+        self.begun.set()
+
+
+class WriteOrder:
+    """Lets chunks begin to write in order, each after all those have ended that are ``distance`` or more before it."""
+
+    def __init__(self, distance: int) -> None:
+        self._last: deque[Place] = deque(maxlen=distance)
+
+    def append(self) -> Place:
+        """Return the place of the next chunk, which must wait for its turn even if it writes nothing."""
+        earlier = [self._last[-1].begun] if self._last else []
+        if len(self._last) == self._last.maxlen:
+            earlier.append(self._last[0].ended)
+        self._last.append(Place(earlier))
+        return self._last[-1]
+
+
+class Helpers:
+    """The nodes among which one statement shares its chunks."""
+
+    def __init__(self, cluster: ClusterService, turns: Turns, plan: CopyFromPlan, options: CopyOptions) -> None:
+        self._cluster, self._turns = cluster, turns
+        own = cluster.node_id
+        chosen = list(plan.nodes or (node.id for node in cluster.state.nodes.values() if node.is_data))
+        if plan.share is None:
+            chosen = [own, *(node for node in chosen if node != own)]
+        level_of = cluster.transport.message_version
+        others = [n for n in chosen[: options.readers_max] if n != own and level_of(n) >= Capability.SHARED_FILES]
+        self.count = len(others)
+        self._next: deque[str | None] = deque(others if len(others) >= _HELPERS_FOR_ALL_CHUNKS else [*others, None])
+
+    @property
+    def chunks_max(self) -> int:
+        """The number of chunks to have in flight."""
+        return min(limits.COPY_CHUNKS_AHEAD + 2 * self.count, SHARED_CHUNKS_MAX)
+
+    def choose(self) -> str | None:
+        """Return the node for the next chunk, or None for this one."""
+        self._next.rotate(-1)
+        return self._next[-1] if self._next else None
+
+    async def send(
+        self, node_id: str, encoded: tuple[bytes, bytes], *, job_id: str, wait_turn: Callable[[], Awaitable[None]]
+    ) -> ChunkReport | None:
+        """Have a node import a chunk. Return None if it has written nothing, so that the caller has to.
+
+        Raises the error of its write, or OutcomeUnknown if it was lost during that.
+        """
+        with self._turns.issue(job_id, wait_turn) as ticket:
+            version = self._cluster.state.version
+            request = ImportChunk(ticket=ticket, state_version=version, description=encoded[0], data=encoded[1])
+            try:
+                reply: ChunkReply = await self._cluster.transport.request(
+                    node_id, IMPORT_CHUNK, request, reply_type=ChunkReply, timeout_s=math.inf
+                )
+            except (CrateError, Condition) as error:
+                if not self._turns.is_granted(ticket):
+                    if node_id in self._next:
+                        log.info("job %s continues without node %s: %s", job_id, node_id, type(error).__name__)
+                        self._next.remove(node_id)
+                    return None
+                if isinstance(error, CrateError):
+                    raise
+                raise OutcomeUnknown(
+                    f"COPY FROM has lost node {node_id}; some rows of its files may be written"
+                ) from error
+            assert (reply.report is not None) == self._turns.is_granted(ticket)
+            return reply.report
+
+
+def encode_chunk(chunk: Chunk, setup: FileSetup) -> tuple[bytes, bytes] | None:
+    """Return the description and the data of a chunk, or None if it cannot be sent. Call this on a thread."""
+    description = _Description(
+        setup=setup,
+        is_batch=not isinstance(chunk.data, bytes),
+        first_line=chunk.first_line,
+        encoding=chunk.encoding,
+        header=chunk.header and replace(chunk.header, below=tuple(r for r in chunk.header.below if r.error is None)),
+        is_regular=chunk.is_regular,
+        row_lines=None if chunk.row_lines is None else list(chunk.row_lines),
+        faults=dict(chunk.faults),
+        line_format=chunk.line_format,
+        record_before=chunk.record_before,
+    )
+    try:
+        encoded = msgspec.msgpack.encode(description), _encode_data(chunk.data)
+    except (UnicodeEncodeError, OverflowError, pa.ArrowException):  # For example, a path that is not UTF-8.
+        return None
+    return encoded if sum(map(len, encoded)) <= SHARED_CHUNK_BYTES_MAX else None
+
+
+def _encode_data(data: bytes | pa.RecordBatch) -> bytes:
+    if isinstance(data, bytes):
+        return data
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, data.schema) as writer:
+        writer.write_batch(data)
+    return bytes(sink.getvalue())
+
+
+def decode_chunk(request: ImportChunk) -> tuple[Chunk, FileSetup]:
+    """Reverse `encode_chunk`. Call this on a thread."""
+    fields = msgspec.structs.asdict(_DESCRIPTIONS.decode(request.description))
+    setup = fields.pop("setup")
+    data = pa.ipc.open_stream(request.data).read_next_batch() if fields.pop("is_batch") else request.data
+    return Chunk(data, bytes_done=0, **fields), setup
