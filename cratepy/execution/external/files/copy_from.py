@@ -525,7 +525,7 @@ class _CopyFromState:
     ) -> None:
         """Have the next node import a chunk. If it cannot, import the chunk here once its turn has come."""
         self._follow_new_columns()
-        setup, node_id = self._describe(summary.uri), helpers.choose()
+        setup, node_id = self._describe(summary.uri), helpers.choose(chunk)
         report = None
         if self._early.list_planned():
             pass  # Only this state knows those columns.

@@ -11,6 +11,7 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any, Final
 
 import msgspec
@@ -38,8 +39,9 @@ log = logging.getLogger(__name__)
 SHARED_CHUNKS_MAX: Final = 32
 #: A larger chunk has a very long record. It is not sent, because a message is copied on the event loop.
 SHARED_CHUNK_BYTES_MAX: Final = 12 * limits.MIB
-#: With so many helpers, cutting and sending the file is a full share of the work.
-_HELPERS_FOR_ALL_CHUNKS: Final = 4
+#: With so many helpers, cutting and sending the file is a full share of the work. CSV and Parquet parse faster.
+_HELPERS_FOR_ALL_CHUNKS: Final = 6
+_HELPERS_FOR_ALL_FAST_CHUNKS: Final = 2
 
 
 class FileSetup(msgspec.Struct, frozen=True, kw_only=True):
@@ -116,17 +118,19 @@ class Helpers:
         level_of = cluster.transport.message_version
         others = [n for n in chosen[: options.readers_max] if n != own and level_of(n) >= Capability.SHARED_FILES]
         self.count = len(others)
-        self._next: deque[str | None] = deque(others if len(others) >= _HELPERS_FOR_ALL_CHUNKS else [*others, None])
+        self._next: deque[str | None] = deque([*others, None])
 
     @property
     def chunks_max(self) -> int:
         """The number of chunks to have in flight."""
         return min(limits.COPY_CHUNKS_AHEAD + 2 * self.count, SHARED_CHUNKS_MAX)
 
-    def choose(self) -> str | None:
+    def choose(self, chunk: Chunk) -> str | None:
         """Return the node for the next chunk, or None for this one."""
-        self._next.rotate(-1)
-        return self._next[-1] if self._next else None
+        is_fast = chunk.header is not None or not isinstance(chunk.data, bytes)
+        enough = _HELPERS_FOR_ALL_FAST_CHUNKS if is_fast else _HELPERS_FOR_ALL_CHUNKS
+        self._next.rotate(-2 if self._next[0] is None and len(self._next) > enough else -1)
+        return self._next[-1]
 
     async def send(
         self, node_id: str, encoded: tuple[bytes, bytes], *, job_id: str, wait_turn: Callable[[], Awaitable[None]]
@@ -181,10 +185,12 @@ def encode_chunk(chunk: Chunk, setup: FileSetup) -> tuple[bytes, bytes] | None:
 def _encode_data(data: bytes | pa.RecordBatch) -> bytes:
     if isinstance(data, bytes):
         return data
-    sink = pa.BufferOutputStream()
+    # A growing Arrow buffer would spend more time on page faults than the decoding of the file takes.
+    pieces: list[bytes | pa.Buffer] = []
+    sink = pa.PythonFile(SimpleNamespace(write=pieces.append, closed=False), mode="w")
     with pa.ipc.new_stream(sink, data.schema) as writer:
         writer.write_batch(data)
-    return bytes(sink.getvalue())
+    return b"".join(pieces)
 
 
 def decode_chunk(request: ImportChunk) -> tuple[Chunk, FileSetup]:
