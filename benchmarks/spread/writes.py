@@ -26,6 +26,8 @@ from harness.processes import Node
 _GAIN_AIMS: Final = {3: 2.4, 6: 4.0}
 _SENT_MB_AIM: Final = 2
 _CONDITIONAL_AIM: Final = 1.3
+#: DuckDB's default. Nodes divide a Parquet file by its row groups.
+_ROW_GROUP_ROWS: Final = 122_880
 _KEY_ROUNDS: Final = 7
 _KEYS_PER_ROUND: Final = 300
 _PLAIN_UPDATE: Final = "UPDATE copied SET o_shippriority = o_shippriority + 1 WHERE o_orderkey = %s"
@@ -132,11 +134,11 @@ def _prepare_postgres(postgres: Any, folder: Path, definition: str, *, factor: f
     """Put the files into the folder, and load PostgreSQL's tables from them."""
     files = tpch.files(factor)
     folder.chmod(0o1777)  # The server may run as another user.
-    (folder / "orders.parquet").symlink_to(files["orders"])
     postgres.execute("SET max_parallel_workers_per_gather = 0")  # Only the session's own process is measured.
     for table in ("orders", *_TARGETS):
         postgres.execute(f"CREATE TABLE {table} {definition}")
     sources = {"orders": pyarrow.parquet.read_table(files["orders"])}
+    pyarrow.parquet.write_table(sources["orders"], folder / "orders.parquet", row_group_size=_ROW_GROUP_ROWS)
     if has_quantities:
         postgres.execute("CREATE TABLE quantities (l_orderkey bigint, l_quantity float8)")
         sources["quantities"] = pyarrow.parquet.read_table(files["lineitem"], columns=["l_orderkey", "l_quantity"])

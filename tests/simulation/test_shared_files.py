@@ -1,11 +1,11 @@
 """Tests that nodes which share an import or an export give the results of one node, also if some of them fail."""
 
+import dataclasses
 import gzip
 import json
 import os
 from collections import Counter
 from contextlib import closing
-from dataclasses import fields
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -13,7 +13,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cratepy.execution.external.files import shared_chunks
+from cratepy.execution.external.files import copy_from, shared_chunks
 from cratepy.execution.external.files.copy_from import CopyFromExecutor
 from cratepy.execution.external.files.copy_to import CopyToExecutor
 from cratepy.execution.external.files.formats.parsed_block import Chunk
@@ -34,7 +34,7 @@ def _json(rows):
 
 
 def _parquet(rows):
-    pq.write_table(pa.Table.from_pylist(rows), sink := pa.BufferOutputStream(), row_group_size=700)
+    pq.write_table(pa.Table.from_pylist(rows), sink := pa.BufferOutputStream(), row_group_size=130)
     return bytes(sink.getvalue())
 
 
@@ -54,6 +54,8 @@ _FILES = {
     "late.json": (_json({**row, "n": 1, **_LATE.get(row["id"], {})} for row in _ROWS), _DYNAMIC, ", filename = true"),
     "parted.json": (_json(_ROWS), "(id int, v int, t text, p AS id / 700) PARTITIONED BY (p)", ""),
     "rows.parquet": (_parquet(_ROWS), _KEYED, ", bulk_size = 70"),
+    "keyless.parquet": (_parquet(_ROWS[::-1]), "(id int, v int, t text)", ", bulk_size = 70, ignore_errors = true"),
+    "nested.parquet": (_parquet([{**row, "o": {"k": [row["id"]]}} for row in _ROWS]), _DYNAMIC, ", bulk_size = 70"),
     "traces.log": (_LOG, "(line_number bigint, message text)", ", multiline = true"),
 }
 
@@ -94,7 +96,7 @@ async def _prepare(cluster, folder, columns="id int, v text, t text"):
 
 
 def test_every_field_of_a_chunk_is_sent():
-    unsent = {field.name for field in fields(Chunk)} - set(shared_chunks._Description.__struct_fields__)
+    unsent = {field.name for field in dataclasses.fields(Chunk)} - set(shared_chunks._Description.__struct_fields__)
     assert unsent == {"data", "bytes_done"}
 
 
@@ -118,6 +120,31 @@ def test_a_shared_file_gives_the_rows_the_summary_and_the_warnings_of_one_node(n
         assert len(outcomes[0][1]) > 1000
         assert len(+helped) == 2
 
+    run(script, nodes=3)
+
+
+@pytest.mark.parametrize("case", ["repeated key", "unique", "missing", "other version"])
+def test_one_node_reads_the_parts_of_a_parquet_file_that_may_conflict_or_differ(case, tmp_path, helped, monkeypatch):
+    rows = [{"id": n, "v": n} for n in range(_COUNT)]
+    extra = {"repeated key": [{"id": 300, "v": -1}], "unique": [{"id": _COUNT, "v": 300}]}.get(case, [])
+    (tmp_path / "t.parquet").write_bytes(_parquet(rows + extra))
+    (tmp_path / "other version").write_bytes(_parquet(rows[::-1]))
+    original, calls = copy_from.find_files, []
+
+    def find(uris, *others):
+        calls.append(uris)
+        if len(calls) == 1 or extra:
+            return original(uris, *others)
+        return [dataclasses.replace(file, path=uris[0]) for file in original([str(tmp_path / case)], *others)]
+
+    async def script(cluster):
+        await cluster.sql(f"CREATE TABLE t (id int PRIMARY KEY, v int {'UNIQUE' * (case == 'unique')})")
+        await _ask(cluster, f"COPY t FROM '{tmp_path}/t.parquet' WITH (shared = true, bulk_size = 20)")
+        assert await _read(cluster) == [[n, n] for n in range(_COUNT)]
+        # The two row groups before the repeated key can still be divided from the rest.
+        assert list(helped.values()) == ([_COUNT - 260] if case == "repeated key" else [])
+
+    monkeypatch.setattr(copy_from, "find_files", find)
     run(script, nodes=3)
 
 
@@ -173,9 +200,12 @@ def test_fail_fast_names_the_line_and_keeps_the_rows_before_it(bad, tmp_path):
 
 
 @pytest.mark.parametrize("event", ["loss before the turn", "loss in the turn", "kill", "loss of the reader"])
-def test_an_interrupted_import_repeats_no_row_and_leaves_no_work(event, tmp_path, monkeypatch):
+@pytest.mark.parametrize("encode", [_json, _parquet])
+def test_an_interrupted_import_repeats_no_row_and_leaves_no_work(event, encode, tmp_path, monkeypatch):
     async def script(cluster):
         copy, (first, _, last) = await _prepare(cluster, tmp_path), cluster.processes
+        (tmp_path / "rows.json").write_bytes(encode(_ROWS))
+        monkeypatch.setattr(limits, "COPY_BULK_ROWS", 70)
         original, is_held, held = Turns.wait_turn, trio.Event(), set()
 
         async def hold(self, ticket):
@@ -211,6 +241,21 @@ def test_an_interrupted_import_repeats_no_row_and_leaves_no_work(event, tmp_path
         ids = [row[0] for row in await _read(cluster)]
         assert (len(ids), held) == (len(set(ids)), set())
         assert (len(ids) == _COUNT) == (event == "loss before the turn")
+
+    run(script, nodes=3)
+
+
+def test_a_damaged_row_group_of_a_helper_fails_the_statement(tmp_path):
+    content = bytearray(_parquet(_ROWS))
+    start = pq.read_metadata(pa.BufferReader(bytes(content))).row_group(8).column(0).data_page_offset
+    content[start : start + 20] = b"\xff" * 20
+    (tmp_path / "t.parquet").write_bytes(content)
+
+    async def script(cluster):
+        await cluster.sql(f"CREATE TABLE t {_KEYED}")
+        with pytest.raises(Refused) as raised:
+            await _ask(cluster, f"COPY t FROM '{tmp_path}/t.parquet' WITH (shared = true, bulk_size = 70)")
+        raised.match(f"; {len(await _read(cluster))} rows were written")
 
     run(script, nodes=3)
 

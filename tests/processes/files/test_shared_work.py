@@ -1,5 +1,7 @@
 """Shares imports and exports among three real nodes, of which one may run release 0.6.0."""
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 from harness.processes import Cluster, SqlError, checked_out
@@ -30,6 +32,9 @@ def test_every_row_passes_through_a_bucket_once(is_mixed, tmp_path):
                 reply = node.sql(f"COPY t TO DIRECTORY 's3://{BUCKET}/out' WITH ({login}, format = '{kind}')")
                 assert (reply["rowcount"], reply.get("warnings")) == (_ROWS, None)
             assert sorted(server.objects) == ["out/t.parquet", *(f"out/t_{shard}_.json" for shard in range(6))]
+            content, modified = server.objects["out/t.parquet"]
+            pq.write_table(pq.read_table(pa.BufferReader(content)), sink := pa.BufferOutputStream(), 3000)
+            server.objects["out/t.parquet"] = bytes(sink.getvalue()), modified
             for files in ("*.json", "t.parquet"):
                 reply = node.sql(f"COPY u FROM 's3://{BUCKET}/out/{files}' WITH ({login}, bulk_size = 1000)")
                 assert reply["rowcount"] == _ROWS

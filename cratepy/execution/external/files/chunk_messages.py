@@ -18,7 +18,8 @@ class ImportChunk(msgspec.Struct, frozen=True, kw_only=True):
     state_version: int
     #: See ``shared_chunks.encode_chunk``.
     description: bytes
-    data: bytes
+    #: None if the description is a ``PartDescription``, whose rows the node reads itself.
+    data: bytes | None
 
 
 class ChunkReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,6 +31,8 @@ class ChunkReport(msgspec.Struct, frozen=True, kw_only=True):
     errors: dict[str, tuple[int, list[int]]]
     #: The class, the message and the line of the first error.
     first: tuple[str, str, int | None] | None
+    #: The class and the message of the error that has ended the reading of row groups.
+    broken: tuple[str, str] | None
     skipped: list[tuple[str, int, str]]
     column_warnings: dict[str, str]
     warnings: tuple[str, ...]

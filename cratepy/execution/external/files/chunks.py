@@ -74,15 +74,20 @@ _UNSUPPORTED_FORMATS: Final = (
 
 
 def read_chunks(
-    file: SourceFile, options: CopyOptions, wanted: Collection[str] | None = None, ranges: Sequence[ColumnRange] = ()
+    file: SourceFile,
+    options: CopyOptions,
+    wanted: Collection[str] | None = None,
+    ranges: Sequence[ColumnRange] = (),
+    *,
+    row_groups: range | None = None,
 ) -> Generator[Chunk, None, None]:
     """Yield the chunks of a file, reading each on demand. Raises BadCopyFileFormat if the file is unreadable.
 
-    From a Parquet file, only the ``wanted`` columns and the row groups that may match ``ranges`` are read.
+    From a Parquet file, only the ``wanted`` columns and those ``row_groups`` that may match ``ranges`` are read.
     """
     with open_source_file(file) as raw:
         if file.format == "parquet":
-            yield from _parquet_chunks(file, options, raw, wanted, ranges)
+            yield from _parquet_chunks(file, options, raw, wanted, ranges, row_groups)
         else:
             yield from _text_chunks(file, options, raw)
 
@@ -137,6 +142,7 @@ def _parquet_chunks(
     raw: IO[bytes],
     wanted: Collection[str] | None,
     ranges: Sequence[ColumnRange],
+    row_groups: range | None,
 ) -> Iterator[Chunk]:
     """Yield the batches of a Parquet file as chunks, skipping row groups that cannot match ``ranges``.
 
@@ -157,7 +163,10 @@ def _parquet_chunks(
                 file, raw, metadata=parquet.metadata, read_dictionary=dictionary_columns(parquet.metadata)
             )
         groups = map(parquet.metadata.row_group, range(parquet.num_row_groups))
-        for is_read, run in groupby(enumerate(groups), lambda pair: may_match(pair[1], schema, ranges)):
+        own = range(parquet.num_row_groups) if row_groups is None else row_groups
+        for is_read, run in groupby(
+            enumerate(groups), lambda pair: pair[0] in own and may_match(pair[1], schema, ranges)
+        ):
             rows = {number: group.num_rows for number, group in run}
             if not is_read:
                 done += sum(rows.values())

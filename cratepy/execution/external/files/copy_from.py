@@ -46,12 +46,15 @@ from cratepy.execution.external.files.line_rows import choose_line_targets, pars
 from cratepy.execution.external.files.log_patterns import MESSAGE, TIME_TYPE, list_columns
 from cratepy.execution.external.files.log_records import RECORD_COLUMNS, parse_log_records
 from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
+from cratepy.execution.external.files.parquet_parts import ParquetPart, divide_file, is_same_file, read_part
 from cratepy.execution.external.files.path_columns import add_path_columns, read_path_values
 from cratepy.execution.external.files.progress import CopyProgress, FileSummary
 from cratepy.execution.external.files.record_detection import choose_record_options, holds_log_records
 from cratepy.execution.external.files.shared_chunks import (
+    PART_DESCRIPTIONS,
     FileSetup,
     Helpers,
+    PartDescription,
     Place,
     WriteOrder,
     decode_chunk,
@@ -80,7 +83,7 @@ from cratepy.resources.batch_gate import BatchGate
 from cratepy.resources.bulk import BATCH_COPIES
 from cratepy.resources.memory import LEDGER, Use
 from cratepy.resources.scheduler import CURRENT_USER, limit_threads
-from cratepy.types.data_types import BIGINT, OBJECT, TEXT, UNDEFINED, DataType, is_undetermined
+from cratepy.types.data_types import BIGINT, OBJECT, TEXT, UNDEFINED, DataType, TypeKind, innermost, is_undetermined
 
 _T = TypeVar("_T")
 
@@ -160,25 +163,45 @@ class CopyFromExecutor:
         if plan.insert.numbered or not (is_in_buckets if options.is_shared is None else options.is_shared):
             return None
         helpers = Helpers(self._cluster, self._turns, plan, options)
-        return helpers if helpers.count else None
+        return helpers if helpers.nodes else None
 
     async def import_chunk(self, request: ImportChunk) -> ChunkReport | None:
         """Import a chunk that another node has read. Return None if it needs new columns or memory is short.
 
         Waiting for memory could deadlock, because later chunks hold theirs until this one is written.
         """
-        account, size_bytes = LEDGER.accounts[Use.BULK_WRITES], BATCH_COPIES * len(request.data)
+        account, size_bytes = LEDGER.accounts[Use.BULK_WRITES], BATCH_COPIES * len(request.data or b"")
         if not account.try_reserve(size_bytes):
             return None
         try:
             version = request.state_version
             await self._cluster.wait_for(lambda state: state.version >= version, timeout_s=CHUNK_STATE_WAIT_S)
+            if request.data is None:
+                return await self._import_part(request)
             chunk, setup = await trio.to_thread.run_sync(decode_chunk, request, limiter=self._threads)
             CURRENT_USER.set(setup.context.user)
             state = _CopyFromState.for_chunk(setup, cluster=self._cluster, blocks=self._blocks, threads=self._threads)
             return await state.import_in_turn(chunk, setup.uri, partial(self._turns.wait_turn, request.ticket))
         finally:
             account.release(size_bytes)
+
+    async def _import_part(self, request: ImportChunk) -> ChunkReport | None:
+        """Read and import row groups of a Parquet file. Return None unless this node sees the sender's file."""
+        described = PART_DESCRIPTIONS.decode(request.description)
+        setup, part = described.setup, described.part
+        CURRENT_USER.set(setup.context.user)
+        uris = [part.path] if part.path else _uris(evaluate_constants((setup.plan.uris,), setup.context)[0])
+
+        def find() -> SourceFile | None:
+            files = find_files(uris, parse_copy_options(setup.plan.options, setup.plan.format), self._outside)
+            named = (file for file in files if (file.path or file.uri) == (part.path or setup.uri))
+            return next((file for file in named if file.error is None and is_same_file(file, part)), None)
+
+        if (file := await trio.to_thread.run_sync(find, limiter=self._threads, abandon_on_cancel=True)) is None:
+            return None
+        state = _CopyFromState.for_chunk(setup, cluster=self._cluster, blocks=self._blocks, threads=self._threads)
+        await self._turns.wait_turn(request.ticket)
+        return await state.import_part(replace(file, uri=setup.uri), part)
 
     def _summary(self, progress: CopyProgress) -> list[tuple[Any, ...]]:
         """Return the RETURN SUMMARY rows of this node, one per file."""
@@ -294,11 +317,17 @@ class _CopyFromState:
         try:
             self._path_values = self._choose_path_values(file)
             file = await self._prepare_file(file)
+            parts: list[ParquetPart] = []
+            if helpers is not None and file.format == "parquet":
+                parts, helpers = await self._divide_parquet(file, helpers)
         except CrateError as error:
             summary.record_read_error(error)
             return
         if self._path_values:
             self._use_layout(self._layout)
+        if helpers is not None and parts:
+            await self._share_parts(file, parts, summary, helpers)
+            return
         options = replace(self._options, table_columns=tuple(self._layout.position_by_name))
         chunks = (
             piece
@@ -520,6 +549,82 @@ class _CopyFromState:
             definition = await self._early.add(added, {})
             self._use_layout(make_layout(definition))
 
+    async def _divide_parquet(self, file: SourceFile, helpers: Helpers) -> tuple[list[ParquetPart], Helpers | None]:
+        """Return the parts that nodes can read independently, or none, and the helpers if they are of any use.
+
+        Sending decoded batches pays only for nested values. Flat ones are converted as fast as they are sent.
+        """
+        if not file.version or not file.uri.isprintable():
+            return [], None
+        table, options = self._layout.definition, self._options
+        replaced = {*self._generated, *dict(self._plan.partition), *self._path_values}
+        read = {c.name for c in table.columns if c.type.is_integer and c.name in self._wanted} - replaced
+        schema, parts = await self._run_in_thread(
+            partial(
+                divide_file,
+                file,
+                parts_max=len(helpers.nodes) + 1,
+                rows_min=limits.COPY_CHUNKS_AHEAD * options.bulk_rows,
+                keys=read.intersection(table.primary_key) if table.primary_key else None,
+            )
+        )
+        needs_order = options.fail_fast or options.reads_log_records or table.unique_indexes
+        if len(parts) > 1 and not needs_order and self._has_fixed_types([*schema.names, *self._path_values]):
+            return parts, helpers
+        return [], helpers if any(map(pa.types.is_nested, schema.types)) else None
+
+    def _has_fixed_types(self, names: Sequence[str]) -> bool:
+        """Return True if each name has a column of its own whose type no value can change."""
+        if len(set(names)) < len(names) or self._may_rename(names) or self._early.list_planned():
+            return False
+        columns = (self._layout.find(name) for name in names if self._unknown != "ignored" or name in self._wanted)
+        changing = (TypeKind.OBJECT, TypeKind.UNDEFINED)
+        return all(c is not None and not c.is_inferred and innermost(c.type).kind not in changing for c in columns)
+
+    async def _share_parts(
+        self, file: SourceFile, parts: Sequence[ParquetPart], summary: FileSummary, helpers: Helpers
+    ) -> None:
+        """Import the first part here and each other on a helper, or also here if that does not see the file."""
+        setup, start_bytes = self._describe(file.uri), self._progress.bytes_done
+        reports: dict[int, ChunkReport] = {}
+        reading = trio.Lock()  # An open row group can take much memory.
+
+        async def share(node_id: str, part: ParquetPart) -> None:
+            encoded, job_id = (msgspec.msgpack.encode(PartDescription(setup, part)), None), self._context.job_id
+            report = await helpers.send(node_id, encoded, job_id=job_id, wait_turn=trio.lowlevel.checkpoint)
+            if report is None:
+                async with reading:
+                    report = await self._fork(setup).import_part(file, part)
+            reports[part.start] = report
+
+        async with trio.open_nursery() as nursery, reading:
+            for node_id, part in zip(helpers.nodes[: len(parts) - 1], parts[1:], strict=True):
+                nursery.start_soon(share, node_id, part)
+            await self._copy_part(file, parts[0], summary)
+        for start in sorted(reports):
+            self._add_report(summary, reports[start])
+        self._progress.bytes_done = start_bytes + file.size_bytes
+
+    async def import_part(self, file: SourceFile, part: ParquetPart) -> ChunkReport:
+        """Import row groups of a Parquet file, and return their outcome."""
+        summary = FileSummary(file.uri, is_partial=True)
+        self._early = EarlyColumns(self._early.cluster, self._plan.table_uuid, self._plan.table, self._context.author)
+        with self._early.writing():  # Another session may drop a column, which a dynamic table then gets again.
+            await self._copy_part(file, part, summary)
+        return self._progress.report_chunk(summary, tuple(self._context.warnings))
+
+    async def _copy_part(self, file: SourceFile, part: ParquetPart, summary: FileSummary) -> None:
+        chunks, start_bytes = read_part(file, self._options, part), self._progress.bytes_done
+        with BatchGate(limits.COPY_CHUNKS_AHEAD) as gate:
+            await self._copy_chunks(file, chunks, summary=summary, start_bytes=start_bytes, gate=gate, helpers=None)
+
+    def _fork(self, setup: FileSetup) -> _CopyFromState:
+        return self.for_chunk(setup, cluster=self._early.cluster, blocks=self._blocks, threads=self._threads)
+
+    def _add_report(self, summary: FileSummary, report: ChunkReport) -> None:
+        self._progress.add_chunk(summary, report)
+        self._context.warnings.update(dict.fromkeys(report.warnings))
+
     async def _share_chunk(
         self, chunk: Chunk, summary: FileSummary, helpers: Helpers, wait_turn: Callable[[], Awaitable[None]]
     ) -> None:
@@ -530,16 +635,14 @@ class _CopyFromState:
         if self._early.list_planned():
             pass  # Only this state knows those columns.
         elif node_id is None:
-            state = self.for_chunk(setup, cluster=self._early.cluster, blocks=self._blocks, threads=self._threads)
-            report = await state.import_in_turn(chunk, summary.uri, wait_turn)
+            report = await self._fork(setup).import_in_turn(chunk, summary.uri, wait_turn)
         elif encoded := await self._run_in_thread(partial(encode_chunk, chunk, setup)):
             report = await helpers.send(node_id, encoded, job_id=self._context.job_id, wait_turn=wait_turn)
         if report is None:
             await wait_turn()
             await self._copy_chunk(chunk, summary)
         else:
-            self._progress.add_chunk(summary, report)
-            self._context.warnings.update(dict.fromkeys(report.warnings))
+            self._add_report(summary, report)
 
     async def import_in_turn(
         self, chunk: Chunk, uri: str, wait_turn: Callable[[], Awaitable[None]]

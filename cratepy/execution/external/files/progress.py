@@ -60,6 +60,9 @@ class FileSummary:
         """Add the rows of a chunk that was imported separately."""
         self.success_count = (self.success_count or 0) + report.written
         self.error_count = (self.error_count or 0) + report.failed
+        if report.broken is not None:
+            self.error_count += 1
+            self.broken = self.broken or error_from_wire(*report.broken)
         if report.first is not None:
             self._keep_if_first(error_from_wire(*report.first[:2]), report.first[2])
         for message, (count, lines) in report.errors.items():
@@ -113,6 +116,7 @@ class CopyProgress:
             failed=self.rows_failed,
             errors={message: (count, summary.lines[message]) for message, count in summary.counts.items()},
             first=None if summary.first is None else (*error_to_wire(summary.first), summary.first_line),
+            broken=None if summary.broken is None else error_to_wire(summary.broken),
             skipped=self.report.list_first_skipped(),
             column_warnings=self.column_warnings,
             warnings=warnings,

@@ -27,6 +27,7 @@ from cratepy.execution.external.files.formats.csv_header import Header
 from cratepy.execution.external.files.formats.line_records import LineFormat
 from cratepy.execution.external.files.formats.parsed_block import Chunk, UnknownNames
 from cratepy.execution.external.files.options import CopyOptions
+from cratepy.execution.external.files.parquet_parts import ParquetPart
 from cratepy.execution.external.files.turns import Turns
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.plans import CopyFromPlan, StatementContext
@@ -39,7 +40,7 @@ log = logging.getLogger(__name__)
 SHARED_CHUNKS_MAX: Final = 32
 #: A larger chunk has a very long record. It is not sent, because a message is copied on the event loop.
 SHARED_CHUNK_BYTES_MAX: Final = 12 * limits.MIB
-#: With so many helpers, cutting and sending the file is a full share of the work. CSV and Parquet parse faster.
+#: With so many helpers, cutting and sending the file is a full share of the work. CSV parses faster.
 _HELPERS_FOR_ALL_CHUNKS: Final = 6
 _HELPERS_FOR_ALL_FAST_CHUNKS: Final = 2
 
@@ -75,6 +76,12 @@ class _Description(msgspec.Struct, frozen=True, kw_only=True):
     record_before: str
 
 
+class PartDescription(msgspec.Struct, frozen=True):
+    setup: FileSetup
+    part: ParquetPart
+
+
+PART_DESCRIPTIONS: Final = make_msgpack_decoder(PartDescription)
 _DESCRIPTIONS: Final = make_msgpack_decoder(_Description)
 
 
@@ -117,23 +124,32 @@ class Helpers:
             chosen = [own, *(node for node in chosen if node != own)]
         level_of = cluster.transport.message_version
         others = [n for n in chosen[: options.readers_max] if n != own and level_of(n) >= Capability.SHARED_FILES]
-        self.count = len(others)
         self._next: deque[str | None] = deque([*others, None])
+
+    @property
+    def nodes(self) -> list[str]:
+        """The other nodes, without those that have failed."""
+        return [node_id for node_id in self._next if node_id is not None]
 
     @property
     def chunks_max(self) -> int:
         """The number of chunks to have in flight."""
-        return min(limits.COPY_CHUNKS_AHEAD + 2 * self.count, SHARED_CHUNKS_MAX)
+        return min(limits.COPY_CHUNKS_AHEAD + 2 * len(self.nodes), SHARED_CHUNKS_MAX)
 
     def choose(self, chunk: Chunk) -> str | None:
         """Return the node for the next chunk, or None for this one."""
-        is_fast = chunk.header is not None or not isinstance(chunk.data, bytes)
+        is_fast = chunk.header is not None
         enough = _HELPERS_FOR_ALL_FAST_CHUNKS if is_fast else _HELPERS_FOR_ALL_CHUNKS
         self._next.rotate(-2 if self._next[0] is None and len(self._next) > enough else -1)
         return self._next[-1]
 
     async def send(
-        self, node_id: str, encoded: tuple[bytes, bytes], *, job_id: str, wait_turn: Callable[[], Awaitable[None]]
+        self,
+        node_id: str,
+        encoded: tuple[bytes, bytes | None],
+        *,
+        job_id: str,
+        wait_turn: Callable[[], Awaitable[None]],
     ) -> ChunkReport | None:
         """Have a node import a chunk. Return None if it has written nothing, so that the caller has to.
 
@@ -195,6 +211,7 @@ def _encode_data(data: bytes | pa.RecordBatch) -> bytes:
 
 def decode_chunk(request: ImportChunk) -> tuple[Chunk, FileSetup]:
     """Reverse `encode_chunk`. Call this on a thread."""
+    assert request.data is not None
     fields = msgspec.structs.asdict(_DESCRIPTIONS.decode(request.description))
     setup = fields.pop("setup")
     data = pa.ipc.open_stream(request.data).read_next_batch() if fields.pop("is_batch") else request.data

@@ -53,6 +53,8 @@ class SourceFile:
     #: The CSV delimiter, or None to detect it from the file.
     delimiter: str | None = None
     size_bytes: int = 0
+    #: The time of the last change of a local file, or the ETag of an object in a bucket.
+    version: str = ""
     #: True if the file is the body of a request, and therefore in memory.
     is_upload: bool = False
     #: How many of the folders above the file lie at or below the first wildcard of its pattern.
@@ -100,7 +102,12 @@ def _expand_uri(uri: str, shown: str, options: CopyOptions, outside: ExternalAcc
     elif scheme in BUCKET_SCHEMES:
         bucket = Bucket(uri, options.bucket, outside)
         for found in bucket.list_matches():
-            yield SourceFile(uri=bucket.uri + found["path"], open=partial(bucket.open, found), size_bytes=found["size"])
+            yield SourceFile(
+                uri=bucket.uri + found["path"],
+                open=partial(bucket.open, found),
+                size_bytes=found["size"],
+                version=found["e_tag"] or "",
+            )
     elif scheme not in ("", "file"):
         raise UnsupportedFeature(f"Cannot read {shown}: unknown scheme '{scheme}'")
     elif not os.path.isabs(path := unquote(re.sub("^[^:]*:(//[^/]*)?", "", uri)) if scheme else uri) or "\0" in path:
@@ -126,7 +133,18 @@ def _local_file(uri: str, path: str) -> SourceFile:
         return SourceFile(uri=uri, error=BadRequest(f"{path} ({error.strerror})"))
     if not stat.S_ISREG(status.st_mode):
         return SourceFile(uri=uri, error=BadRequest(f"{path} (Not a regular file)"))
-    return SourceFile(uri=uri, open=lambda: Path(path).open("rb"), path=path, size_bytes=status.st_size)
+    return SourceFile(
+        uri=uri,
+        open=lambda: Path(path).open("rb"),
+        path=path,
+        size_bytes=status.st_size,
+        version=str(status.st_mtime_ns),
+    )
+
+
+def has_changed(file: SourceFile) -> bool:
+    """Return True if a local file is no longer the one that was found. Remote files notice that when they are read."""
+    return bool(file.path) and _local_file(file.uri, file.path).version != file.version
 
 
 def _with_format(file: SourceFile, options: CopyOptions, outside: ExternalAccessPolicy) -> SourceFile:

@@ -1,0 +1,81 @@
+"""Divides the row groups of a Parquet file into parts that give the same table in whatever order they are written."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Collection, Iterator
+from itertools import accumulate, islice, pairwise
+from typing import IO, Any
+
+import msgspec
+import pyarrow as pa
+
+from cratepy.errors import BadCopyFileFormat
+from cratepy.execution.external.files.chunks import open_parquet, open_source_file, read_chunks
+from cratepy.execution.external.files.formats.parsed_block import Chunk
+from cratepy.execution.external.files.options import CopyOptions
+from cratepy.execution.external.files.sources import SourceFile, has_changed
+
+
+class ParquetPart(msgspec.Struct, frozen=True, kw_only=True):
+    """The row groups from ``start`` to before ``end`` in one version of a file."""
+
+    #: Empty for a file in a bucket.
+    path: str
+    version: str
+    start: int
+    end: int
+
+
+def divide_file(
+    file: SourceFile, *, parts_max: int, rows_min: int, keys: Collection[str] | None
+) -> tuple[pa.Schema, list[ParquetPart]]:
+    """Return the file's schema, and parts of about equal size that cover it. Call this on a thread.
+
+    Unless ``keys`` is None, the statistics prove for any two parts that they share no value in one of these columns.
+    """
+    with open_source_file(file) as raw, open_parquet(file, raw) as parquet:
+        schema, version = parquet.schema_arrow, _read_version(file, raw)
+        groups = list(map(parquet.metadata.row_group, range(parquet.num_row_groups)))
+        allowed = set(range(1, len(groups))) if keys is None else set()
+        integers = {field.name for field in schema if pa.types.is_signed_integer(field.type)}.intersection(keys or ())
+        for index in range(parquet.metadata.num_columns):
+            if parquet.schema.column(index).path in integers:
+                allowed.update(_find_gaps([group.column(index).statistics for group in groups]))
+        starts = [0, *accumulate(group.num_rows for group in groups)]
+    count = min(parts_max, starts[-1] // rows_min) if allowed else 1
+    cuts = {min((abs(starts[cut] - starts[-1] * n / count), cut) for cut in allowed)[1] for n in range(1, count)}
+    bounds = pairwise([0, *sorted(cuts), len(groups)])
+    return schema, [ParquetPart(path=file.path, version=version, start=start, end=end) for start, end in bounds]
+
+
+def _find_gaps(statistics: list[Any]) -> list[int]:
+    """Return the row groups from which on all values are greater than all earlier ones."""
+    if not all(known is not None and known.has_min_max for known in statistics):
+        return []
+    highest = list(accumulate((known.max_raw for known in statistics), max))
+    lowest = list(accumulate((known.min_raw for known in reversed(statistics)), min))[::-1]
+    return [cut for cut in range(1, len(statistics)) if highest[cut - 1] < lowest[cut]]
+
+
+def is_same_file(file: SourceFile, part: ParquetPart) -> bool:
+    """Return True if a file is the one that was divided. Call this on a thread."""
+    with open_source_file(file) as raw:
+        return _read_version(file, raw) == part.version
+
+
+def _read_version(file: SourceFile, raw: IO[bytes]) -> str:
+    raw.seek(-8, 2)
+    footer_bytes = int.from_bytes(raw.read(4), "little")
+    raw.seek(-8 - footer_bytes, 2)
+    return f"{file.version} {file.size_bytes} {zlib.crc32(raw.read(footer_bytes))}"
+
+
+def read_part(file: SourceFile, options: CopyOptions, part: ParquetPart) -> Iterator[Chunk]:
+    """Yield the chunks of a part. Raises BadCopyFileFormat if the file was replaced before it was opened."""
+    chunks = read_chunks(file, options, row_groups=range(part.start, part.end))
+    first = list(islice(chunks, 1))
+    if has_changed(file):
+        raise BadCopyFileFormat("the file has changed while it was read")
+    yield from first
+    yield from chunks
