@@ -413,8 +413,8 @@ class _OutputFiles:
 
         Existing files of those names are replaced. If this fails partway, the files already renamed remain.
         """
-        self.sync()
         for index, path in self._paths.items():
+            self._sync_file(index)
             try:
                 os.replace(self._temporary_paths[index], path)
             except OSError as error:
