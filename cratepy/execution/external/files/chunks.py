@@ -163,9 +163,9 @@ def _parquet_chunks(
                 file, raw, metadata=parquet.metadata, read_dictionary=dictionary_columns(parquet.metadata)
             )
         groups = map(parquet.metadata.row_group, range(parquet.num_row_groups))
-        own = range(parquet.num_row_groups) if row_groups is None else row_groups
+        numbers = range(parquet.num_row_groups) if row_groups is None else row_groups
         for is_read, run in groupby(
-            enumerate(groups), lambda pair: pair[0] in own and may_match(pair[1], schema, ranges)
+            enumerate(groups), lambda pair: pair[0] in numbers and may_match(pair[1], schema, ranges)
         ):
             rows = {number: group.num_rows for number, group in run}
             if not is_read:

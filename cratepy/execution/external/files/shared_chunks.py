@@ -118,12 +118,12 @@ class Helpers:
 
     def __init__(self, cluster: ClusterService, turns: Turns, plan: CopyFromPlan, options: CopyOptions) -> None:
         self._cluster, self._turns = cluster, turns
-        own = cluster.node_id
+        own_id = cluster.node_id
         chosen = list(plan.nodes or (node.id for node in cluster.state.nodes.values() if node.is_data))
         if plan.share is None:
-            chosen = [own, *(node for node in chosen if node != own)]
+            chosen = [own_id, *(node for node in chosen if node != own_id)]
         level_of = cluster.transport.message_version
-        others = [n for n in chosen[: options.readers_max] if n != own and level_of(n) >= Capability.SHARED_FILES]
+        others = [n for n in chosen[: options.readers_max] if n != own_id and level_of(n) >= Capability.SHARED_FILES]
         self._next: deque[str | None] = deque([*others, None])
 
     @property
