@@ -21,8 +21,8 @@ from benchmarks.side_by_side import Prepared, Server
 from harness.processes import Node
 from harness.shop import TICK_MS, Request, encode_requests, observe
 
-#: Release 0.5.0.
-EARLIER = os.environ.get("BENCH_COMMIT", "b03299c8")
+#: Release 0.6.0.
+EARLIER = os.environ.get("BENCH_COMMIT", "a935f7013")
 TURNS = 150
 WARM_UP_TURNS = 20
 

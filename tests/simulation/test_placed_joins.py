@@ -183,6 +183,17 @@ def test_broadcast_keys_reach_the_scans():
     run_scenario(script)
 
 
+def test_computed_key_of_a_join_is_no_column_of_a_union(oracle):
+    async def script(world):
+        sql = """SELECT count(*), sum(id) FROM (
+            SELECT id FROM orders o WHERE NOT EXISTS (SELECT 1 FROM lines l WHERE l.order_id = o.id + 9)
+            UNION ALL SELECT id FROM orders
+        ) AS both_kinds"""
+        assert await _ask(await _load(world), sql) == oracle(sql)
+
+    run_scenario(script)
+
+
 def test_grouping_with_two_readers_is_computed_once():
     async def script(world):
         handler = await _load(world)

@@ -88,8 +88,8 @@ class HashSender:
 
     async def _send_ranges(self, ranges: KeyRanges, rows: Sequence[pa.RecordBatch], send: ConsumeBatch) -> None:
         """Agree with the other senders on a range for each receiver, and send the rows by those."""
-        own = await self._workers.compute(sample_keys, rows, ranges)
-        samples = [own, *await self._streams.exchange(own)]
+        local_samples = await self._workers.compute(sample_keys, rows, ranges)
+        samples = [local_samples, *await self._streams.exchange(local_samples)]
         split = await self._workers.compute(split_by_ranges, samples, ranges, self._partitions)
         for first in range(0, len(rows), _BATCHES_ROUTED_TOGETHER):
             some = rows[first : first + _BATCHES_ROUTED_TOGETHER]

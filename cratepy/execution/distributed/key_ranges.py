@@ -25,7 +25,8 @@ _INT64: Final = np.iinfo(np.int64)
 def sample_keys(batches: Sequence[pa.RecordBatch], ranges: KeyRanges) -> pa.RecordBatch:
     """Return the ordinals of evenly spaced rows, each with the number of rows that it stands for."""
     step = sum(batch.num_rows for batch in batches) // _SAMPLES + 1
-    sampled, first = [np.empty(0, np.int64)], 0
+    sampled: list[np.ndarray] = [np.empty(0, np.int64)]
+    first = 0
     for batch in batches:
         keys = take(batch.column(f"c{ranges.column}"), np.arange(first, batch.num_rows, step))
         sampled.append(_to_ordinals(keys, ranges))
@@ -51,7 +52,7 @@ def split_by_ranges(samples: Sequence[pa.RecordBatch], ranges: KeyRanges, receiv
 def _to_ordinals(keys: pa.Array, ranges: KeyRanges) -> np.ndarray:
     """Return integers that never descend in the wanted order. NULL shares its integer with the value next to it."""
     vector = from_array(keys)
-    ordinals = to_ordinals(vector).astype(np.int64, copy=False)
+    ordinals: np.ndarray = to_ordinals(vector).astype(np.int64, copy=False)
     if ranges.is_descending:
         ordinals = ~ordinals
     if vector.is_valid is None:

@@ -58,8 +58,10 @@ class PeerStepRunner:
 
     async def _exchange_totals(self, step: PeerTotals, received: BatchBuffer) -> pa.RecordBatch:
         """Return a row for each node. They are in the order of the nodes, so that all add up floats alike."""
-        own = (await self._compute_totals(step, received)).append_column("node", pa.array([self.node_index]))
-        rows = sorted([own, *await self.streams.exchange(own)], key=lambda row: row.column("node")[0].as_py())
+        local_totals = (await self._compute_totals(step, received)).append_column("node", pa.array([self.node_index]))
+        rows = sorted(
+            [local_totals, *await self.streams.exchange(local_totals)], key=lambda row: row.column("node")[0].as_py()
+        )
         assert len(rows) == self.node_count, "each node sends its totals"
         return pa.concat_batches(rows).slice(0, self.node_index if step.of_earlier_nodes else None)
 

@@ -561,8 +561,8 @@ class PhaseExecution:
                 receivers[sender.id, None] = self._accept_streams(sender.id, sender.nodes)
             elif self._phase.id in sender.further_readers:
                 assert sender.nodes == self._phase.nodes, "shared rows stay on their nodes"
-                own = [self._services.node_id]
-                receivers[sender.id, None] = self._accept_streams(sender.id, own, f"/to/{self._phase.id}")
+                this_node = [self._services.node_id]
+                receivers[sender.id, None] = self._accept_streams(sender.id, this_node, f"/to/{self._phase.id}")
             for keys in sender.key_outputs:
                 if keys.phase == self._phase.id:
                     receivers[sender.id, keys.column] = self._accept_streams(

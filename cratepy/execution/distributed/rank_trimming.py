@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -52,8 +52,8 @@ class RankTrimmer:
         return batch
 
     def list_own_samples(self) -> pa.RecordBatch:
-        own = [of_nodes[0] for of_nodes in self._samples.values()]
-        return pa.record_batch([list(self._samples), own], schema=_SAMPLES)
+        local_samples = [of_nodes[0] for of_nodes in self._samples.values()]
+        return pa.record_batch([list(self._samples), local_samples], schema=_SAMPLES)
 
     def add_samples(self, batch: pa.RecordBatch) -> None:
         """Remember the samples of another node."""
@@ -70,7 +70,7 @@ class RankTrimmer:
                 samples = np.sort(np.frombuffer(b"".join(self._samples[name]), values.dtype))
                 is_kept[start : start + len(values)] = _mark_run_starts(values, samples, fractions, self._nodes)
             kept = np.flatnonzero(is_kept)
-            bounds = kept.searchsorted(view_numbers(lists.offsets))
+            bounds = np.asarray(kept.searchsorted(view_numbers(lists.offsets)))
             weights = from_numpy(np.diff(kept, append=len(is_kept)), pa.int64())
             batch = _replace_lists(batch, ranked.values, bounds, take(lists.values, kept))
             batch = _replace_lists(batch, ranked.weights, bounds, weights)
@@ -119,7 +119,7 @@ def _mark_run_starts(values: np.ndarray, samples: np.ndarray, fractions: Sequenc
     return is_start[:-1]
 
 
-def _find_equal(values: np.ndarray, wanted: np.generic) -> tuple[int, int]:
+def _find_equal(values: np.ndarray, wanted: Any) -> tuple[int, int]:
     return int(values.searchsorted(wanted, "left")), int(values.searchsorted(wanted, "right"))
 
 

@@ -99,9 +99,9 @@ async def _reduce_to_deep_page(limit: Limit, count: int, steps: PreExecution) ->
 
     best_first = await steps.workers.compute(lambda: sorted(blocks, key=cutoff.rank_block))
     await steps.workers.compute_each(count_rows, best_first)
-    own = pa.record_batch([pa.array(await steps.workers.compute(cutoff.sample_ranks))], ["rank"])
-    others = [] if steps.peers is None else await steps.peers.exchange_keys(own)
-    cutoff.tighten(pa.concat_batches([own, *others]).column(0).to_numpy())
+    local_samples = pa.record_batch([pa.array(await steps.workers.compute(cutoff.sample_ranks))], ["rank"])
+    others = [] if steps.peers is None else await steps.peers.exchange_keys(local_samples)
+    cutoff.tighten(pa.concat_batches([local_samples, *others]).column(0).to_numpy())
     needed = await steps.workers.compute(lambda: list(filter(is_needed, blocks)))
     steps.replace_blocks(leaf.phase, await steps.workers.compute_each(cutoff.select, needed))
     return limit
