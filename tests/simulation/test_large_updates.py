@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 from unittest import mock
 
 import pytest
 
+from cratepy.errors import OutcomeUnknown, StaleRouting
 from cratepy.storage.shard import Shard
+from tests.named_limits import limits
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import fetch, run_script
 
@@ -53,5 +55,30 @@ def test_rows_of_segments_and_buffers_keep_their_values(layout: str) -> None:
         with mock.patch.object(Shard, "get", autospec=True, side_effect=Shard.get) as get:
             assert await change(node) == expected
         assert sum(len(call.args[1]) for call in get.call_args_list) < 400
+
+    run_script(script)
+
+
+@pytest.mark.parametrize(("method", "batch_rows"), [("get_columns", 200), ("get", 100)])
+def test_a_copy_that_closes_during_a_later_read_does_not_restart_the_update(method: str, batch_rows: int) -> None:
+    read, calls = getattr(Shard, method), []
+
+    def close_once(*arguments: Any) -> Any:
+        calls.append(arguments)
+        if len(calls) == 2:
+            raise StaleRouting("the copy is closed")
+        return read(*arguments)
+
+    async def script(node: Process) -> None:
+        await node.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT) CLUSTERED INTO 1 SHARDS")
+        await node.sql("INSERT INTO t SELECT g, 0 FROM generate_series(1, 600) g")
+        with mock.patch.object(Shard, method, close_once), mock.patch.multiple(limits, WRITE_BATCH_ROWS=batch_rows):
+            if method == "get":
+                with pytest.raises(OutcomeUnknown):
+                    await node.sql("UPDATE t SET n = n + 1")
+            else:
+                assert await node.sql("UPDATE t SET n = n + 1") == 600
+        await node.sql("REFRESH TABLE t")
+        assert await fetch(node, "SELECT max(n), sum(n) FROM t") == [(1, 100 if method == "get" else 600)]
 
     run_script(script)

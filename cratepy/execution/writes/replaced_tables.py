@@ -42,7 +42,7 @@ class RestartGuard:
     def __init__(self, cluster: ClusterService, plan: RowWrite) -> None:
         self._cluster = cluster
         self._plan = plan
-        self.may_have_written = False
+        self.may_have_written = self._has_written = False
         #: True once another node has been allowed to write for the statement.
         self.has_other_writers = False
 
@@ -52,12 +52,16 @@ class RestartGuard:
 
     def record_outcome(self, *, written: int, errors: Iterable[CrateError]) -> None:
         """Record how many rows the write has written so far, and the errors of the others."""
+        self._has_written = written > 0
         self.may_have_written = written > 0 or any(isinstance(error, OutcomeUnknown) for error in errors)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, StaleRouting) and (self._has_written or self.has_other_writers):
+            # The session would start the statement again, and change those rows twice.
+            raise OutcomeUnknown(f"Some rows were or may have been changed: {error}") from error
         if not self.may_restart or not isinstance(error, CrateError):
             return
         state = self._cluster.state

@@ -22,7 +22,7 @@ version conflict).
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import field, replace
 from functools import partial
 from itertools import compress
@@ -537,7 +537,8 @@ class Updater:
         with _unknown_after_writes(outcome):
             found = None
             if not must_be_durable and len(ids) > limits.GET_INLINE_KEYS:
-                found = await run_in_thread(self._read_local_columns, candidates.definition, ids, shards, positions)
+                with suppress(StaleRouting):  # A copy was closed, and the reader will find its successor.
+                    found = await run_in_thread(self._read_local_columns, candidates.definition, ids, shards, positions)
             if found is None:
                 read = await self._read_whole_rows(
                     candidates.definition, ids, shards, must_be_durable, may_stop=may_stop
@@ -718,9 +719,9 @@ def _unknown_after_writes(outcome: UpdateOutcome) -> Iterator[None]:
     """
     try:
         yield
-    except CrateError as error:
+    except (CrateError, StaleRouting) as error:
         if outcome.written or any(isinstance(earlier, OutcomeUnknown) for earlier in outcome.errors.values()):
-            raise OutcomeUnknown(f"Some rows were or may have been changed: {error.message}") from error
+            raise OutcomeUnknown(f"Some rows were or may have been changed: {error}") from error
         raise
 
 
