@@ -39,7 +39,7 @@ from cratepy.storage.head.series_head import PreparedRows, SeriesHead
 from cratepy.storage.head.time_bounds import TimeBounds
 from cratepy.storage.io.hashing import hash_id, hash_ids
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader
-from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.rows.ids import IdArray, ids_at
 from cratepy.storage.rows.missing_values import fill_missing
 from cratepy.storage.rows.tuple_rows import CONVERSION_ERRORS, VALUE_BYTES, TupleBlock, TupleRow, TupleRows
 from cratepy.storage.segment.blocks import (
@@ -79,7 +79,7 @@ _COLUMN_BYTES: Final = 350
 #: The time in nanoseconds for taking any rows from a column of a chunk, and for each row.
 _TAKE_NS: Final = 10_000
 _TAKE_ROW_NS: Final = 100
-#: With more rows than these for each chunk, numbers are taken as arrays.
+#: With more rows than these for each chunk, numbers and ids are taken as arrays.
 _TAKEN_ROWS_MIN: Final = 32
 
 
@@ -509,14 +509,22 @@ class WriteBuffer:
 
         Each of ``rows`` has the same hash as the id at the corresponding entry of ``positions``.
         """
-        dead, texts = self.dead, ids.texts
-        stored = self.read_system_column(ID, rows)
         found[positions] = rows
-        for position, row, stored_id in zip(positions.tolist(), rows.tolist(), stored, strict=True):
-            if stored_id != texts[position] or row in dead:
-                # The row was replaced or deleted, possibly just now, or this is a hash collision.
-                other = self.find(texts[position])
-                found[position] = UNKNOWN if other is None else other
+        is_dead = np.fromiter(map(self.dead.__contains__, rows.tolist()), dtype=bool, count=len(rows))
+        for position in positions[is_dead | ~self._match_ids(rows, ids.take(positions))].tolist():
+            # The row was replaced or deleted, possibly just now, or this is a hash collision.
+            other = self.find(ids.texts[position])
+            found[position] = UNKNOWN if other is None else other
+
+    def _match_ids(self, rows: np.ndarray, ids: IdArray) -> np.ndarray:
+        """Return a mask that says whether each of these rows outside the head has the id at the same index."""
+        chunks = self._chunks
+        if len(rows) > _TAKEN_ROWS_MIN * len(chunks.starts):
+            order = rows.argsort()
+            stored = [IdArray.of(ids_at(chunks.ids[index], at)).array for index, at in chunks.group(rows[order])]
+            if pa.concat_arrays(stored).equals(ids.take(order).array):
+                return np.ones(len(rows), dtype=bool)
+        return np.fromiter(map(operator.eq, self.read_system_column(ID, rows), ids), dtype=bool, count=len(rows))
 
     def id_of(self, row: int) -> str:
         """Return the id of the row at this position in the buffer."""

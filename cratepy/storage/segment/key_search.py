@@ -47,6 +47,8 @@ _BISECTIONS_MAX: Final = 128
 _ESTIMATES_MAX: Final = 6
 #: With fewer keys than this for each block that they may be in, searching for one key after the other is faster.
 _KEYS_PER_BLOCK_MIN: Final = 8
+#: From this many keys on, sorting their hashes costs less than the cache misses of searching in any order.
+_SORTED_KEYS_MIN: Final = 256
 #: The masks of a group of boxes take memory in proportion to the square of this number.
 _GROUP_BOXES: Final = 1_024
 _ENTRY_BYTES: Final = 512
@@ -218,6 +220,8 @@ class _BlockKeys:
             self._bisections += len(chosen)
             return _find_each(self._bisect, keys, chosen)
         index = np.asarray(self._cache.get(self._entry, self._build_index))
+        if len(chosen) >= _SORTED_KEYS_MIN:
+            chosen = chosen[keys.hashes[chosen].argsort()]
         hashed = keys.hashes[chosen] & ~np.uint64(_POSITION)
         rest = index.take(index.searchsorted(hashed), mode="clip") ^ hashed
         is_hit = rest <= _POSITION
