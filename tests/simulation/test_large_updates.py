@@ -10,6 +10,7 @@ import pytest
 from cratepy.errors import OutcomeUnknown, StaleRouting
 from cratepy.storage.shard import Shard
 from tests.named_limits import limits
+from tests.simulation.interleaving import after_search
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import fetch, run_script
 
@@ -80,5 +81,25 @@ def test_a_copy_that_closes_during_a_later_read_does_not_restart_the_update(meth
                 assert await node.sql("UPDATE t SET n = n + 1") == 600
         await node.sql("REFRESH TABLE t")
         assert await fetch(node, "SELECT max(n), sum(n) FROM t") == [(1, 100 if method == "get" else 600)]
+
+    run_script(script)
+
+
+@pytest.mark.parametrize("statement", ["UPDATE t SET n = n + 10", "DELETE FROM t"])
+@pytest.mark.parametrize(
+    "layout",
+    [", PRIMARY KEY (id)) CLUSTERED", ", PRIMARY KEY (id, k)) CLUSTERED BY (k)", ") CLUSTERED BY (k)", ") CLUSTERED"],
+)
+def test_many_rows_are_tested_again_if_they_change_after_the_search(statement: str, layout: str) -> None:
+    async def script(node: Process) -> None:
+        await node.sql(f"CREATE TABLE t (id INT, k TEXT, n INT {layout} INTO 2 SHARDS")
+        await node.sql("INSERT INTO t SELECT g, 'k' || g % 9, 0 FROM generate_series(1, 2000) g")
+        ids = dict(await fetch(node, "SELECT id, _id FROM t"))
+        added = 10 if statement.startswith("UPDATE") else 0
+        with after_search(node, "UPDATE t SET n = id % 4 WHERE id % 4 > 0", "DELETE FROM t WHERE n = 3"):
+            rows = await fetch(node, f"{statement} WHERE n < 2 RETURNING id, _id, n")
+        assert sorted(rows) == [(key, ids[key], key % 4 + added) for key in sorted(ids) if key % 4 < 2]
+        left = [(2, 500), (10, 500), (11, 500)] if added else [(2, 500)]
+        assert await fetch(node, "SELECT n, count(*) FROM t GROUP BY 1 ORDER BY 1") == left
 
     run_script(script)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field, replace
 from functools import partial
+from operator import countOf
 from typing import TypeAlias
 
 import numpy as np
@@ -408,7 +409,7 @@ class BlockWriter:
             for row, error in report.errors.items():
                 if pending[row] not in others:
                     outcome.errors[block_rows[pending[row]]] = error
-            refused = {pending[row]: reason for row, reason in sorted(report.refused.items())}
+            refused = {pending[row]: report.refused[row] for row in sorted(report.refused)}
             duplicates, again = self._fail_violations(program, block, refused, block_rows, context, outcome)
             if duplicates:
                 located = _locate_owners(valid, duplicates, report.owner_shards)
@@ -438,6 +439,8 @@ class BlockWriter:
     ) -> tuple[dict[int, str | KeyRefusal], list[int]]:
         """Record the errors of refused rows. Return those that ON CONFLICT handles, and those to offer again."""
         rule, state = make_insert_rule(program, block.layout), self._cluster.state
+        if countOf(refused.values(), "duplicate") == len(refused) and rule.handles(PRIMARY_KEY):
+            return dict(refused), []
         duplicates, again, error = {}, [], None
         for row, reason in refused.items():
             if reason == "conflict":
@@ -520,17 +523,19 @@ class BlockWriter:
         assert isinstance(valid.rows, pa.RecordBatch), "rows of series are never updated on a conflict"
         rows = valid.rows.take(pa.array(duplicates, type=pa.int64()))
         proposed = _excluded_columns(program, block.layout, rows)
-        owners = [
-            (reason.owner, reason.number) if isinstance(reason, KeyRefusal) else (row_id, PRIMARY_KEY)
-            for row_id, reason in zip(ids_at(valid.ids, duplicates), reasons.values(), strict=True)
-        ]
-        arbiters = [number for _, number in owners]
+        ids = ids_at(valid.ids, duplicates)
+        arbiters = [reason.number if isinstance(reason, KeyRefusal) else PRIMARY_KEY for reason in reasons.values()]
+        if KeyRefusal in map(type, reasons.values()):
+            pairs = zip(ids, reasons.values(), strict=True)
+            ids = [reason.owner if isinstance(reason, KeyRefusal) else row_id for row_id, reason in pairs]
+        elif isinstance(ids, IdArray):
+            ids = IdArray(ids.array, hashes=ids.known_hashes)  # Its recipe says nothing about the updated rows.
         changed = await self._updater.update(
             Candidates(
                 definition=block.layout.definition,
-                ids=[row_id for row_id, _ in owners],
+                ids=ids,
                 key_conflicts=None if set(arbiters) == {PRIMARY_KEY} else (arbiters, proposed),
-                shards=[int(valid.shards[i]) for i in duplicates],
+                shards=np.take(valid.shards, duplicates).tolist(),
                 computed={key: values.take([block_rows[i] for i in duplicates]) for key, values in conflict.parameters},
             ),
             conflict,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import field
 
 import pyarrow as pa
 
@@ -13,6 +12,8 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.updater import ReadRows
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.storage.rows.ids import ids_at, make_ids
+from cratepy.storage.rows.versions import Version, make_versions, versions_at
 from cratepy.support.records import dataclass
 
 
@@ -24,16 +25,16 @@ class FoundRows:
     The columns are in the execution representation.
     """
 
-    ids: list[str] = field(default_factory=list)
-    seen: list[tuple[int, int]] = field(default_factory=list)
-    columns: dict[int, pa.Array] = field(default_factory=dict)
+    ids: Sequence[str]
+    seen: Sequence[Version]
+    columns: dict[int, pa.Array]
 
     @staticmethod
     def from_batch(batch: pa.RecordBatch, columns: Sequence[OutputColumn]) -> FoundRows:
         """Return the rows in a batch of a search that has these columns."""
         ids, seq_nos, terms, *others = batch.columns
-        seen = list(zip(seq_nos.to_numpy().tolist(), terms.to_numpy().tolist(), strict=True))
-        return FoundRows(ids.to_pylist(), seen, {c.id: array for c, array in zip(columns[3:], others, strict=True)})
+        by_id = {column.id: array for column, array in zip(columns[3:], others, strict=True)}
+        return FoundRows(make_ids(ids), make_versions(seq_nos, terms), by_id)
 
     def subquery_columns(
         self, columns: Sequence[OutputColumn], table: Sequence[ColumnDefinition]
@@ -59,9 +60,9 @@ def returning_rows_from_search(found: FoundRows, indexes: list[int], layout: Tab
     return WrittenRows(
         positions=indexes,
         columns=columns,
-        ids=[found.ids[i] for i in indexes],
+        ids=list(ids_at(found.ids, indexes)),
         # ``_version`` is a column if it is read.
-        versions=[(*found.seen[i], 0) for i in indexes],
+        versions=[(*version, 0) for version in versions_at(found.seen, indexes)],
     )
 
 
@@ -70,6 +71,6 @@ def returning_rows_from_reread(rows: ReadRows, ids: Sequence[str]) -> WrittenRow
     return WrittenRows(
         positions=rows.positions,
         columns=rows.columns,
-        ids=[ids[position] for position in rows.positions],
+        ids=list(ids_at(ids, rows.positions)),
         versions=[(*version, count) for version, count in zip(rows.versions, rows.counts, strict=True)],
     )

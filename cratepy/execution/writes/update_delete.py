@@ -11,7 +11,6 @@ Bulk requests that address rows by key and assign constants run in a single pass
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import replace
@@ -77,13 +76,13 @@ from cratepy.model.cluster.partitions import (
     shard_key_of_row,
     tables_with_shards,
 )
-from cratepy.model.cluster.routing import key_text, shards_of
+from cratepy.model.cluster.routing import decode_document_id, key_text, shards_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import DeletePlan, QueryPlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.plan.relations import Item, RowCount, Scan
 from cratepy.plan_analysis.partition_pruning import whole_partitions
 from cratepy.resources import bulk
-from cratepy.storage.rows.ids import ids_at
+from cratepy.storage.rows.ids import IdArray, ids_at
 from cratepy.storage.segment.shredding import shred
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import is_undetermined
@@ -250,7 +249,7 @@ class UpdateDeleteExecutor:
         self, plan: DeletePlan, found: FoundRows, context: StatementContext, guard: RestartGuard
     ) -> UpdateOutcome:
         if plan.returning:
-            columns = found.columns | {SYSTEM_COLUMN_IDS["_id"]: pa.array(found.ids, pa.string())}
+            columns = found.columns | {SYSTEM_COLUMN_IDS["_id"]: IdArray.of(found.ids).array}
             if errors := await compute_inline_or_in_thread(
                 context, try_returning, self._engine, plan.returning, columns, len(found.ids), context
             ):
@@ -348,7 +347,7 @@ class UpdateDeleteExecutor:
                     outcome.pieces.append(returning_rows_from_reread(newer.take(done), candidates.ids))
                 if not conflicts or candidates.is_pinned:
                     return outcome
-                await lost.record([candidates.ids[position] for position in conflicts])
+                await lost.record(list(ids_at(candidates.ids, conflicts)))
                 newer = (await self._updater.read_and_decide(candidates, conflicts, outcome, recheck)).rows
                 pending = newer.positions
                 if returning:
@@ -406,13 +405,11 @@ class UpdateDeleteExecutor:
             shards = self._find_partitioned_shards(layout, found)
             return await self._probe_shards(definition, found.ids, shards) if may_be_elsewhere else shards
         if layout.routing is None or definition.shards == 1:
-            return shards_of(found.ids, definition).tolist()
-        if layout.clustered_position is not None:
-            return shards_of([_routing_value_of_id(row_id) for row_id in found.ids], definition).tolist()
+            return shards_of(found.ids.array if isinstance(found.ids, IdArray) else found.ids, definition).tolist()
+        if (position := layout.clustered_position) is not None:
+            return shards_of([decode_document_id(key, definition)[position] for key in found.ids], definition).tolist()
         if layout.routing in found.columns and not may_be_elsewhere:
-            given = _column_texts(found, layout, layout.routing, layout.routing_leaf)
-            texts = [text if text is not None else row_id for text, row_id in zip(given, found.ids, strict=True)]
-            return shards_of(texts, definition).tolist()
+            return shards_of(_list_routing_values(found, layout), definition).tolist()
         return await self._probe_shards(definition, found.ids, [0] * len(found.ids))
 
     def _find_partitioned_shards(self, layout: TableLayout, found: FoundRows) -> list[int]:
@@ -425,13 +422,9 @@ class UpdateDeleteExecutor:
         if layout.key:
             return [shard_key_of_id(state, definition, row_id) for row_id in found.ids]
         texts = [_column_texts(found, layout, part.oid, part.subcolumn) for part in layout.partitioned_by]
-        routings = found.ids
-        if layout.routing is not None:
-            given = _column_texts(found, layout, layout.routing, layout.routing_leaf)
-            routings = [text if text is not None else row_id for text, row_id in zip(given, found.ids, strict=True)]
         return [
             shard_key_of_row(state, definition, values, routing)
-            for values, routing in zip(zip(*texts, strict=True), routings, strict=True)
+            for values, routing in zip(zip(*texts, strict=True), _list_routing_values(found, layout), strict=True)
         ]
 
     async def _probe_shards(self, definition: TableDefinition, ids: Sequence[str], guesses: list[int]) -> list[int]:
@@ -449,7 +442,7 @@ class UpdateDeleteExecutor:
         }
         probes = [(row, shard) for row, guess in enumerate(guesses) for shard in candidates[guess]]
         found = await self._reader.read(
-            definition, [ids[row] for row, _ in probes], [shard for _, shard in probes], ("_seq_no",)
+            definition, list(ids_at(ids, [row for row, _ in probes])), [shard for _, shard in probes], ("_seq_no",)
         )
         holders = {row: shard for (row, shard), stored in zip(probes, found, strict=True) if stored is not None}
         return [holders.get(row, guess) for row, guess in enumerate(guesses)]
@@ -558,27 +551,19 @@ def _mark_missing_keys(
     return marked
 
 
+def _list_routing_values(found: FoundRows, layout: TableLayout) -> Sequence[str]:
+    if layout.routing is None:
+        return found.ids
+    given = _column_texts(found, layout, layout.routing, layout.routing_leaf)
+    return [row_id if text is None else text for text, row_id in zip(given, found.ids, strict=True)]
+
+
 def _column_texts(found: FoundRows, layout: TableLayout, oid: int, leaf: Subcolumn | None) -> list[str | None]:
     """Return the key strings of a column that the search returned, or of its sub-column ``leaf``."""
     array, data_type = found.columns[oid], layout.by_oid[oid].type
     if leaf is not None:
         array, data_type = shred(to_storage_array(array, data_type), [leaf])[0], leaf.type
     return [None if value is None else key_text(value, data_type) for value in from_arrow(array, data_type)]
-
-
-def _routing_value_of_id(id: str) -> str:
-    """Decode the first component of a composite row id, which is the CLUSTERED BY value as a string."""
-    data = base64.b64decode(id)
-    # After the byte that counts the components comes the first one's length, as a varint.
-    length = shift = 0
-    offset = 1
-    while True:
-        byte = data[offset]
-        length |= (byte & 0x7F) << shift
-        offset += 1
-        shift += 7
-        if byte < 0x80:
-            return data[offset : offset + length].decode()
 
 
 def _make_conflict_error() -> VersionConflict:

@@ -65,6 +65,8 @@ from cratepy.resources.memory import LEDGER, Use
 from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.storage.operations import ConflictRule, FailureScope, KeyRefusal
+from cratepy.storage.rows.ids import IdArray, ids_at
+from cratepy.storage.rows.versions import Version, list_differences, make_versions, versions_at
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
 from cratepy.types.value_sizes import value_bytes
@@ -83,7 +85,7 @@ class Candidates:
     definition: TableDefinition
     ids: Sequence[str]
     shards: Sequence[int]
-    seen: Sequence[tuple[int, int]] | None = None
+    seen: Sequence[Version] | None = None
     recheck: Recheck | None = None
     #: The other columns of the search, by column id.
     searched: Mapping[int, pa.Array] = field(default_factory=dict)
@@ -126,7 +128,7 @@ class ReadRows:
     #: The definition that the rows were read with. It has all of their columns.
     layout: TableLayout
     positions: list[int]
-    versions: list[tuple[int, int]]
+    versions: Sequence[Version]
     #: ``_version``, which counts the changes of a row.
     counts: list[int]
     columns: dict[int, pa.Array]
@@ -160,7 +162,7 @@ class ReadRows:
     def list_system_columns(self, ids: Sequence[str], items: Iterable[Item]) -> dict[int, pa.Array]:
         """Return the ids and versions of the rows by column id, as far as the items read them."""
         read = referenced_columns(items)
-        row_ids = [ids[position] for position in self.positions]
+        row_ids = ids_at(ids, self.positions) if read.keys() & SYSTEM_COLUMN_IDS.values() else ()
         values: dict[str, Iterable[object]] = {
             "_id": row_ids,
             "_uid": row_ids,
@@ -179,7 +181,7 @@ class ReadRows:
         return ReadRows(
             layout=self.layout,
             positions=[self.positions[i] for i in keep],
-            versions=[self.versions[i] for i in keep],
+            versions=versions_at(self.versions, keep),
             counts=[self.counts[i] for i in keep],
             sample_bytes=self.sample_bytes,
             columns={oid: array.take(indexes) for oid, array in self.columns.items()},
@@ -337,7 +339,7 @@ class Updater:
                 if not candidates.is_pinned:
                     pending = sorted(conflicts + pending)
                     if pending:
-                        await lost.record([candidates.ids[position] for position in conflicts])
+                        await lost.record(list(ids_at(candidates.ids, conflicts)))
         return outcome
 
     async def find_first_missing(self, candidates: Candidates, positions: list[int]) -> int | None:
@@ -495,15 +497,16 @@ class Updater:
                 raise
             is_confirmed = False
         else:
-            left_unchanged = sorted(set(positions).difference(decision.rows.positions, decision.undecided))
+            left_unchanged = _list_others(positions, [*decision.rows.positions, *decision.undecided])
             is_confirmed = await self._are_durable_as_read(candidates, left_unchanged, found, outcome)
         if not is_confirmed:
             found = await self._read_rows(candidates, positions, outcome, must_be_durable=True)
             decision = await decide(found)
         outcome.read.update(positions)
-        outcome.missing.update(set(positions).difference(found.positions))
+        outcome.missing.update(_list_others(positions, found.positions))
         outcome.errors.update(decision.errors)
-        outcome.undecided = outcome.undecided.difference(positions).union(decision.undecided)
+        if outcome.undecided or decision.undecided:
+            outcome.undecided = outcome.undecided.difference(positions).union(decision.undecided)
         return decision
 
     async def _are_durable_as_read(
@@ -512,7 +515,7 @@ class Updater:
         """Wait until the rows at ``positions`` are durable, and return True if each is still as in ``found``."""
         if not positions:
             return True
-        ids = [candidates.ids[position] for position in positions]
+        ids = list(ids_at(candidates.ids, positions))
         shards = [candidates.shards[position] for position in positions]
         with _unknown_after_writes(outcome):
             durable = await self._reader.read(candidates.definition, ids, shards, ("_seq_no", "_primary_term"))
@@ -532,7 +535,7 @@ class Updater:
 
         With ``may_stop``, only as many are read as fit in memory.
         """
-        ids = [candidates.ids[position] for position in positions]
+        ids = ids_at(candidates.ids, positions)
         shards = [candidates.shards[position] for position in positions]
         with _unknown_after_writes(outcome):
             found = None
@@ -541,7 +544,7 @@ class Updater:
                     found = await run_in_thread(self._read_local_columns, candidates.definition, ids, shards, positions)
             if found is None:
                 read = await self._read_whole_rows(
-                    candidates.definition, ids, shards, must_be_durable, may_stop=may_stop
+                    candidates.definition, list(ids), shards, must_be_durable, may_stop=may_stop
                 )
                 found = ReadRows.from_tuples(*read, positions)
         present = found.positions
@@ -554,7 +557,7 @@ class Updater:
         return replace(found.take(kept), unread_count=found.unread_count)
 
     def _read_local_columns(
-        self, definition: TableDefinition, ids: list[str], shards: list[int], positions: list[int]
+        self, definition: TableDefinition, ids: Sequence[str], shards: list[int], positions: list[int]
     ) -> ReadRows | None:
         """Read many rows without making Python values of them, or return None if that is not possible."""
         layout = self._newest_layout(definition)
@@ -562,12 +565,12 @@ class Updater:
         if found is None or self._newest_layout(definition).columns != layout.columns:
             return None
         indexes, batch = found
-        seq_nos, terms, counts = (array.to_numpy().tolist() for array in batch.columns[:3])
+        seq_nos, terms, counts = batch.columns[:3]
         return ReadRows(
             layout=layout,
             positions=np.take(positions, indexes).tolist(),
-            versions=list(zip(seq_nos, terms, strict=True)),
-            counts=counts,
+            versions=make_versions(seq_nos, terms),
+            counts=counts.to_numpy().tolist(),
             columns=dict(zip(layout.by_oid, batch.columns[3:], strict=True)),
         )
 
@@ -620,12 +623,9 @@ class Updater:
     def recheck(self, candidates: Candidates, found: ReadRows, context: StatementContext) -> Decision:
         """Keep the rows that are as the search saw them, and those that have changed and still match its WHERE."""
         seen, recheck = candidates.seen, candidates.recheck
-        if seen == found.versions:
+        if seen is None or not (indexes := list_differences(versions_at(seen, found.positions), found.versions)):
             return Decision(rows=found)
-        versions = enumerate(zip(found.positions, found.versions, strict=True))
-        changed = {index: at for index, (at, version) in versions if seen is not None and seen[at] != version}
-        if not changed:
-            return Decision(rows=found)
+        changed = {index: found.positions[index] for index in indexes}
         matching: list[int] = []
         undecided: list[int] = []
         if recheck is not None and not candidates.is_pinned:
@@ -683,7 +683,7 @@ class Updater:
     ) -> dict[int, str | KeyRefusal]:
         """Write the new rows if they still have the versions read, and return the refusals by position."""
         positions, definition = found.positions, found.layout.definition
-        ids = [candidates.ids[i] for i in positions]
+        ids = ids_at(candidates.ids, positions)
         shards = np.asarray([candidates.shards[i] for i in positions], dtype=np.int64)
         report = await self._router.write(
             RowWrites(
@@ -704,7 +704,7 @@ class Updater:
                 WrittenRows(
                     positions=[positions[i] for i in done],
                     columns={c.oid: kept.column(i) for i, c in enumerate(found.layout.columns)},
-                    ids=[ids[i] for i in done],
+                    ids=list(ids_at(ids, done)),
                     versions=[report.versions[i] for i in done],
                 )
             )
@@ -725,8 +725,12 @@ def _unknown_after_writes(outcome: UpdateOutcome) -> Iterator[None]:
         raise
 
 
+def _list_others(positions: list[int], some: list[int]) -> list[int]:
+    return [] if some == positions else sorted(set(positions).difference(some))
+
+
 def _take_columns(columns: Mapping[int, pa.Array], positions: list[int]) -> dict[int, pa.Array]:
-    indexes = pa.array(positions, type=pa.int64())
+    indexes = pa.array(positions, type=pa.int64()) if columns else None
     return {key: array.take(indexes) for key, array in columns.items()}
 
 
@@ -741,13 +745,12 @@ def _split_first_occurrences(
 
     With ``keeps_order``, the first list ends at the first repeated id, so that all of it precedes the rest.
     """
-    if len(set(map(ids.__getitem__, pending))) == len(pending):
+    if not (ids.has_repeats if isinstance(ids, IdArray) else len(set(ids_at(ids, pending))) < len(pending)):
         return pending, []
     seen: set[str] = set()
     first: list[int] = []
     rest: list[int] = []
-    for position in pending:
-        row_id = ids[position]
+    for position, row_id in zip(pending, ids_at(ids, pending), strict=True):
         if row_id in seen or (rest and keeps_order):
             rest.append(position)
         else:

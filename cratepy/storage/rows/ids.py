@@ -12,6 +12,7 @@ from typing import overload
 import numpy as np
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.storage.io.hashing import hash_array
 
 
@@ -81,6 +82,14 @@ class IdArray(Sequence[str]):
         """Return the ids at these positions, with their hashes if already computed."""
         hashes = None if self._hashes is None else self._hashes[positions]
         return IdArray(self.array.take(pa.array(positions)), hashes=hashes, recipe=self.recipe)
+
+
+def make_ids(column: pa.Array) -> Sequence[str]:
+    """Return the ids in a column of any string type. A few are faster as a list."""
+    if len(column) >= limits.WRITE_ARRAY_IDS_ROWS:
+        return IdArray(column.cast(pa.string()))
+    ids: list[str] = column.to_pylist()
+    return ids
 
 
 def ids_at(ids: Sequence[str], positions: Sequence[int] | np.ndarray) -> Sequence[str]:

@@ -16,6 +16,7 @@ import numpy as np
 
 from cratepy.storage.operations import DEFAULT_RULE, EARLIER_IN_BATCH, KeyRefusal, Refusal, WriteBatch
 from cratepy.storage.read.lookup import RowHolder, RowLocation, RowLocations, row_version_info, seq_nos_of, versions_of
+from cratepy.storage.rows.versions import VersionArray
 from cratepy.storage.unique.checks import UniqueCheck
 from cratepy.support.records import dataclass
 
@@ -103,10 +104,11 @@ class _ExpectedVersions:
     @staticmethod
     def of(expected: Sequence[tuple[int, int] | None]) -> _ExpectedVersions:
         """Convert (sequence number, primary term) pairs to arrays. None means that the row has no condition."""
-        if None in expected:
-            expected = [pair or (-1, -1) for pair in expected]
-        numbers = chain.from_iterable(filter(None, expected))
-        pairs = np.fromiter(numbers, np.int64, 2 * len(expected)).reshape(-1, 2)
+        if isinstance(expected, VersionArray):
+            pairs = expected.pairs
+        else:
+            numbers = chain.from_iterable([pair or (-1, -1) for pair in expected])
+            pairs = np.fromiter(numbers, np.int64, 2 * len(expected)).reshape(-1, 2)
         # Valid sequence numbers are never negative.
         return _ExpectedVersions(pairs[:, 0] >= 0, pairs[:, 0], pairs[:, 1])
 

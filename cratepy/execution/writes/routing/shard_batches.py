@@ -25,6 +25,7 @@ from cratepy.storage.operations import ConflictRule, WriteBatch
 from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.rows.ids import IdArray, ids_at
 from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.rows.versions import versions_at
 from cratepy.support.records import dataclass
 from cratepy.types.null_arrays import shared_nulls
 
@@ -89,7 +90,7 @@ class ShardBatch:
 def take_rows(writes: RowWrites, positions: np.ndarray[Any, Any]) -> RowWrites:
     """Return the rows of a write at some positions (int64)."""
     assert not isinstance(writes.rows, TupleRow), "a single row is not split"
-    expected = None if writes.expected is None else [writes.expected[row] for row in positions.tolist()]
+    expected = None if writes.expected is None else versions_at(writes.expected, positions)
     shards = np.asarray(writes.shards)[positions]
     if isinstance(writes.ids, SeriesIds):
         series = writes.ids.rows.take(positions)
@@ -143,7 +144,7 @@ def reroute_after_resize(writes: RowWrites, resized: TableDefinition) -> tuple[l
         texts = routing_texts(resized, IdArray.of(writes.ids).array, batch)
         return list(range(len(texts))), replace(writes, definition=resized, shards=shards_of(texts, resized))
     rows, shards = possible_shards(writes.ids, resized)
-    expected = None if writes.expected is None else [writes.expected[row] for row in rows]
+    expected = None if writes.expected is None else versions_at(writes.expected, rows)
     return rows, replace(writes, definition=resized, ids=ids_at(writes.ids, rows), shards=shards, expected=expected)
 
 
@@ -246,15 +247,13 @@ def _make_shard_batch(
     writes: RowWrites, shard: int, positions: np.ndarray[Any, Any], ids: Sequence[str], rows: pa.RecordBatch | None
 ) -> ShardBatch:
     """Build a shard's batch from ids and rows that have already been selected."""
-    indexes: list[int] = positions.tolist()
-    expected = writes.expected
     shard_batch = RowWrites(
         definition=writes.definition,
         kind=writes.kind,
         ids=ids,
         shards=(shard,),
         rows=rows,
-        expected=None if expected is None else [expected[i] for i in indexes],
+        expected=None if writes.expected is None else versions_at(writes.expected, positions),
         rule=writes.rule,
     )
-    return ShardBatch(shard, indexes, shard_batch)
+    return ShardBatch(shard, positions.tolist(), shard_batch)
