@@ -78,6 +78,7 @@ from cratepy.model.cluster.partitions import (
 )
 from cratepy.model.cluster.routing import decode_document_id, key_text, shards_of
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import DeletePlan, QueryPlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.plan.relations import Item, RowCount, Scan
 from cratepy.plan_analysis.partition_pruning import whole_partitions
@@ -144,9 +145,15 @@ class UpdateDeleteExecutor:
             elif plan.drops_partitions:
                 return await self._drop_partitions(plan, context)
             before = self._cluster.state
-            async with aclosing(await self._search(plan.find, context, progress)) as rows:
-                await self.write_rows(plan, rows, context, progress)
-                await progress.wait_for_writers(rows)
+            if key_read(plan.find) is None:
+                async with aclosing(await self._run_write_query(plan.find, context, progress)) as rows:
+                    await self.write_rows(plan, rows, context, progress)
+                    await progress.wait_for_writers(rows)
+            else:
+                tuples, sizer = await self._key_reads.read_for_update(plan.find, context), _make_sizer(plan)
+                while tuples and not progress.errors:
+                    found, tuples = FoundRows.from_tuples(tuples[: sizer.rows], plan.find.columns), tuples[sizer.rows :]
+                    await self._write_until_decided(plan, found, context, progress, sizer)
             if progress.errors:
                 error = first_error(dict(enumerate(progress.errors)))
                 if isinstance(plan, UpdatePlan) and guard.may_restart:
@@ -169,14 +176,12 @@ class UpdateDeleteExecutor:
         self, plan: UpdatePlan | DeletePlan, rows: Result, context: StatementContext, progress: WriteProgress
     ) -> None:
         """Change the rows that a search returns, until there is an error. Any node can do this."""
-        # Stored rows and constants are measured in time, but computed values only when a whole round has them.
-        values = [item.expression for item in plan.assignments] if isinstance(plan, UpdatePlan) else []
-        may_grow = any(has_variable_size(value.type) for value in values if not is_constant(value))
-        sizer = bulk.BatchSizer(limits.WRITE_BATCH_ROWS, starts_short=may_grow)
+        sizer = _make_sizer(plan)
         while not progress.errors and (batch := await rows.receive()) is not None:
-            while batch.num_rows and not progress.errors:
-                found = FoundRows.from_batch(batch.slice(0, sizer.rows), plan.find.columns)
-                batch = batch.slice(len(found.ids))
+            start = 0
+            while start < batch.num_rows and not progress.errors:
+                part = batch.slice(start, sizer.rows) if start or sizer.rows < batch.num_rows else batch
+                found, start = FoundRows.from_batch(part, plan.find.columns), start + part.num_rows
                 await self._write_until_decided(plan, found, context, progress, sizer)
 
     async def _write_until_decided(
@@ -365,16 +370,12 @@ class UpdateDeleteExecutor:
 
     # --- finding -----------------------------------------------------------------------------------------------------
 
-    async def _search(
-        self, find: QueryPlan, context: StatementContext, progress: WriteProgress | None = None
-    ) -> Result:
-        """Start a search. With ``progress``, other nodes may change the rows that they find, and leave them out."""
+    async def _search(self, find: QueryPlan, context: StatementContext) -> Result:
+        """Start a search that returns all its rows to this node."""
         if key_read(find) is not None:
             rows = await self._key_reads.read_for_update(find, context)
             return Result(columns=find.columns, batches=[batch_of_rows(rows, find.columns)] if rows else [])
-        if progress is None:
-            return await self._run_query(find, context)
-        return await self._run_write_query(find, context, progress)
+        return await self._run_query(find, context)
 
     async def _candidates(self, plan: UpdatePlan | DeletePlan, found: FoundRows) -> Candidates:
         """Combine found rows with their shards and the recheck condition, as input for the optimistic loop."""
@@ -514,6 +515,16 @@ class UpdateDeleteExecutor:
         ids, shards = self._key_reads.keys_of_rows(plan.find, context, parameter_rows)
         definition = definition_of(self._cluster, plan.table_uuid, plan.table)
         return ids, Candidates(definition=definition, ids=ids, shards=shards)
+
+
+def _make_sizer(plan: UpdatePlan | DeletePlan) -> bulk.BatchSizer:
+    return bulk.BatchSizer(limits.WRITE_BATCH_ROWS, starts_short=derive(plan, _may_grow_rows))
+
+
+def _may_grow_rows(plan: UpdatePlan | DeletePlan) -> bool:
+    # Stored rows and constants are measured in time, but computed values only when a whole round has them.
+    values = [item.expression for item in plan.assignments] if isinstance(plan, UpdatePlan) else []
+    return any(has_variable_size(value.type) for value in values if not is_constant(value))
 
 
 def _to_bulk_items(ids: list[str], outcome: UpdateOutcome) -> list[BulkItem]:
