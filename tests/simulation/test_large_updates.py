@@ -12,7 +12,9 @@ from cratepy.storage.shard import Shard
 from tests.named_limits import limits
 from tests.simulation.interleaving import after_search
 from tests.simulation.nodes.node import Process
+from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.scripts import fetch, run_script
+from tests.simulation.nodes.world import World
 
 _VALUES: Final = {
     "TEXT": "'kind ' || g % 3",
@@ -60,7 +62,7 @@ def test_rows_of_segments_and_buffers_keep_their_values(layout: str) -> None:
     run_script(script)
 
 
-@pytest.mark.parametrize(("method", "batch_rows"), [("get_columns", 200), ("get", 100)])
+@pytest.mark.parametrize(("method", "batch_rows"), [("get_columns", 600), ("get", 100)])
 def test_a_copy_that_closes_during_a_later_read_does_not_restart_the_update(method: str, batch_rows: int) -> None:
     read, calls = getattr(Shard, method), []
 
@@ -72,15 +74,15 @@ def test_a_copy_that_closes_during_a_later_read_does_not_restart_the_update(meth
 
     async def script(node: Process) -> None:
         await node.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT) CLUSTERED INTO 1 SHARDS")
-        await node.sql("INSERT INTO t SELECT g, 0 FROM generate_series(1, 600) g")
+        await node.sql("INSERT INTO t SELECT g, 0 FROM generate_series(1, 1800) g")
         with mock.patch.object(Shard, method, close_once), mock.patch.multiple(limits, WRITE_BATCH_ROWS=batch_rows):
             if method == "get":
                 with pytest.raises(OutcomeUnknown):
                     await node.sql("UPDATE t SET n = n + 1")
             else:
-                assert await node.sql("UPDATE t SET n = n + 1") == 600
+                assert await node.sql("UPDATE t SET n = n + 1") == 1800
         await node.sql("REFRESH TABLE t")
-        assert await fetch(node, "SELECT max(n), sum(n) FROM t") == [(1, 100 if method == "get" else 600)]
+        assert await fetch(node, "SELECT max(n), sum(n) FROM t") == [(1, 100 if method == "get" else 1800)]
 
     run_script(script)
 
@@ -103,3 +105,17 @@ def test_many_rows_are_tested_again_if_they_change_after_the_search(statement: s
         assert await fetch(node, "SELECT n, count(*) FROM t GROUP BY 1 ORDER BY 1") == left
 
     run_script(script)
+
+
+def test_the_versions_of_many_rows_are_checked_on_other_nodes() -> None:
+    async def script(world: World) -> None:
+        node = find_master(world)
+        await node.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT) CLUSTERED INTO 3 SHARDS")
+        await wait_all_started(world)
+        upsert = "INSERT INTO t SELECT g % 900, 1 FROM generate_series(1, 2700) g"
+        assert await node.sql(f"{upsert} ON CONFLICT (id) DO UPDATE SET n = t.n + 1") == 2700
+        with after_search(node, "UPDATE t SET n = n + 1 WHERE id < 600"):
+            assert await node.sql("DELETE FROM t WHERE n = 3") == 300
+        assert await fetch(node, "SELECT n, count(*), max(id) FROM t GROUP BY 1") == [(4, 600, 599)]
+
+    run_scenario(script)

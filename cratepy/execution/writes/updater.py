@@ -73,6 +73,8 @@ from cratepy.types.value_sizes import value_bytes
 
 #: A round whose new values do not fit in memory is repeated with its rows divided by this.
 _SHRINK_FACTOR: Final = 8
+#: Fewer rows are read as tuples, because a take for each column of each shard would cost more.
+COLUMN_READ_ROWS_MIN: Final = 512
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -539,7 +541,7 @@ class Updater:
         shards = [candidates.shards[position] for position in positions]
         with _unknown_after_writes(outcome):
             found = None
-            if not must_be_durable and len(ids) > limits.GET_INLINE_KEYS:
+            if not must_be_durable and len(ids) >= COLUMN_READ_ROWS_MIN:
                 with suppress(StaleRouting):  # A copy was closed, and the reader will find its successor.
                     found = await run_in_thread(self._read_local_columns, candidates.definition, ids, shards, positions)
             if found is None:
