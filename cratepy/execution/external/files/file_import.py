@@ -1,0 +1,509 @@
+"""Reads the files of a COPY FROM on one node: chooses their options and columns, and parses and writes their chunks."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import chain
+from typing import Any, TypeVar
+
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.errors import ColumnUnknown, CrateError, JobKilled
+from cratepy.execution.column_values import evaluate_constants
+from cratepy.execution.external.files.chunks import read_beginning, read_chunks
+from cratepy.execution.external.files.detection import choose_line_options, is_log_for_copy
+from cratepy.execution.external.files.formats.csv_header import match_table_columns
+from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
+from cratepy.execution.external.files.formats.json_rows import (
+    JsonParseState,
+    make_json_parse_state,
+    parse_json,
+    split_sparse_chunk,
+)
+from cratepy.execution.external.files.formats.long_numbers import Digits
+from cratepy.execution.external.files.formats.parquet_rows import column_type, parse_parquet
+from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats, warn_of_nanoseconds
+from cratepy.execution.external.files.formats.parsed_block import Chunk, ParsedBlock, UnknownNames, check_new_columns
+from cratepy.execution.external.files.line_rows import choose_line_targets, parse_lines
+from cratepy.execution.external.files.log_patterns import MESSAGE, TIME_TYPE, list_columns
+from cratepy.execution.external.files.log_records import RECORD_COLUMNS, parse_log_records
+from cratepy.execution.external.files.options import CopyOptions
+from cratepy.execution.external.files.path_columns import add_path_columns, read_path_values
+from cratepy.execution.external.files.progress import CopyProgress, FileSummary
+from cratepy.execution.external.files.record_detection import choose_record_options, holds_log_records
+from cratepy.execution.external.files.shared_chunks import (
+    Place,
+    WriteOrder,
+)
+from cratepy.execution.external.files.sources import SourceFile
+from cratepy.execution.external.files.values.cells import convert_strings
+from cratepy.execution.external.files.values.json_types import finalize_type, infer_type
+from cratepy.execution.external.files.values.log_times import check_time_options, read_time_fields, spell_time_numbers
+from cratepy.execution.external.files.values.missing_cells import clear_missing_cells
+from cratepy.execution.external.files.values.rounded_times import choose_parsed_layout, round_times
+from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
+from cratepy.execution.writes.early_columns import EarlyColumns
+from cratepy.execution.writes.key_columns import assign_columns
+from cratepy.execution.writes.rows.layout import TableLayout, make_layout
+from cratepy.execution.writes.rows.program import insert_program
+from cratepy.model.catalog.schema import Keys, TableDefinition
+from cratepy.model.catalog.source_keys import match_keys, propose_name
+from cratepy.model.plan.plans import CopyFromPlan, StatementContext
+from cratepy.protocols.log_reader.context import is_log_table
+from cratepy.resources.batch_gate import BatchGate
+from cratepy.types.data_types import TEXT, UNDEFINED, DataType, is_undetermined
+
+_T = TypeVar("_T")
+
+
+class FileImport:
+    """The state of one COPY FROM that is shared by all its chunks."""
+
+    def __init__(
+        self,
+        early: EarlyColumns,
+        blocks: BlockWriter,
+        plan: CopyFromPlan,
+        options: CopyOptions,
+        context: StatementContext,
+        progress: CopyProgress,
+        threads: trio.CapacityLimiter,
+    ) -> None:
+        self._early = early
+        self._blocks = blocks
+        self._plan = plan
+        #: The options for the current file, which may complete those of the statement.
+        self._options = self._given_options = replace(options, now_ms=context.now_ms)
+        #: For lines and log records, the table's column for each of their columns that is imported.
+        self._line_targets: dict[str, str] = {}
+        self._context = context
+        self._progress = progress
+        self._threads = threads
+        layout = make_layout(self._latest_definition())
+        self._defaults = {item.name: item.expression for item in plan.insert.defaults}
+        self._generated = {item.name for item in plan.insert.generated}
+        self._positional = plan.targets or tuple(c.name for c in layout.columns if c.name not in self._generated)
+        self._has_path_options = bool(options.hive_partitioning or options.filename_column)
+        self._unknown: UnknownNames = "refused"
+        if plan.targets is not None:
+            self._unknown = "ignored"
+        elif layout.definition.column_policy == "dynamic":
+            self._unknown = "added"
+        self._csv = CsvParseState()
+        #: The column values derived from the current file's path, which are added to each of its rows.
+        self._path_values: dict[str, str | None] = {}
+        self._use_layout(layout)
+
+    def _latest_definition(self) -> TableDefinition:
+        return self._early.read_definition()
+
+    def _use_layout(self, layout: TableLayout) -> None:
+        """Parse subsequent chunks with this version of the table's layout.
+
+        Chunks already being parsed keep the previous one.
+        """
+        self._layout = layout
+        self._wanted = self._plan.targets or tuple(column.name for column in layout.columns)
+        computed = self._generated | self._defaults.keys() | self._path_values.keys()
+        needs_absent = not computed.isdisjoint(self._wanted)
+        self._parsed_layout = choose_parsed_layout(layout, self._context)
+        self._json = make_json_parse_state(
+            self._wanted, self._parsed_layout, needs_absent=needs_absent, rename=self._rename_keys
+        )
+
+    async def copy_file(self, file: SourceFile) -> None:
+        """Import all chunks of one file, and record its summary in the statement's progress.
+
+        Read errors and failed rows are recorded in the summary, not raised. An error that aborts a whole chunk, as with
+        ``fail_fast``, is raised once the chunks in flight have finished.
+        """
+        if opened := await self._open_file(file):
+            file, summary = opened
+            await self._copy_alone(file, self._read_chunks(file), summary)
+
+    async def _open_file(self, file: SourceFile) -> tuple[SourceFile, FileSummary] | None:
+        """Begin the summary of a file, and decide how to read it. Return None if it is unreadable."""
+        summary = FileSummary(file.uri)
+        self._progress.files.append(summary)
+        self._progress.file = file.uri
+        if file.error is not None:
+            summary.fail(file.error)
+            return None
+        try:
+            self._path_values = self._choose_path_values(file)
+            file = await self._prepare_file(file)
+        except CrateError as error:
+            summary.record_read_error(error)
+            return None
+        if self._path_values:
+            self._use_layout(self._layout)
+        return file, summary
+
+    def _read_chunks(self, file: SourceFile) -> Iterator[Chunk]:
+        options = replace(self._options, table_columns=tuple(self._layout.position_by_name))
+        for chunk in read_chunks(file, options):
+            yield from split_sparse_chunk(chunk, columns=len(self._wanted))
+
+    async def _copy_alone(self, file: SourceFile, chunks: Iterator[Chunk], summary: FileSummary) -> None:
+        with BatchGate(limits.COPY_CHUNKS_AHEAD) as gate:
+            await self._copy_chunks(file, chunks, summary=summary, start_bytes=self._progress.bytes_done, gate=gate)
+
+    async def _copy_chunks(
+        self,
+        file: SourceFile,
+        chunks: Iterator[Chunk],
+        *,
+        summary: FileSummary,
+        start_bytes: int,
+        gate: BatchGate,
+        share: Callable[[Chunk, Callable[[], Awaitable[None]]], Awaitable[None]] | None = None,
+    ) -> None:
+        """Read the chunks of a file in turn, and parse and write as many of them at once as the gate admits.
+
+        ``share`` replaces the import of a chunk. It also gets a function that waits for the chunk's turn to write.
+        """
+        failures: list[CrateError] = []
+        order = WriteOrder(1 if self._options.overwrite_duplicates else limits.COPY_CHUNKS_AHEAD)
+
+        async def run(copy: Callable[[], Awaitable[None]], place: Place) -> None:
+            try:
+                await copy()
+            except CrateError as error:
+                failures.append(error)
+            finally:
+                place.begun.set()
+                place.ended.set()
+                gate.release(limits.COPY_CHUNK_BYTES)
+
+        async def wait_turn(place: Place) -> None:
+            await place.wait_turn()
+            if failures:
+                raise JobKilled("Job killed. An earlier chunk has failed")
+
+        async with trio.open_nursery() as nursery:
+            while not failures:
+                await gate.acquire(limits.COPY_CHUNK_BYTES)
+                try:
+                    chunk = await trio.to_thread.run_sync(
+                        next, chunks, None, limiter=self._threads, abandon_on_cancel=True
+                    )
+                    if chunk is not None and not self._options.reads_log_records:
+                        chunk = await self._rename_columns(chunk)
+                        if isinstance(chunk.data, pa.RecordBatch) and self._unknown == "added":
+                            await self._add_columns(chunk.data)
+                except CrateError as error:
+                    summary.record_read_error(error)
+                    break
+                if chunk is None:
+                    break
+                self._add_notices(file, chunk.header.notices if chunk.header else ())
+                self._progress.bytes_done = start_bytes + chunk.bytes_done
+                copy, place = partial(self._copy_chunk, chunk, summary), order.append()
+                if share is not None:
+                    copy = partial(share, chunk, partial(wait_turn, place))
+                nursery.start_soon(run, copy, place)
+        if failures:
+            raise failures[0]
+
+    def _add_notices(self, file: SourceFile, notices: Sequence[str]) -> None:
+        for notice in notices:
+            self._progress.report.add_note(f"COPY FROM {file.uri}: {notice.replace(' => ', ' = ')}")
+
+    async def _prepare_file(self, file: SourceFile) -> SourceFile:
+        """Choose the options for a file, and return it with its final format.
+
+        A log is recognized among the files that are JSON only by default. A remote one has to be named like a log,
+        because it takes another request.
+        """
+        options = self._options = self._given_options
+        if await self._holds_log_records(file):
+            await self._require_columns({"body": TEXT} if self._plan.targets is None else {})
+            chosen = await self._run_in_thread(partial(choose_record_options, file, options))
+            self._options = replace(options, reads_log_records=True, **chosen)
+            self._line_targets = {name: name for name in RECORD_COLUMNS if name in self._wanted}
+            return replace(file, format=chosen["format"])
+        is_open = options.format is None and file.format == "json" and not re.search(r"\.(nd)?json", file.uri)
+        if file.format == "lines" or (is_open and (file.path or ".log" in file.uri)):
+            beginning = await self._run_in_thread(partial(read_beginning, file, options))
+            if file.format == "json" and await self._run_in_thread(partial(is_log_for_copy, beginning, options)):
+                self._add_notices(file, ["the file looks like a log and is read as lines"])
+                file = replace(file, format="lines")
+            if file.format == "lines":
+                columns = None if self._unknown == "added" else self._wanted
+                chosen, notices = await self._run_in_thread(partial(choose_line_options, beginning, options, columns))
+                self._add_notices(file, notices)
+                await self._prepare_lines(replace(options, format="lines", **chosen))
+                return file
+        name = options.time_field
+        if name is not None:
+            (name,) = match_table_columns([(await self._find_columns([name], lambda _: TIME_TYPE))[name]], self._wanted)
+            await self._require_columns({name: TIME_TYPE})
+        check_time_options(options, {column.name: column.type for column in self._layout.columns}, name)
+        self._options = replace(options, time_field=name)
+        return file
+
+    async def _holds_log_records(self, file: SourceFile) -> bool:
+        """Return what the option says, or else True if the table is one of logs and the file is no export of it."""
+        options = self._given_options
+        if options.reads_log_records is not None:
+            return options.reads_log_records
+        if self._plan.targets is not None or self._plan.partition or not is_log_table(self._layout.definition):
+            return False
+        return await self._run_in_thread(partial(holds_log_records, file, options, self._wanted))
+
+    async def _run_in_thread(self, work: Callable[[], _T]) -> _T:
+        return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)
+
+    async def _prepare_lines(self, options: CopyOptions) -> None:
+        """Choose the table's columns for those of a file of lines. Raises ColumnUnknown if text would have no place."""
+        known = self._wanted if self._unknown != "added" else (*self._wanted, MESSAGE)
+        targets = choose_line_targets(options, known, is_listed=self._unknown == "ignored")
+        types = list_columns(options.pattern, keeps_unmatched=True)
+        if options.time_field in types:
+            types[options.time_field] = TIME_TYPE
+        await self._require_columns({column: types[name] or TEXT for name, column in targets.items()})
+        keeps_unmatched = options.keeps_unmatched and MESSAGE in targets
+        self._options, self._line_targets = replace(options, keeps_unmatched=keeps_unmatched), targets
+
+    async def _require_columns(self, types: Mapping[str, DataType]) -> None:
+        """Add those of the columns that a dynamic table lacks. Raises ColumnUnknown for any other table."""
+        definition = self._latest_definition()
+        if missing := {name: kind for name, kind in types.items() if definition.column(name) is None}:
+            if self._unknown != "added":
+                raise ColumnUnknown(f"Column {next(iter(missing))} unknown")
+            check_new_columns(tuple(missing), unknown="added")
+            definition = await self._early.add(missing, {})
+        if self._unknown == "added":
+            self._use_layout(make_layout(definition))
+
+    async def _find_columns(self, keys: Sequence[str], infer: Callable[[str], DataType]) -> dict[str, str]:
+        """Return the column of each key of a file. A key for which the table has no place keeps its name.
+
+        A key with dots does not go to a listed column unless the column was made for it.
+        """
+        definition = self._latest_definition()
+        proposed = {key: key if self._unknown == "ignored" else propose_name(key) for key in keys if key}
+        if self._unknown == "added":
+            found = await assign_columns(self._early, proposed, infer)
+        else:
+            found = match_keys(definition, proposed)
+            for key in found.new_keys:
+                found.columns[key] = key if definition.column(key) is None else found.columns[key]
+                found.warnings.pop(key, None)
+        self._progress.column_warnings |= {f".key {key}": warning for key, warning in found.warnings.items()}
+        return {key: found.columns.get(key, key) for key in keys}
+
+    def _may_rename(self, keys: Sequence[str]) -> bool:
+        return any("." in key for key in keys) or any(column.source_key for column in self._layout.columns)
+
+    async def _rename_columns(self, chunk: Chunk) -> Chunk:
+        """Return a chunk of CSV or Parquet with the names of the table's columns."""
+        if chunk.header is not None and self._may_rename(chunk.header.names):
+            names = await self._find_columns(chunk.header.names, lambda _: TEXT)
+            return replace(chunk, header=replace(chunk.header, names=tuple(map(names.__getitem__, chunk.header.names))))
+        if isinstance(batch := chunk.data, pa.RecordBatch) and self._may_rename(batch.schema.names):
+            names = await self._find_columns(batch.schema.names, lambda key: _infer_parquet_type(batch.column(key)))
+            return replace(chunk, data=batch.rename_columns([names[key] for key in batch.schema.names]))
+        return chunk
+
+    def _rename_keys(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Return rows of JSON with the names of the table's columns. Runs on a worker thread."""
+        keys = list(dict.fromkeys(chain.from_iterable(rows)))
+        if not self._may_rename(keys):
+            return rows
+
+        def infer(key: str) -> DataType:
+            digits: dict[Keys, Digits] = {}
+            kind = infer_type([row[key] for row in rows if row.get(key) is not None], (key,), digits)
+            return kind if kind == UNDEFINED else finalize_type(kind, (key,), digits)
+
+        names = trio.from_thread.run(self._find_columns, keys, infer)
+        return [{names[key]: value for key, value in row.items()} for row in rows]
+
+    def _choose_path_values(self, file: SourceFile) -> dict[str, str | None]:
+        """Return the values of the file's path that go into columns. Raises ColumnUnknown, InvalidColumnName.
+
+        Without ``hive_partitioning`` a partition folder only fills a column that the table already has.
+        """
+        found = read_path_values(file, self._options)
+        values = dict(zip(match_table_columns(list(found), self._layout.position_by_name), found.values(), strict=True))
+        asked = values if self._options.hive_partitioning else [self._options.filename_column]
+        new = [name for name in values if name in asked and name not in self._wanted and self._unknown != "ignored"]
+        check_new_columns(new, unknown=self._unknown)
+        return {
+            name: value
+            for name, value in values.items()
+            if (name in self._wanted or name in new) and name not in self._generated
+        }
+
+    async def _add_columns(self, batch: pa.RecordBatch) -> None:
+        """Add the batch's columns that the table lacks, using their Parquet types.
+
+        Columns whose type is undetermined are skipped. If a name is invalid, nothing is added; the error is reported
+        later for each row.
+        """
+        definition = self._latest_definition()
+        known = {column.name for column in definition.columns}
+        added = {}
+        for name, array in zip(batch.schema.names, batch.columns, strict=True):
+            if name not in known:
+                added[name] = await trio.to_thread.run_sync(_infer_parquet_type, array, limiter=self._threads)
+        added = {name: data_type for name, data_type in added.items() if not is_undetermined(data_type)}
+        try:
+            check_new_columns(tuple(added), unknown="added")
+        except CrateError:
+            return
+        if added:
+            definition = await self._early.add(added, {})
+            self._use_layout(make_layout(definition))
+
+    async def _copy_chunk(
+        self, chunk: Chunk, summary: FileSummary, wait_turn: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        """Parse and write one chunk. Nothing is changed before ``wait_turn`` has returned."""
+        self._follow_new_columns()
+        parse = partial(self._parse, chunk, self._parsed_layout, self._layout, self._wanted, self._json)
+        parsed = await trio.to_thread.run_sync(parse, limiter=self._threads)
+        self._progress.column_warnings |= parsed.warnings
+        for part in _split_block(parsed, limits.WRITE_BATCH_ROWS * limits.WRITE_BATCHES_IN_FLIGHT_MAX):
+            self._record_outcome(part, await self._write(part, wait_turn), summary)
+            wait_turn = None
+
+    def _follow_new_columns(self) -> None:
+        """Use the columns that earlier chunks have added, so that later ones can use the fast parser."""
+        if self._unknown == "added":
+            newest = self._latest_definition()
+            if newest.version != self._layout.definition.version:
+                self._use_layout(make_layout(newest))
+
+    def _parse(
+        self, chunk: Chunk, layout: TableLayout, stored: TableLayout, wanted: tuple[str, ...], memory: JsonParseState
+    ) -> ParsedBlock:
+        """Parse a chunk into columns, convert its strings and add the columns from the file's path.
+
+        Runs on a worker thread.
+        """
+        are_records = self._options.reads_log_records
+        if are_records or chunk.line_format is not None:
+            parsed = (parse_log_records if are_records else parse_lines)(chunk, self._options)
+            found = dict(zip(parsed.targets, parsed.columns, strict=True))
+            parsed.targets = tuple(self._line_targets.values())
+            parsed.columns = [found[name] for name in self._line_targets]
+        elif not isinstance(chunk.data, bytes):
+            batch = spell_time_numbers(chunk.data, layout, self._options)
+            parsed = parse_parquet(batch, wanted, layout, chunk.first_line, unknown=self._unknown)
+            parsed.warnings |= {warning: warning for warning in warn_of_nanoseconds(batch, parsed.targets)}
+        elif chunk.header is not None:
+            names = match_table_columns(chunk.header.names, layout.position_by_name) or [
+                name for name in self._positional if name not in self._path_values or not self._has_path_options
+            ]
+            if self._unknown == "added":
+                wanted = (*wanted, *(name for name in names if name and name not in wanted))
+            parsed = parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown=self._unknown)
+            clear_missing_cells(parsed, layout, self._options)
+        else:
+            parsed = parse_json(chunk, wanted, layout, memory, unknown=self._unknown)
+        read_time_fields(parsed, layout, self._options)
+        has_cells = chunk.has_cells and not are_records
+        convert_strings(parsed, layout, self._options, is_csv=has_cells, may_widen=True, suggests_options=True)
+        add_path_columns(parsed, self._path_values, layout, self._options)
+        round_times(parsed, layout, stored)
+        return parsed
+
+    async def _write(self, parsed: ParsedBlock, wait_turn: Callable[[], Awaitable[None]] | None) -> BlockOutcome:
+        """Insert the parsed rows with their defaults and partition values, and return the outcome."""
+        columns = [
+            self._with_defaults(name, values, parsed)
+            for name, values in zip(parsed.targets, parsed.columns, strict=True)
+        ]
+        fixed = dict(self._plan.partition)
+        kept = [
+            (name, values)
+            for name, values in zip(parsed.targets, columns, strict=True)
+            if values is not None and name not in fixed
+        ]
+        kept += [(name, [value] * parsed.count) for name, value in fixed.items()]
+        program = insert_program(
+            self._plan.insert,
+            targets=tuple(name for name, _ in kept),
+            overwrites=self._options.overwrite_duplicates and bool(self._layout.key),
+        )
+        new_columns = (*program.new_columns, *self._early.list_planned())
+        program = replace(program, new_columns=new_columns, may_change_schema=wait_turn is None)
+        block = await self._blocks.build(
+            program,
+            [values for _, values in kept],
+            parsed.count,
+            self._context,
+            is_raw=True,
+            errors=parsed.errors,
+            absent={name: rows for name, rows in parsed.absent.items() if name not in fixed},
+        )
+        if wait_turn is not None:
+            await wait_turn()
+        return await self._blocks.write(program, block, self._context)
+
+    def _with_defaults(
+        self, name: str, values: list[Any] | pa.Array, parsed: ParsedBlock
+    ) -> list[Any] | pa.Array | None:
+        """Fill in, in place, a column's default for the rows that omit it, and return the values.
+
+        Return None if every row omits the column. An Arrow array is always returned unchanged.
+        """
+        absent = parsed.absent.get(name)
+        if not absent or not isinstance(values, list):
+            return values
+        if len(absent) == parsed.count:
+            return None
+        default = self._defaults.get(name)
+        if default is not None:
+            for row in absent:
+                values[row] = evaluate_constants((default,), self._context)[0]
+        return values
+
+    def _record_outcome(self, parsed: ParsedBlock, outcome: BlockOutcome, summary: FileSummary) -> None:
+        """Record the written and failed rows of a block.
+
+        With ``fail_fast``, raise JobKilled for the first failed row.
+        """
+        summary.success_count = (summary.success_count or 0) + outcome.written
+        self._progress.rows_written += outcome.written
+        self._progress.rows_failed += len(outcome.errors)
+        for row in sorted(outcome.errors):
+            summary.add_error(outcome.errors[row], parsed.line_of(row))
+        if outcome.errors and self._options.ignore_errors:
+            self._progress.report.add_skipped(len(outcome.errors), parsed.describe_errors(summary.uri, outcome.errors))
+        if outcome.errors and self._options.fail_fast:
+            row = min(outcome.errors)
+            error = outcome.errors[row]
+            raise JobKilled(f"{error.message} [URI: {summary.uri}, {parsed.error_location(row)}]")
+
+
+def _infer_parquet_type(array: pa.Array) -> DataType:
+    """Return the type of a new column for a batch's values."""
+    seen = ParquetValueStats(narrows_decimals=True)
+    seen.observe(array)
+    return column_type(array.type, seen)
+
+
+def _split_block(parsed: ParsedBlock, rows_max: int) -> Iterator[ParsedBlock]:
+    """Split a parsed block into blocks of at most ``rows_max`` rows. A chunk of very short rows can exceed that."""
+    if parsed.count <= rows_max:
+        yield parsed
+        return
+    for start in range(0, parsed.count, rows_max):
+        end = min(start + rows_max, parsed.count)
+        yield ParsedBlock(
+            end - start,
+            parsed.targets,
+            [values[start:end] for values in parsed.columns],
+            lambda row, start=start: parsed.line_of(start + row),  # type: ignore[misc]
+            {row - start: error for row, error in parsed.errors.items() if start <= row < end},
+            {name: [row - start for row in rows if start <= row < end] for name, rows in parsed.absent.items()},
+            failed_columns={row - start: name for row, name in parsed.failed_columns.items() if start <= row < end},
+        )
