@@ -17,7 +17,9 @@ from cratepy.execution.external.files import copy_from, shared_chunks
 from cratepy.execution.external.files.copy_from import CopyFromExecutor
 from cratepy.execution.external.files.copy_to import CopyToExecutor
 from cratepy.execution.external.files.formats.parsed_block import Chunk
+from cratepy.execution.external.files.shared_import import SharedImport
 from cratepy.execution.external.files.turns import Turns
+from cratepy.execution.writes.block_writer import BlockWriter
 from tests.named_limits import limits
 from tests.simulation.nodes.protocol_clients import HttpClient, Refused
 from tests.simulation.test_repeated_requests import run
@@ -53,6 +55,13 @@ _FILES = {
     "last_wins.json": (_REPEATED, _KEYED, ", overwrite_duplicates = true"),
     "late.json": (_json({**row, "n": 1, **_LATE.get(row["id"], {})} for row in _ROWS), _DYNAMIC, ", filename = true"),
     "parted.json": (_json(_ROWS), "(id int, v int, t text, p AS id / 700) PARTITIONED BY (p)", ""),
+    "typed.json": (
+        _json({**row, "o": {"k": row["v"]}, "a": [[1], None], "g": [1, 2], "f": [1, 2], "n": 1.25} for row in _ROWS),
+        "(id int, v text, t text, o object AS (k int), a array(array(int)), g geo_point, f float_vector(2), "
+        "n numeric(9, 2), i ip DEFAULT '::1', p AS id / 700, PRIMARY KEY (id, v, p)) "
+        "CLUSTERED BY (v) INTO 2 SHARDS PARTITIONED BY (p)",
+        "",
+    ),
     "rows.parquet": (_parquet(_ROWS), _KEYED, ", bulk_size = 70"),
     "keyless.parquet": (_parquet(_ROWS[::-1]), "(id int, v int, t text)", ", bulk_size = 70, ignore_errors = true"),
     "nested.parquet": (_parquet([{**row, "o": {"k": [row["id"]]}} for row in _ROWS]), _DYNAMIC, ", bulk_size = 70"),
@@ -62,17 +71,25 @@ _FILES = {
 
 @pytest.fixture(autouse=True)
 def helped(monkeypatch):
-    """Make chunks small, and count the rows that each node has written for another."""
+    """Make chunks small, and count the rows that each node has written or prepared for another."""
     monkeypatch.setattr(limits, "COPY_CHUNK_BYTES", 8192)
     counts, original = Counter(), CopyFromExecutor.import_chunk
 
     async def count(self, request):
         if (report := await original(self, request)) is not None:
             counts[self._cluster.node_id] += report.written
+            for _, data in report.prepared or ():
+                counts[self._cluster.node_id] += pa.ipc.open_stream(data).read_all().num_rows
         return report
 
     monkeypatch.setattr(CopyFromExecutor, "import_chunk", count)
     return counts
+
+
+@pytest.fixture
+def writing_helpers(monkeypatch):
+    """Let helpers write as they do without replicas, into a table that can still be read after a crash."""
+    monkeypatch.setattr(SharedImport, "_has_replicas", lambda _: False)
 
 
 async def _ask(cluster, statement):
@@ -101,7 +118,8 @@ def test_every_field_of_a_chunk_is_sent():
 
 
 @pytest.mark.parametrize("name", _FILES)
-def test_a_shared_file_gives_the_rows_the_summary_and_the_warnings_of_one_node(name, tmp_path, helped):
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_a_shared_file_gives_the_rows_the_summary_and_the_warnings_of_one_node(name, replicas, tmp_path, helped):
     content, table, options = _FILES[name]
     (tmp_path / name).write_bytes(content)
 
@@ -110,6 +128,7 @@ def test_a_shared_file_gives_the_rows_the_summary_and_the_warnings_of_one_node(n
         for shared in ("false", "true"):
             assert not helped
             await cluster.sql(f"CREATE TABLE t {table}")
+            await cluster.sql(f"ALTER TABLE t SET (number_of_replicas = {replicas})")
             copy = f"COPY t FROM '{tmp_path / name}' WITH (shared = {shared}{options}) RETURN SUMMARY"
             reply = await _ask(cluster, copy)
             await cluster.sql("REFRESH TABLE t")
@@ -118,12 +137,13 @@ def test_a_shared_file_gives_the_rows_the_summary_and_the_warnings_of_one_node(n
             await cluster.sql("DROP TABLE t")
         assert outcomes[0] == outcomes[1]
         assert len(outcomes[0][1]) > 1000
-        assert len(+helped) == 2
+        assert len(+helped) == (0 if replicas and name in ("rows.parquet", "keyless.parquet") else 2)
 
     run(script, nodes=3)
 
 
 @pytest.mark.parametrize("case", ["repeated key", "unique", "missing", "other version"])
+@pytest.mark.usefixtures("writing_helpers")
 def test_one_node_reads_the_parts_of_a_parquet_file_that_may_conflict_or_differ(case, tmp_path, helped, monkeypatch):
     rows = [{"id": n, "v": n} for n in range(_COUNT)]
     extra = {"repeated key": [{"id": 300, "v": -1}], "unique": [{"id": _COUNT, "v": 300}]}.get(case, [])
@@ -148,6 +168,7 @@ def test_one_node_reads_the_parts_of_a_parquet_file_that_may_conflict_or_differ(
     run(script, nodes=3)
 
 
+@pytest.mark.usefixtures("writing_helpers")
 def test_the_last_row_of_a_key_wins_although_one_node_is_slow(tmp_path, monkeypatch):
     (tmp_path / "rows.json").write_bytes(_json({**row, "id": row["id"] % 60, "v": row["id"]} for row in _ROWS))
     original = Turns.wait_turn
@@ -187,9 +208,11 @@ def test_options_sequences_and_sizes_limit_the_helpers(tmp_path, helped, monkeyp
 
 
 @pytest.mark.parametrize("bad", [600, 650, 700])
-def test_fail_fast_names_the_line_and_keeps_the_rows_before_it(bad, tmp_path):
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_fail_fast_names_the_line_and_keeps_the_rows_before_it(bad, replicas, tmp_path):
     async def script(cluster):
         copy = await _prepare(cluster, tmp_path, f"id int CHECK (id <> {bad}), v text, t text")
+        await cluster.sql(f"ALTER TABLE t SET (number_of_replicas = {replicas})")
         with pytest.raises(Refused, match=rf"line {bad + 1}\b"):
             await _ask(cluster, f"{copy} (shared = true, fail_fast = true)")
         ids = [row[0] for row in await _read(cluster)]
@@ -201,6 +224,7 @@ def test_fail_fast_names_the_line_and_keeps_the_rows_before_it(bad, tmp_path):
 
 @pytest.mark.parametrize("event", ["loss before the turn", "loss in the turn", "kill", "loss of the reader"])
 @pytest.mark.parametrize("encode", [_json, _parquet])
+@pytest.mark.usefixtures("writing_helpers")
 def test_an_interrupted_import_repeats_no_row_and_leaves_no_work(event, encode, tmp_path, monkeypatch):
     async def script(cluster):
         copy, (first, _, last) = await _prepare(cluster, tmp_path), cluster.processes
@@ -245,6 +269,7 @@ def test_an_interrupted_import_repeats_no_row_and_leaves_no_work(event, encode, 
     run(script, nodes=3)
 
 
+@pytest.mark.usefixtures("writing_helpers")
 def test_a_damaged_row_group_of_a_helper_fails_the_statement(tmp_path):
     content = bytearray(_parquet(_ROWS))
     start = pq.read_metadata(pa.BufferReader(bytes(content))).row_group(8).column(0).data_page_offset
@@ -256,6 +281,73 @@ def test_a_damaged_row_group_of_a_helper_fails_the_statement(tmp_path):
         with pytest.raises(Refused) as raised:
             await _ask(cluster, f"COPY t FROM '{tmp_path}/t.parquet' WITH (shared = true, bulk_size = 70)")
         raised.match(f"; {len(await _read(cluster))} rows were written")
+
+    run(script, nodes=3)
+
+
+@pytest.mark.parametrize("key", ["", "PRIMARY KEY"])
+@pytest.mark.parametrize("encode", [_json, _parquet])
+@pytest.mark.parametrize("writes", [7, 10])
+def test_an_import_with_replicas_outlives_a_helper(key, encode, writes, tmp_path, monkeypatch):
+    async def script(cluster):
+        copy, last = await _prepare(cluster, tmp_path, f"id int {key}, v text, t text"), cluster.processes[-1]
+        (tmp_path / "rows.json").write_bytes(encode(_ROWS))
+        original, begun, is_due = BlockWriter.write, [], trio.Event()
+
+        async def write(self, *arguments):
+            begun.append(self)
+            if len(begun) == writes:
+                is_due.set()
+            return await original(self, *arguments)
+
+        async def crash():
+            await is_due.wait()
+            cluster.world.crash(last.name, is_power_cut=False)
+
+        monkeypatch.setattr(BlockWriter, "write", write)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(crash)
+            count, _, warnings = await _ask(cluster, f"{copy} (shared = true, bulk_size = 70)")
+        assert (count, warnings) == (_COUNT, None)
+        assert [row[0] for row in await _read(cluster)] == list(range(_COUNT))
+
+    run(script, nodes=3)
+
+
+def test_rows_that_were_prepared_before_a_resize_reach_their_new_shards(tmp_path, monkeypatch):
+    async def script(cluster):
+        copy = await _prepare(cluster, tmp_path, "id int PRIMARY KEY, v text, t text")
+        original, is_due, is_resized = SharedImport.prepare_chunk, trio.Event(), trio.Event()
+
+        async def prepare(*arguments):
+            report = await original(*arguments)
+            is_due.set()
+            await is_resized.wait()
+            return report
+
+        async def resize():
+            await is_due.wait()
+            await cluster.sql("ALTER TABLE t SET (number_of_shards = 12)")
+            is_resized.set()
+
+        monkeypatch.setattr(SharedImport, "prepare_chunk", prepare)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(resize)
+            assert (await _ask(cluster, f"{copy} (shared = true)"))[0] == _COUNT
+        assert len(await _read(cluster)) == _COUNT
+        with pytest.raises(Refused, match=f"no row could be written, {_COUNT} failed"):
+            await _ask(cluster, f"{copy} (shared = false)")
+
+    run(script, nodes=3)
+
+
+def test_failed_rows_keep_their_lines_in_a_prepared_chunk_of_several_blocks(tmp_path, helped, monkeypatch):
+    async def script(cluster):
+        copy = await _prepare(cluster, tmp_path, "id int, v int, t text")
+        monkeypatch.setattr(limits, "WRITE_BATCH_ROWS", 3)
+        _, ((*_, errors),), _ = await _ask(cluster, f"{copy} (shared = true) RETURN SUMMARY")
+        assert [error["line_numbers"] for error in errors.values()] == [list(range(1, _COUNT, 97))]
+        assert len(+helped) == 2
 
     run(script, nodes=3)
 

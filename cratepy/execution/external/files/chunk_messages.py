@@ -12,7 +12,7 @@ IMPORT_CHUNK: Final = "copy.chunk"
 
 
 class ImportChunk(msgspec.Struct, frozen=True, kw_only=True):
-    """A request to parse a chunk, and to write its rows in the ticket's turn."""
+    """A request to parse a chunk, and to write its rows in the ticket's turn or return them."""
 
     ticket: Ticket
     state_version: int
@@ -36,6 +36,8 @@ class ChunkReport(msgspec.Struct, frozen=True, kw_only=True):
     skipped: list[tuple[str, int, str]]
     column_warnings: dict[str, str]
     warnings: tuple[str, ...]
+    #: If not None, nothing was written, and the sender has to write these blocks. See ``prepared_rows``.
+    prepared: list[tuple[bytes, bytes]] | None = None
 
 
 class ChunkReply(msgspec.Struct, frozen=True):

@@ -143,6 +143,8 @@ class CopyFromExecutor:
             chunk, setup = await trio.to_thread.run_sync(decode_chunk, request, limiter=self._threads)
             CURRENT_USER.set(setup.context.user)
             state = SharedImport.for_chunk(setup, cluster=self._cluster, blocks=self._blocks, threads=self._threads)
+            if setup.returns_rows:
+                return await state.prepare_chunk(chunk, setup.uri)
             return await state.import_in_turn(chunk, setup.uri, partial(self._turns.wait_turn, request.ticket))
         finally:
             account.release(size_bytes)

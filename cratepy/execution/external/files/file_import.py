@@ -50,7 +50,8 @@ from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
 from cratepy.execution.writes.early_columns import EarlyColumns
 from cratepy.execution.writes.key_columns import assign_columns
 from cratepy.execution.writes.rows.layout import TableLayout, make_layout
-from cratepy.execution.writes.rows.program import insert_program
+from cratepy.execution.writes.rows.program import WriteProgram, insert_program
+from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.model.catalog.schema import Keys, TableDefinition
 from cratepy.model.catalog.source_keys import match_keys, propose_name
 from cratepy.model.plan.plans import CopyFromPlan, StatementContext
@@ -366,13 +367,21 @@ class FileImport:
         self, chunk: Chunk, summary: FileSummary, wait_turn: Callable[[], Awaitable[None]] | None = None
     ) -> None:
         """Parse and write one chunk. Nothing is changed before ``wait_turn`` has returned."""
+        for part in await self._parse_blocks(chunk):
+            program, block = await self._build(part, may_change_schema=wait_turn is None)
+            if wait_turn is not None:
+                await wait_turn()
+            self._record_outcome(part, await self._blocks.write(program, block, self._context), summary)
+            wait_turn = None
+            del block  # Its memory is needed for the next one.
+
+    async def _parse_blocks(self, chunk: Chunk) -> Iterator[ParsedBlock]:
+        """Parse a chunk into blocks that are small enough for one write."""
         self._follow_new_columns()
         parse = partial(self._parse, chunk, self._parsed_layout, self._layout, self._wanted, self._json)
         parsed = await trio.to_thread.run_sync(parse, limiter=self._threads)
         self._progress.column_warnings |= parsed.warnings
-        for part in _split_block(parsed, limits.WRITE_BATCH_ROWS * limits.WRITE_BATCHES_IN_FLIGHT_MAX):
-            self._record_outcome(part, await self._write(part, wait_turn), summary)
-            wait_turn = None
+        return _split_block(parsed, limits.WRITE_BATCH_ROWS * limits.WRITE_BATCHES_IN_FLIGHT_MAX)
 
     def _follow_new_columns(self) -> None:
         """Use the columns that earlier chunks have added, so that later ones can use the fast parser."""
@@ -415,8 +424,12 @@ class FileImport:
         round_times(parsed, layout, stored)
         return parsed
 
-    async def _write(self, parsed: ParsedBlock, wait_turn: Callable[[], Awaitable[None]] | None) -> BlockOutcome:
-        """Insert the parsed rows with their defaults and partition values, and return the outcome."""
+    def _make_program(self, targets: tuple[str, ...]) -> WriteProgram:
+        overwrites = self._options.overwrite_duplicates and bool(self._layout.key)
+        return insert_program(self._plan.insert, targets=targets, overwrites=overwrites)
+
+    async def _build(self, parsed: ParsedBlock, *, may_change_schema: bool) -> tuple[WriteProgram, RowBlock]:
+        """Complete the parsed rows with their defaults and partition values, without writing them."""
         columns = [
             self._with_defaults(name, values, parsed)
             for name, values in zip(parsed.targets, parsed.columns, strict=True)
@@ -428,13 +441,9 @@ class FileImport:
             if values is not None and name not in fixed
         ]
         kept += [(name, [value] * parsed.count) for name, value in fixed.items()]
-        program = insert_program(
-            self._plan.insert,
-            targets=tuple(name for name, _ in kept),
-            overwrites=self._options.overwrite_duplicates and bool(self._layout.key),
-        )
+        program = self._make_program(tuple(name for name, _ in kept))
         new_columns = (*program.new_columns, *self._early.list_planned())
-        program = replace(program, new_columns=new_columns, may_change_schema=wait_turn is None)
+        program = replace(program, new_columns=new_columns, may_change_schema=may_change_schema)
         block = await self._blocks.build(
             program,
             [values for _, values in kept],
@@ -444,9 +453,7 @@ class FileImport:
             errors=parsed.errors,
             absent={name: rows for name, rows in parsed.absent.items() if name not in fixed},
         )
-        if wait_turn is not None:
-            await wait_turn()
-        return await self._blocks.write(program, block, self._context)
+        return program, block
 
     def _with_defaults(
         self, name: str, values: list[Any] | pa.Array, parsed: ParsedBlock
@@ -471,8 +478,7 @@ class FileImport:
 
         With ``fail_fast``, raise JobKilled for the first failed row.
         """
-        summary.success_count = (summary.success_count or 0) + outcome.written
-        self._progress.rows_written += outcome.written
+        self._progress.add_written(summary, outcome.written)
         self._progress.rows_failed += len(outcome.errors)
         for row in sorted(outcome.errors):
             summary.add_error(outcome.errors[row], parsed.line_of(row))

@@ -109,6 +109,11 @@ class CopyProgress:
     #: For each column, a warning that its values may have been misinterpreted.
     column_warnings: dict[str, str] = field(default_factory=dict)
 
+    def add_written(self, summary: FileSummary, count: int) -> None:
+        """Count written rows for the statement and for their file."""
+        summary.success_count = (summary.success_count or 0) + count
+        self.rows_written += count
+
     def report_chunk(self, summary: FileSummary, warnings: tuple[str, ...]) -> ChunkReport:
         """Return the outcome of an import that consisted of one chunk."""
         return ChunkReport(

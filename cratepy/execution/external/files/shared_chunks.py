@@ -1,4 +1,4 @@
-"""Shares the chunks of a large file among nodes, which parse them and write their rows.
+"""Shares the chunks of a large file among nodes, which parse them and write or return their rows.
 
 One node cuts the file, exactly as it does when it works alone. The writes begin in the order of the file. See
 ``docs/architecture/shared-files.md``.
@@ -59,6 +59,8 @@ class FileSetup(msgspec.Struct, frozen=True, kw_only=True):
     line_targets: dict[str, str]
     path_values: dict[str, str | None]
     csv_mode: str
+    #: True if helpers return their rows instead of writing them.
+    returns_rows: bool
 
 
 class _Description(msgspec.Struct, frozen=True, kw_only=True):
@@ -151,7 +153,7 @@ class Helpers:
         job_id: str,
         wait_turn: Callable[[], Awaitable[None]],
     ) -> ChunkReport | None:
-        """Have a node import a chunk. Return None if it has written nothing, so that the caller has to.
+        """Have a node import or prepare a chunk. Return None if it has done neither, so that the caller has to.
 
         Raises the error of its write, or OutcomeUnknown if it was lost during that.
         """
@@ -173,7 +175,8 @@ class Helpers:
                 raise OutcomeUnknown(
                     f"COPY FROM has lost node {node_id}; some rows of its files may be written"
                 ) from error
-            assert (reply.report is not None) == self._turns.is_granted(ticket)
+            has_written = reply.report is not None and reply.report.prepared is None
+            assert has_written == self._turns.is_granted(ticket)
             return reply.report
 
 
@@ -192,13 +195,19 @@ def encode_chunk(chunk: Chunk, setup: FileSetup) -> tuple[bytes, bytes] | None:
         record_before=chunk.record_before,
     )
     try:
-        encoded = msgspec.msgpack.encode(description), _encode_data(chunk.data)
+        encoded = msgspec.msgpack.encode(description), encode_data(chunk.data)
     except (UnicodeEncodeError, OverflowError, pa.ArrowException):  # For example, a path that is not UTF-8.
         return None
-    return encoded if sum(map(len, encoded)) <= SHARED_CHUNK_BYTES_MAX else None
+    return encoded if fits_message([encoded]) else None
 
 
-def _encode_data(data: bytes | pa.RecordBatch) -> bytes:
+def fits_message(pieces: Sequence[tuple[bytes, bytes]]) -> bool:
+    """Return True if these descriptions and their data are small enough to be sent together."""
+    return sum(len(description) + len(data) for description, data in pieces) <= SHARED_CHUNK_BYTES_MAX
+
+
+def encode_data(data: bytes | pa.RecordBatch) -> bytes:
+    """Return bytes as they are, and a batch as an Arrow stream."""
     if isinstance(data, bytes):
         return data
     # A growing Arrow buffer would spend more time on page faults than the decoding of the file takes.

@@ -16,21 +16,25 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
 from cratepy.execution.external.files.chunk_messages import ChunkReport
 from cratepy.execution.external.files.file_import import FileImport
-from cratepy.execution.external.files.formats.parsed_block import Chunk
+from cratepy.execution.external.files.formats.parsed_block import Chunk, ParsedBlock
 from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.external.files.parquet_parts import ParquetPart, divide_file, read_part
+from cratepy.execution.external.files.prepared_rows import decode_block, encode_block
 from cratepy.execution.external.files.progress import CopyProgress, FileSummary
 from cratepy.execution.external.files.shared_chunks import (
     FileSetup,
     Helpers,
     PartDescription,
     encode_chunk,
+    fits_message,
 )
 from cratepy.execution.external.files.sources import SourceFile
 from cratepy.execution.writes.block_writer import BlockWriter, SchemaChangeNeeded
 from cratepy.execution.writes.early_columns import EarlyColumns
 from cratepy.execution.writes.rows.layout import make_layout
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.machines import count_data_machines
+from cratepy.model.cluster.table_health import wanted_replicas
 from cratepy.resources.batch_gate import BatchGate
 from cratepy.types.data_types import DataType, TypeKind, innermost
 
@@ -72,7 +76,12 @@ class SharedImport(FileImport):
             line_targets=self._line_targets,
             path_values=self._path_values,
             csv_mode=self._csv.mode,
+            returns_rows=self._has_replicas(),
         )
+
+    def _has_replicas(self) -> bool:
+        """Return True if the import has to outlive any helper, so that only the reader may write."""
+        return wanted_replicas(self._latest_definition(), count_data_machines(self._early.cluster.state)) > 0
 
     async def share_file(self, file: SourceFile, helpers: Helpers) -> None:
         """Import a file like `copy_file`, with the help of other nodes if it is large."""
@@ -114,8 +123,8 @@ class SharedImport(FileImport):
                 keys=read.intersection(table.primary_key) if table.primary_key else None,
             )
         )
-        needs_order = options.fail_fast or options.reads_log_records or table.unique_indexes
-        if len(parts) > 1 and not needs_order and self._has_fixed_types([*schema.names, *self._path_values]):
+        needs_reader = options.fail_fast or options.reads_log_records or table.unique_indexes or self._has_replicas()
+        if len(parts) > 1 and not needs_reader and self._has_fixed_types([*schema.names, *self._path_values]):
             return parts, helpers
         return [], helpers if any(map(pa.types.is_nested, schema.types)) else None
 
@@ -182,11 +191,51 @@ class SharedImport(FileImport):
             report = await self._fork(setup).import_in_turn(chunk, summary.uri, wait_turn)
         elif encoded := await self._run_in_thread(partial(encode_chunk, chunk, setup)):
             report = await helpers.send(node_id, encoded, job_id=self._context.job_id, wait_turn=wait_turn)
+        if report is not None and report.prepared is not None:
+            await wait_turn()
+            if not await self._write_prepared(chunk, report.prepared, summary):
+                report = None
         if report is None:
             await wait_turn()
             await self._copy_chunk(chunk, summary)
         else:
             self._add_report(summary, report)
+
+    async def prepare_chunk(self, chunk: Chunk, uri: str) -> ChunkReport | None:
+        """Return a report with the completed rows of a chunk, or None to leave it to the reader. Nothing is changed."""
+        prepared = []
+        try:
+            for part in await self._parse_blocks(chunk):
+                program, block = await self._build(part, may_change_schema=False)
+                if len(block.errors) == block.count:
+                    return None
+                prepared.append(await self._run_in_thread(partial(encode_block, program.targets, block)))
+                if not fits_message(prepared):
+                    return None
+        except (SchemaChangeNeeded, UnicodeEncodeError):  # A message can quote text that is not UTF-8.
+            return None
+        report = self._progress.report_chunk(FileSummary(uri), tuple(self._context.warnings))
+        return msgspec.structs.replace(report, prepared=prepared)
+
+    async def _write_prepared(
+        self, chunk: Chunk, prepared: Sequence[tuple[bytes, bytes]], summary: FileSummary
+    ) -> bool:
+        """Write the rows that a helper has completed. Return False, having written none, if the table has changed."""
+        layout = make_layout(self._latest_definition())
+        decoded = await self._run_in_thread(lambda: [decode_block(encoded, layout) for encoded in prepared])
+        blocks = [block for block in decoded if block is not None]
+        if len(blocks) < len(prepared):
+            return False
+        parts: list[ParsedBlock] = []
+        for number, (targets, block) in enumerate(blocks):
+            outcome = await self._blocks.write(self._make_program(targets), block, self._context)
+            if outcome.errors:
+                # Finding the line of every row would cost the helper more than its parsing.
+                parts = parts or list(await self._parse_blocks(chunk))
+                self._record_outcome(parts[number], outcome, summary)
+            else:
+                self._progress.add_written(summary, outcome.written)
+        return True
 
     async def import_in_turn(
         self, chunk: Chunk, uri: str, wait_turn: Callable[[], Awaitable[None]]
