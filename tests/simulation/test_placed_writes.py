@@ -272,3 +272,17 @@ def test_a_row_with_partners_on_several_nodes_is_changed_once(condition: str) ->
         assert await _count_written(node, "join") == 599
 
     _run(script, replicas=1)
+
+
+def test_only_a_call_of_set_config_keeps_a_write_on_the_handler_node() -> None:
+    async def script(_: World, node: Process) -> None:
+        call = "length(set_config('application_name', 'a' || t.n, false))"
+        await node.sql(f"UPDATE t SET n = {call}")
+        await node.sql(f"UPDATE t SET n = 1 RETURNING {call}")
+        await node.sql(f"{_SHAPES['upsert'][0]} WHERE {call} > 0")
+        assert not await _was_placed(node)
+        await node.sql("ALTER TABLE t ADD COLUMN asset_config TEXT")
+        assert await node.sql("UPDATE t SET asset_config = 'set_config'") == _ROWS
+        assert await _was_placed(node)
+
+    _run(script)

@@ -48,7 +48,10 @@ from cratepy.execution.writes.progress import WriteProgress
 from cratepy.execution.writes.replaced_tables import RestartGuard
 from cratepy.execution.writes.routing.first_writer import FILLED_TABLE
 from cratepy.execution.writes.single_changes import HAS_OLDER_NODES, PARAMETERS_DECODER, encode_exactly
-from cratepy.model.plan.plans import Gather, InsertPlan, Phase, QueryPlan
+from cratepy.model.plan.expressions import Call
+from cratepy.model.plan.plans import Gather, InsertPlan, Phase, QueryPlan, UpdatePlan
+from cratepy.model.plan.relations import Item
+from cratepy.model.plan.walk import subexpressions
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources import bulk
@@ -213,7 +216,7 @@ class PlacedWrites:
         encoded = encode_exactly(_without_queries(plan, last), _PLAN_DECODER, PLACED_WRITE_BYTES_MAX)
         if encoded is None or encode_exactly(context.parameters, PARAMETERS_DECODER, PLACED_WRITE_BYTES_MAX) is None:
             return Declined("a value cannot be sent to other nodes")
-        if b"set_config" in encoded:
+        if _calls_set_config(plan):
             return Declined("the statement may change its session")
         return PlacedWrite(
             phase=passed.input.phase, columns=passed.columns, plan=encoded, filled_table=FILLED_TABLE.get()
@@ -335,6 +338,19 @@ class _NodeWriter:
             self._query.handler_id, REPORT, report, reply_type=Permit, timeout_s=math.inf
         )
         return permit.may_write
+
+
+def _calls_set_config(plan: RowWrite) -> bool:
+    """Return True if a write calls ``set_config`` outside its queries."""
+    items: list[Item | None] = [*plan.returning]
+    if isinstance(plan, InsertPlan | UpdatePlan):
+        items += (*plan.defaults, *plan.generated, *plan.checks)
+    if isinstance(plan, UpdatePlan):
+        items += plan.assignments
+    if isinstance(plan, InsertPlan) and plan.conflict is not None:
+        items += (*plan.conflict.assignments, plan.conflict.condition)
+    parts = (part for item in items if item is not None for part in subexpressions(item.expression))
+    return any(isinstance(part, Call) and part.function == "set_config" for part in parts)
 
 
 def _without_queries(plan: RowWrite, last: Phase) -> RowWrite:
