@@ -68,8 +68,9 @@ if TYPE_CHECKING:
 READY: Final = "write/ready"
 REPORT: Final = "write/report"
 
-#: A node sends fewer rows than these to the handler node, whose write survives the loss of any other node.
-PLACED_WRITE_ROWS_MIN: Final = 10_000
+#: A node sends fewer rows than these to the handler node. A stream takes so many without waiting for their write, so
+#: the statement soon ceases to depend on this node, and outlives it if the table has replicas.
+PLACED_WRITE_ROWS_MIN: Final = 32_768
 #: The size of a write's plan, and that of its parameters. Both are checked and decoded on the event loop.
 PLACED_WRITE_BYTES_MAX: Final = 256 * limits.KIB
 #: The rows of RETURNING in one report, which the handler node decodes on its event loop.
