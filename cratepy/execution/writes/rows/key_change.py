@@ -28,6 +28,7 @@ from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_volatile
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget, spend_work
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.types.arrow import from_arrow
@@ -177,7 +178,10 @@ class BoundChange:
         excluded = {-oid: array for oid, array in self._make_columns(proposed).items()} if proposed else None
         context = msgspec.structs.replace(context, warnings={})
         image = self._make_columns(before)
-        block, grown = apply_changes(self.layout, image, 1, self._changes, engine, context, excluded)
+        # A value that needs newer nodes is declined, because only the general path knows the cluster's versions.
+        block, grown = apply_changes(
+            self.layout, image, 1, self._changes, engine, context, excluded, protocol_level=Capability.KEY_CHANGES
+        )
         return NEEDS_GENERAL_PATH if grown or block.errors or block.conflicts or context.warnings else block.batch()
 
     def _make_columns(self, values: Sequence[Any]) -> dict[int, pa.Array]:
