@@ -13,8 +13,8 @@ from tests.chaos.sessions import Session
 
 CHECKS: Final = ("large changes", "large copies")
 
-#: Each of two shards has more rows than a node sends to the handler node.
-_ROWS: Final = 68_000
+#: The planner takes such a table for large, and each of its two shards has more rows than go to the handler node.
+_ROWS: Final = 104_000
 _LAYOUT: Final = "INTO 2 SHARDS WITH (number_of_replicas = 1, \"unassigned.node_left.delayed_timeout\" = '5s')"
 _STAMP: Final = "SET stamp = {0}, times = CASE t.stamp WHEN {0} THEN t.times + 1 ELSE 1 END"
 _CHANGES: Final = (

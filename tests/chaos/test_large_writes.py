@@ -26,8 +26,7 @@ def test_no_row_is_changed_twice_or_skipped(tmp_path: Path) -> None:
     failures: list[str] = []
     writes, is_over, numbers = LargeWrites(Counter()), threading.Event(), itertools.count()
     with Cluster(tmp_path) as cluster, ThreadPoolExecutor() as pool:
-        # The handler node would otherwise read so small a table from its own copies.
-        session = Session(cluster.nodes, random.Random(1), failures, closed_paths="replica_reads")
+        session = Session(cluster.nodes, random.Random(1), failures)
 
         def repeat(step: Callable[[Session, int], None]) -> None:
             while not is_over.wait(0.1):
