@@ -204,7 +204,8 @@ class FileImport:
                     break
                 self._add_notices(file, chunk.header.notices if chunk.header else ())
                 self._progress.bytes_done = start_bytes + chunk.bytes_done
-                copy, place = partial(self._copy_chunk, chunk, summary), order.append()
+                place = order.append()
+                copy: Callable[[], Awaitable[None]] = partial(self._copy_chunk, chunk, summary)
                 if share is not None:
                     copy = partial(share, chunk, partial(wait_turn, place))
                 nursery.start_soon(run, copy, place)
