@@ -15,6 +15,7 @@ from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import CrateError, DuplicateKey, JobKilled, OutcomeUnknown
 from cratepy.execution.distributed.phases import PhaseExecution
 from cratepy.execution.distributed.placed_writes import _NodeWriter
+from cratepy.execution.distributed.query_stream import QueryStream
 from cratepy.protocols.node.capabilities import Capability
 from tests.named_limits import limits
 from tests.simulation.nodes.node import Process
@@ -286,3 +287,30 @@ def test_only_a_call_of_set_config_keeps_a_write_on_the_handler_node() -> None:
         assert await _was_placed(node)
 
     _run(script)
+
+
+@pytest.mark.parametrize("shape", _SHAPES)
+def test_a_write_on_the_handler_node_reports_its_rows_if_its_query_loses_a_node(shape: str) -> None:
+    async def script(world: World, node: Process) -> None:
+        deliver = QueryStream.deliver
+
+        async def deliver_and_crash(stream: QueryStream, batch: Any) -> bool:
+            await deliver(stream, batch)
+            if len(world.living) == 3:
+                await trio.sleep(5)
+                world.crash(next(other.name for other in world.living if other is not node), is_power_cut=True)
+                await trio.sleep(60)
+            return True
+
+        await node.sql("SET closed_access_paths = 'placed_writes, short_fragments, lookup_joins'")
+        with (
+            mock.patch.object(QueryStream, "deliver", deliver_and_crash),
+            mock.patch.multiple(limits, RESULT_HELD_ROWS=0, WRITE_SMALL_BATCH_BYTES=0),
+            pytest.raises(OutcomeUnknown) as caught,
+        ):
+            await node.sql(_SHAPES[shape][0])
+        await trio.sleep(20)
+        (least,) = re.findall(r"at least (\d+) rows", caught.value.message)
+        assert 0 < int(least) <= await _count_written(node, shape)
+
+    _run(script, replicas=1)

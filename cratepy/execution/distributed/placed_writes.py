@@ -29,10 +29,6 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import (
-    NodeUnavailable,
-    OutcomeUnknown,
-    ShardFailed,
-    ShardUnavailable,
     error_from_wire,
     error_to_wire,
 )
@@ -68,8 +64,8 @@ if TYPE_CHECKING:
 READY: Final = "write/ready"
 REPORT: Final = "write/report"
 
-#: A node sends fewer rows than these to the handler node. A stream takes so many without waiting for their write, so
-#: the statement soon ceases to depend on this node, and outlives it if the table has replicas.
+#: A node sends fewer rows than these to the handler node. If its query ends before the first rows are released
+#: (``RESULT_HELD_ROWS``), a write to a table with replicas then outlives this node.
 PLACED_WRITE_ROWS_MIN: Final = 32_768
 #: The size of a write's plan, and that of its parameters. Both are checked and decoded on the event loop.
 PLACED_WRITE_BYTES_MAX: Final = 256 * limits.KIB
@@ -197,10 +193,7 @@ class PlacedWrites:
                     coordinator.writer_ended = trio.Event()
                     await coordinator.writer_ended.wait()
             del self._coordinators[query.id]
-        if progress.guard.has_other_writers and isinstance(
-            query.error, NodeUnavailable | ShardFailed | ShardUnavailable
-        ):
-            raise OutcomeUnknown(f"{query.error.message} (at least {progress.written} rows were written)")
+        progress.raise_if_partly_written(query.error)
         version = coordinator.state_version
         await wait_for_routing(self._cluster, lambda state: state.version >= version, timeout_s=limits.ROUTING_WAIT_S)
 

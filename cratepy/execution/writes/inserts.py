@@ -241,7 +241,8 @@ class InsertExecutor:
         arrays = as_unnested_arrays(query.phases[0].relation, allows_casts=True) if is_plain else None
         if arrays is None or not await run_path_async(AccessPath.UNNESTED_ARRAYS, context, write_elements, arrays):
             async with aclosing(await self._run_query(query, context, progress)) as rows:
-                await self.write_rows(plan, rows, context, progress)
+                with progress.report_partial_write():
+                    await self.write_rows(plan, rows, context, progress)
                 await progress.wait_for_writers(rows)
         written, errors = progress.written, progress.errors
         guard.record_outcome(written=written + progress.unfinished, errors=errors)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import field
 
 import pyarrow as pa
 
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, NodeUnavailable, OutcomeUnknown, ShardFailed, ShardUnavailable
 from cratepy.execution.bound_statement import RowWrite
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import Result
@@ -46,6 +47,27 @@ class WriteProgress:
         self.written += written
         if errors:
             self.errors.append(first_error(errors))
+
+    def raise_if_partly_written(self, error: BaseException | None) -> None:
+        """Raise OutcomeUnknown for the loss of a node or a shard after rows were written.
+
+        The original error would invite a retry, which would change those rows twice.
+        """
+        has_begun = self.written or self.unfinished or self.guard.has_other_writers
+        if has_begun and isinstance(error, NodeUnavailable | ShardFailed | ShardUnavailable):
+            raise OutcomeUnknown(f"{error.message} (at least {self.written} rows were written)") from error
+
+    @contextmanager
+    def report_partial_write(self) -> Iterator[None]:
+        """Pass the block's error through :meth:`raise_if_partly_written`."""
+        try:
+            yield
+        except CrateError as error:
+            self.raise_if_partly_written(error)
+            raise
+        except ExceptionGroup as group:  # An INSERT writes its batches in a nursery.
+            self.raise_if_partly_written(group.exceptions[0])
+            raise
 
     async def make_result(
         self, find_layout: Callable[[RowWrite], TableLayout], engine: Engine, context: StatementContext

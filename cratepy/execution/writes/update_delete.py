@@ -147,7 +147,8 @@ class UpdateDeleteExecutor:
             before = self._cluster.state
             if key_read(plan.find) is None:
                 async with aclosing(await self._run_write_query(plan.find, context, progress)) as rows:
-                    await self.write_rows(plan, rows, context, progress)
+                    with progress.report_partial_write():
+                        await self.write_rows(plan, rows, context, progress)
                     await progress.wait_for_writers(rows)
             else:
                 tuples, sizer = await self._key_reads.read_for_update(plan.find, context), _make_sizer(plan)
