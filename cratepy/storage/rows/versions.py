@@ -58,4 +58,4 @@ def list_differences(left: Sequence[Version], right: Sequence[Version]) -> list[
     if isinstance(left, VersionArray) and isinstance(right, VersionArray):
         indexes: list[int] = np.flatnonzero((left.pairs != right.pairs).any(axis=1)).tolist()
         return indexes
-    return [index for index, (one, other) in enumerate(zip(left, right, strict=True)) if one != other]
+    return [index for index, (first, second) in enumerate(zip(left, right, strict=True)) if first != second]
