@@ -150,7 +150,8 @@ def test_older_nodes_get_only_the_aggregates_that_they_know() -> None:
         await create_table(node)
         values = FUNCTIONS.format(x="plain", y="plain", w="")
         query = f"SELECT {values} FROM t GROUP BY g ORDER BY g"
-        with mock.patch.object(physical, "Capability", mock.Mock(MEAN_REFINEMENTS=max(Capability) + 1)):
+        lacking = dict.fromkeys(("MEAN_REFINEMENTS", "SHARED_PHASES"), max(Capability) + 1)
+        with mock.patch.object(physical, "Capability", mock.Mock(**lacking)):
             plan = (await fetch(node, f"EXPLAIN {query}"))[0][0]
             assert "_merge_variance(" in plan
             assert "_origin(" not in plan
