@@ -192,6 +192,7 @@ class Driver:
         transport.register(LEAVE_ACTION, Goodbye, self._on_goodbye)
         transport.on_connect(self._on_connect)
         transport.on_disconnect(self._on_disconnect)
+        transport.on_incoming_closed(self._forget_replies)
 
     @property
     def has_lease(self) -> bool:
@@ -313,10 +314,14 @@ class Driver:
         for held in self._held.pop(node_id, ()):
             self._post_packet(held)
 
-    def _on_disconnect(self, node_id: str) -> None:
-        """Stop counting the node for the lease, drop its held packets and notify the coordinator."""
+    def _forget_replies(self, node_id: str) -> None:
+        """Stop counting a node for the lease. It gives this one up as soon as its connection to it ends."""
         self.lease.forget_node(node_id)
         self._renew_lease()
+
+    def _on_disconnect(self, node_id: str) -> None:
+        """Stop counting the node for the lease, drop its held packets and notify the coordinator."""
+        self._forget_replies(node_id)
         self._held.pop(node_id, None)
         self.post(Disconnected(node_id))
 

@@ -9,8 +9,8 @@ node.
 A reply counts from the send time of the very request that it answers. A frozen process may find a reply in its socket
 long after it was sent, and that reply says nothing about a request that the process has sent since it resumed.
 
-A refused or reset connection ends membership immediately on both sides. The lease gives no guarantee in that case, and
-needs none, because the process is gone.
+A refused or reset connection ends membership immediately, because the process is usually gone. One that lives gives up
+its lease when it sees the end of the connection in either direction. Until it does, the lease gives no guarantee.
 """
 
 from __future__ import annotations

@@ -114,6 +114,9 @@ class _Transport:
     def on_connect(self, listener: Callable[[str], None]) -> None:
         self.connect_listeners.append(listener)
 
+    def on_incoming_closed(self, listener: Callable[[str], None]) -> None:
+        """Do nothing, because this network has no separate incoming connections."""
+
     def on_disconnect(self, listener: Callable[[str], None]) -> None:
         self.disconnect_listeners.append(listener)
 

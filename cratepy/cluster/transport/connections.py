@@ -455,13 +455,14 @@ class IncomingConnection:
         self._streams: dict[int, StreamReceiver] = {}
         self._schemas: dict[int, pa.Schema] = {}
 
-    async def run(self) -> None:
-        """Serve the peer's requests and streams until the connection breaks."""
+    async def run(self, on_closed: Callable[[], None]) -> None:
+        """Serve the peer's requests and streams until the connection breaks, and then call ``on_closed`` at once."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._held_replies.run)
                 await self.wires.run(lambda wire: self._serve(wire, nursery))
                 self.wires.close("it has ended")  # The peer must not have to wait for shielded handlers to learn this.
+                on_closed()
                 nursery.cancel_scope.cancel()
         finally:
             self.wires.close("this node is stopping")

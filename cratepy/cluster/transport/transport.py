@@ -152,6 +152,7 @@ class Transport:
         self._streams = StreamRegistry()
         self._on_connect: list[Callable[[str], None]] = []
         self._on_disconnect: list[Callable[[str], None]] = []
+        self._on_incoming_closed: list[Callable[[str], None]] = []
         self._on_stream_lost: list[Callable[[str, str], None]] = []
         self._nursery: trio.Nursery | None = None
 
@@ -190,6 +191,13 @@ class Transport:
         Requests in flight have failed by then.
         """
         self._on_disconnect.append(callback)
+
+    def on_incoming_closed(self, callback: Callable[[str], None]) -> None:
+        """Register a callback that gets the node id whenever the last connection that a peer has opened is closed.
+
+        For the peer that is a disconnect, even if this node's own connection to it still works.
+        """
+        self._on_incoming_closed.append(callback)
 
     def on_stream_lost(self, callback: Callable[[str, str], None]) -> None:
         """Register a callback that gets the node id and the key of each stream that a broken connection may have cut.
@@ -754,9 +762,14 @@ class Transport:
             self._incoming[incoming] = hello.node_id
             self.retry_now(hello.node_id)  # Whatever the peer sends is likely to need a message in return.
             try:
-                await incoming.run()
+                await incoming.run(partial(self._report_incoming_closed, hello.node_id))
             finally:
                 del self._incoming[incoming]
+
+    def _report_incoming_closed(self, node_id: str) -> None:
+        # The end of a short-lived probe beside the peer's lasting connection means nothing.
+        if all(incoming.wires.reason for incoming in self._incoming if incoming.peer_id == node_id):
+            self._run_callbacks(self._on_incoming_closed, node_id)
 
     async def _collect_wires(self, hello: Hello, first: Wire) -> WireSet:
         """Return all wires of an accepted connection, once they have arrived."""
