@@ -12,10 +12,11 @@ import pytest
 import trio
 
 from cratepy.cluster.transport.transport import Transport
-from cratepy.errors import CrateError, DuplicateKey, JobKilled, OutcomeUnknown
+from cratepy.errors import CrateError, DuplicateKey, JobKilled, NodeUnavailable, OutcomeUnknown
 from cratepy.execution.distributed.phases import PhaseExecution
 from cratepy.execution.distributed.placed_writes import _NodeWriter
 from cratepy.execution.distributed.query_stream import QueryStream
+from cratepy.execution.writes.progress import WriteProgress
 from cratepy.protocols.node.capabilities import Capability
 from tests.named_limits import limits
 from tests.simulation.nodes.node import Process
@@ -314,3 +315,26 @@ def test_a_write_on_the_handler_node_reports_its_rows_if_its_query_loses_a_node(
         assert 0 < int(least) <= await _count_written(node, shape)
 
     _run(script, replicas=1)
+
+
+def test_the_refresh_of_a_rollup_starts_again_after_a_partial_write() -> None:
+    async def script(world: World, node: Process) -> None:
+        await node.sql("CREATE TABLE events (at TIMESTAMPTZ NOT NULL)")
+        await node.sql(
+            "CREATE MATERIALIZED VIEW daily AS SELECT date_trunc('day', at) d, count(*) n FROM events GROUP BY 1"
+        )
+        await node.sql("INSERT INTO events VALUES (0), (1)")
+        errors = [NodeUnavailable("a node has disconnected")]
+
+        async def fail_once(progress: WriteProgress, _: object) -> None:
+            if progress.written and errors:
+                # The loss of a node also brings a new cluster state.
+                await next(other for other in world.living if other is not node).sql("DROP TABLE s")
+                progress.raise_if_partly_written(errors.pop())
+
+        with mock.patch.object(WriteProgress, "wait_for_writers", fail_once):
+            await node.sql("REFRESH MATERIALIZED VIEW daily")
+        assert not errors
+        assert await fetch(node, "SELECT n FROM daily") == [(2,)]
+
+    _run(script)

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
-from cratepy.errors import NodeUnavailable, ShardUnavailable, StaleRouting, VersionConflict
+from cratepy.errors import NodeUnavailable, OutcomeUnknown, ShardUnavailable, StaleRouting, VersionConflict
 from cratepy.execution.distributed.rollup_reads import Changes, bind_plan, list_bucketings, to_buckets
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.engine.constants import fold
@@ -358,7 +358,7 @@ class IncrementalRefresh:
         bound = replace(compiled, plan=replace(compiled.plan, query=query), may_recompile=False)
         try:
             rows = (await self._session.execute(bound, (self._progress.started,))).rowcount
-        except (NodeUnavailable, ShardUnavailable) as error:
+        except (NodeUnavailable, OutcomeUnknown, ShardUnavailable) as error:
             raise Unroutable(error) from error
         if rows:
             await self._session.refresh_tables((self._view.uuid,))
