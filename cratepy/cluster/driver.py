@@ -315,7 +315,7 @@ class Driver:
             self._post_packet(held)
 
     def _forget_replies(self, node_id: str) -> None:
-        """Stop counting a node for the lease. It gives this one up as soon as its connection to it ends."""
+        """Stop counting a node for the lease. A master removes a follower as soon as their connection ends."""
         self.lease.forget_node(node_id)
         self._renew_lease()
 
