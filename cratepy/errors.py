@@ -526,6 +526,32 @@ class VersionConflict(CrateError):
     code, sqlstate, label = 4092, "40001", "VersionConflictException"
 
 
+class TransactionAborted(VersionConflict):
+    """The database has rolled back a transaction, for example after a failover. Running it again can succeed."""
+
+
+class ViewLost(VersionConflict):
+    """The rows that a statement has pinned can no longer be read."""
+
+
+class DeadlockDetected(VersionConflict):
+    sqlstate = "40P01"
+
+
+class LockNotAvailable(VersionConflict):
+    sqlstate = "55P03"
+
+
+class TransactionTooLarge(SQLParseError):
+    sqlstate = "54000"
+
+
+class CommitUnknown(CrateError):
+    """A transaction may have committed. Unlike after OutcomeUnknown, asking another copy cannot settle that."""
+
+    code, sqlstate, label = 5030, "40003", "NodeDisconnectedException"
+
+
 class RelationAlreadyExists(CrateError):
     code, sqlstate, label = 4093, "42P07", "RelationAlreadyExists"
 

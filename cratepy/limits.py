@@ -326,6 +326,10 @@ WRITE_RETRY_MAX_S: Final = 1.0
 WRITE_OPERATIONS_REMEMBERED: Final = 10_000
 #: Rounds of an optimistic update in which no row made progress.
 WRITE_CONFLICT_ROUNDS_MAX: Final = 50
+#: The rows and ids of one transaction. As text in the commit table, they must stay one record of its translog.
+TRANSACTION_BYTES_MAX: Final = 90 * MIB
+#: How long a statement waits for a commit that a shard cannot finish. It is below the timeout of its request.
+COMMIT_WAIT_S: Final = 20.0
 #: How long rows stay reserved, unless their holder asks for more. A holder whose node dies stalls them this long.
 RESERVATION_S: Final = 2.0
 #: Rounds of adding columns for new keys of dynamic objects, for one batch.

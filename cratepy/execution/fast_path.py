@@ -28,6 +28,7 @@ from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import Rows, rows_of_batch, try_run_in_python
 from cratepy.execution.scan.inline_searches import InlineSearches
 from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.statement_views import needs_pin
 from cratepy.execution.writes.admission import WriteAdmission
 from cratepy.execution.writes.routing.pending import Outcome, PendingWrite, resolve_outcome
 from cratepy.execution.writes.write_service import WriteService
@@ -43,6 +44,7 @@ from cratepy.model.plan.plans import (
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.future import Future
+from cratepy.shards.transactions.service import Transactions
 
 #: Runs a statement within its job, retrying while its routing is stale. The caller finishes the job.
 RunStatement = Callable[[Job, CompiledStatement, StatementContext], Awaitable[Result]]
@@ -67,6 +69,7 @@ class FastPath:
         phases: InlinePhases,
         writes: WriteService,
         admission: WriteAdmission,
+        transactions: Transactions,
         run: RunStatement,
         name_of: Callable[[str], str],
     ) -> None:
@@ -79,6 +82,7 @@ class FastPath:
         self._phases = phases
         self._writes = writes
         self._admission = admission
+        self._transactions = transactions
         self._run = run
         self._name_of = name_of
         #: The nursery for pending statements that turn out to need a task. None while the node is not running.
@@ -173,7 +177,9 @@ class FastPath:
         cancellation.
         """
         try:
-            waiting.complete(await answer())
+            with self._transactions.enter(waiting.job.context):
+                result = await answer()
+            waiting.complete(result)
         except trio.Cancelled:
             waiting.complete(if_stopped)
             raise
@@ -253,7 +259,7 @@ class FastPath:
         Return None for any other statement, and for one of these that cannot be answered inline now. They take a few
         milliseconds at most and cannot be cancelled, so they are logged but not registered as jobs. Raises CrateError.
         """
-        if type(plan) is not QueryPlan:
+        if type(plan) is not QueryPlan or (context.transaction_id and needs_pin(plan)):
             return None
         answer: Callable[[QueryPlan, StatementContext], Rows | pa.RecordBatch | None]
         kind = bind_statement(plan).kind

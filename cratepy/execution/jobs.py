@@ -82,6 +82,7 @@ class Job:
         "statement",
         "statement_state",
         "subquery_values",
+        "unread_queries",
         "writes_since",
         "written_tables",
     )
@@ -119,6 +120,8 @@ class Job:
         self.subquery_values: dict[int, object] = {}
         #: The queries that have run before their turn, each with its rows.
         self.early_results: list[tuple[QueryPlan, MaterializedRows]] = []
+        #: In a transaction, the queries that have yet to read the views from the start of the statement.
+        self.unread_queries: list[QueryPlan] = []
         #: Warnings for the client about the files that the statement has read, or None if it has read none.
         self.file_report: FileReport | None = None
         #: The uuids of the tables that the statement writes, and the version of the cluster state that admitted it.
@@ -241,6 +244,8 @@ class JobRegistry:
         self._jobs: dict[str, Job] = {}
         #: A counter that increases whenever this node starts or logs a statement.
         self.activity_count = 0
+        #: Is called with the id of each job of a transaction when it ends.
+        self.release_views: Callable[[str], None] = lambda _job_id: None
         self._operations: dict[str, Operation] = {}
         self._operation_numbers = itertools.count()
         self.log = JobsLog(clock)
@@ -295,6 +300,8 @@ class JobRegistry:
             return
         job.is_finished = True
         del self._jobs[job.context.job_id]
+        if job.context.transaction_id:
+            self.release_views(job.context.job_id)
         if error is None and job.classification == REPLICATION:
             return
         self.log_finished(

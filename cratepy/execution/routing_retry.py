@@ -18,6 +18,7 @@ from cratepy.errors import (
     ShardUnavailable,
     StaleRouting,
     ThinnedSamplesOverlap,
+    ViewLost,
     drop_tracebacks,
 )
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
@@ -83,6 +84,10 @@ class RoutingRetrier:
                 job.materialized.clear()  # The new plan may produce different columns.
                 with job.scope():
                     compiled = await self._recompile_for_new_routing(compiled, context, stale)
+            except ViewLost:
+                if job.has_read:
+                    raise
+                job.materialized.clear()
             except (RelationUnknown, PartitionUnknown) as unknown:
                 # A rewrite gives a table another uuid. If the table was dropped, compiling fails in the same way.
                 is_outdated = self._cluster.state.version > compiled.state_version and compiled.may_recompile

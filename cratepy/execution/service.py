@@ -31,6 +31,7 @@ from cratepy.errors import (
     RelationUnknown,
     StaleRouting,
     TooManyRequests,
+    ViewLost,
 )
 from cratepy.execution.abandoned_work import STOPPING_S_MAX
 from cratepy.execution.bound_statement import RowWrite
@@ -69,6 +70,7 @@ from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.short_fragments import ShortFragments
+from cratepy.execution.statement_views import StatementViews
 from cratepy.execution.system.load_history import LoadHistory
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.writes.admission import WriteAdmission
@@ -176,7 +178,10 @@ class ExecutionService:
             external=self.external,
             short_fragments=ShortFragments(engine=engine, workers=shards.workers),
         )
-        reader = RowReader(cluster=cluster, store=store, durability=shards.durability)
+        self.transactions = transactions = shards.transactions
+        self._views = StatementViews(cluster, transactions)
+        self._jobs.release_views = transactions.unpin
+        reader = RowReader(cluster=cluster, store=store, durability=shards.durability, transactions=transactions)
         key_reads = KeyReads(cluster=cluster, reader=reader, engine=engine, workers=shards.workers)
         self.freshness = Freshness(cluster=cluster, refresh=self._refresh)
         self._queries = QueryRunner(
@@ -186,6 +191,7 @@ class ExecutionService:
             registry=self._running_queries,
             key_reads=key_reads,
             freshness=self.freshness,
+            pins=transactions.pins,
         )
         self.rollup_reads = self._queries.rollup_reads
         self._missing_nodes = MissingNodeTracker(clock)
@@ -228,6 +234,7 @@ class ExecutionService:
             phases=self._queries.inline,
             writes=self._writes,
             admission=self._admission,
+            transactions=transactions,
             run=self._resume_in_task,
             name_of=self._node_name,
         )
@@ -331,7 +338,8 @@ class ExecutionService:
             context = context.with_parameters(compiled.literals)
         await self._doubts.wait_if_in_doubt(compiled.plan, timeout_s)
         self._warn_of_doubts(compiled.plan, context, has_begun=False)
-        rows = await self._fast_path.answer_in_turn(compiled.plan, context)
+        with self.transactions.enter(context):
+            rows = await self._fast_path.answer_in_turn(compiled.plan, context)
         if isinstance(rows, list):
             return Result(columns=compiled.columns, rows=rows, warnings=tuple(context.warnings))
         if rows is not None:
@@ -426,7 +434,10 @@ class ExecutionService:
         """Answer or start a statement inline on the event loop if possible. See `FastPath.start` for the protocol."""
         if compiled.literals:
             context = context.with_parameters(compiled.literals)
-        return self._fast_path.start(compiled, context, on_answer, inline_rows, has_timeout=has_timeout)
+        if not context.transaction_id:
+            return self._fast_path.start(compiled, context, on_answer, inline_rows, has_timeout=has_timeout)
+        with self.transactions.enter(context):
+            return self._fast_path.start(compiled, context, on_answer, inline_rows, has_timeout=has_timeout)
 
     async def execute_bulk(
         self,
@@ -579,7 +590,8 @@ class ExecutionService:
         CURRENT_USER.set(context.user)
         before = self._cluster.state
         try:
-            return await self.rerouting.run_with_retries(job, compiled, context, run)
+            with self.transactions.enter(context):
+                return await self.rerouting.run_with_retries(job, compiled, context, run)
         except Exception as raised:
             error = self._fail_job(job, raised)
             if (name := await self._undo_creation(job, before)) is not None and isinstance(error, CrateError):
@@ -642,6 +654,8 @@ class ExecutionService:
             return Result(columns=plan.columns, batches=list(rows.result.partitions[0]))
 
         async def start(query: QueryPlan) -> Result:
+            if context.transaction_id:
+                await self._views.pin_query(job, query, context)
             inline = self._queries.inline
             is_short = not job.is_stopped and inline.is_short(query)
             if is_short and (done := inline.run_query(query, context, math.inf)) is not None:
@@ -784,9 +798,11 @@ class ExecutionService:
             job.subquery_values.clear()
             with job.scope():
                 await self._admission.admit(job, compiled)
+                if context.transaction_id:
+                    await self._views.pin_statement(job, compiled, context)
                 return await self._plans.execute(plan, compiled, context)
         finish = self._make_query_end_callback(job)
-        if len(plan.phases) == 1:
+        if len(plan.phases) == 1 or context.transaction_id:  # A resumed query would read other views.
             return await self._start_query(job, plan, compiled, context, finish)
 
         async def run_again(current: CompiledStatement) -> tuple[QueryPlan, Result]:
@@ -803,6 +819,9 @@ class ExecutionService:
         self, job: Job, plan: QueryPlan, compiled: CompiledStatement, context: StatementContext, on_end: OnEnd
     ) -> Result:
         """Run a client's query until its first rows are available."""
+        if context.transaction_id:
+            with job.scope():
+                await self._views.pin_statement(job, compiled, context)
         return await self._queries.query(
             job, plan, context, state_version=compiled.state_version, on_end=on_end, allow_tuple_rows=True
         )
@@ -813,7 +832,7 @@ class ExecutionService:
         """
 
         def finish(error: Exception | None, rows: int) -> None:
-            if not isinstance(error, StaleRouting):
+            if not isinstance(error, StaleRouting) and (rows or not isinstance(error, ViewLost)):
                 self._jobs.finish(job, error=None if error is None else str(error), rowcount=rows)
 
         return finish

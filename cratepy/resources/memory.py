@@ -46,6 +46,8 @@ INGEST_WORK_MEMORY_FRACTION: Final = 5
 MERGES_MEMORY_FRACTION: Final = 3
 BULK_WRITES_MEMORY_FRACTION: Final = 8
 FOREIGN_SCANS_MEMORY_FRACTION: Final = 8
+#: Uncommitted rows and locks. A commit copies the rows about three times.
+TRANSACTIONS_MEMORY_FRACTION: Final = 8
 TEXT_BUILDS_MEMORY_FRACTION: Final = 4
 #: Builds of text indexes get no more than this on a large node, where their threads are the limit anyway.
 TEXT_BUILDS_BYTES_MAX: Final = 2 * 1024 * limits.MIB
@@ -67,6 +69,7 @@ class Use(StrEnum):
     MERGES = "merges"
     BULK_WRITES = "bulk writes"
     FOREIGN_SCANS = "foreign scans"
+    TRANSACTIONS = "transactions"
 
 
 class MemoryUse(NamedTuple):
@@ -181,6 +184,7 @@ class Ledger:
             Use.TEXT_INDEXES: Account(self.share(TEXT_BUILDS_MEMORY_FRACTION, TEXT_BUILDS_BYTES_MAX)),
             Use.MERGES: Account(self.share(MERGES_MEMORY_FRACTION)),
             Use.BULK_WRITES: Account(self.share(BULK_WRITES_MEMORY_FRACTION)),
+            Use.TRANSACTIONS: Account(self.share(TRANSACTIONS_MEMORY_FRACTION)),
             Use.FOREIGN_SCANS: Account(self.share(FOREIGN_SCANS_MEMORY_FRACTION)),
         }
 

@@ -26,6 +26,7 @@ from cratepy.shards.replication.history_guard import HistoryGuard
 from cratepy.shards.replication.replicator import Replicator
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.shards.transactions.service import Transactions
 from cratepy.storage.store import ShardStore
 
 
@@ -48,6 +49,7 @@ class ShardServices:
         self._tasks = cluster.tasks
         self.workers = workers = Workers(scheduler)
         self.durability = durability = Durability(store)
+        self.transactions = Transactions(cluster=cluster, store=store, durability=durability, clock=clock)
         self.snapshots = SnapshotService(
             cluster=cluster, store=store, workers=workers, clock=clock, places=places, outside=outside
         )
@@ -97,6 +99,8 @@ class ShardServices:
     def start(self, nursery: trio.Nursery) -> None:
         """Start the background tasks of all services in ``nursery``."""
         self.build_problems.start()
+        self.transactions.register()
+        nursery.start_soon(self.transactions.run)
         nursery.start_soon(self.replicator.run)
         nursery.start_soon(self.lifecycle.run)
         nursery.start_soon(self.snapshots.run)

@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.plan.plans import PRIMARY_KEY
+from cratepy.model.plan.transactions import TransactionStamp
 from cratepy.model.series_rows import SeriesRows
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.support.records import dataclass
@@ -25,6 +26,8 @@ Refusal = Literal["duplicate", "conflict", "missing"]
 #: The ``expected`` version of a row that may replace only what an earlier row of its batch has written. No stored row
 #: has this primary term.
 EARLIER_IN_BATCH: Final = (0, -1)
+#: The position of a write to a draft that has read only durable rows, and so has nothing to wait for.
+NO_POSITION: Final = -1
 #: The rows of a write that stay unwritten if one violates a key: only that, also those after it, or all of them.
 FailureScope = Literal["row", "rest", "all"]
 
@@ -102,6 +105,8 @@ class WriteBatch:
     holder: str = ""
     #: None unless the writer knows of a unique index. The shard checks those that it has in either case.
     rule: ConflictRule | None = None
+    #: If this is set, the rows go into the draft of that transaction, which the caller has created.
+    transaction: TransactionStamp | None = None
 
     def __post_init__(self) -> None:
         assert len(self.ids) > 0, "an empty batch is the caller's to skip"

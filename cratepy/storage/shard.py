@@ -16,9 +16,10 @@ Operations that involve other copies are under :attr:`Shard.replication`.
 
 from __future__ import annotations
 
-import copy
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -26,12 +27,12 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import CopiesBehind, DiskFull, SegmentBuildFailed, ShardFailed, StaleRouting
+from cratepy.errors import CopiesBehind, CrateError, DiskFull, SegmentBuildFailed, ShardFailed, StaleRouting, ViewLost
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
-from cratepy.resources.work_budget import TOO_SLOW, run_if_warm, spend_bytes
+from cratepy.resources.work_budget import TOO_SLOW, is_on_event_loop, run_if_warm, spend_bytes
 from cratepy.runtime.clock import Clock
 from cratepy.storage.buffer.buffered_segment import BufferedSegment, LiveRange, SearchableSegment
 from cratepy.storage.chunks.column_cache import ColumnCache
@@ -42,6 +43,9 @@ from cratepy.storage.core.change_tracking import Snapshot, cover_added_rows, cov
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
+from cratepy.storage.drafts.changes import DraftChanges
+from cratepy.storage.drafts.draft import Draft
+from cratepy.storage.drafts.views import add_committed, add_uncommitted, locate_rows
 from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.index.allowances import checking_duplicates
@@ -55,10 +59,18 @@ from cratepy.storage.maintenance.scrub import scrub
 from cratepy.storage.maintenance.summarizing import can_summarize, load_summary, summarize
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.opening import open_copy
-from cratepy.storage.operations import Bounds, ColumnRange, SearchRequest, ShardStats, WriteBatch, WriteResult
+from cratepy.storage.operations import (
+    NO_POSITION,
+    Bounds,
+    ColumnRange,
+    SearchRequest,
+    ShardStats,
+    WriteBatch,
+    WriteResult,
+)
 from cratepy.storage.read.column_lookup import get_columns
 from cratepy.storage.read.fetching import ShardView
-from cratepy.storage.read.lookup import ShardState, are_all_new_ids, get_rows, last_buffered_seq_no
+from cratepy.storage.read.lookup import ShardState, are_all_new_ids, get_rows, last_buffered_seq_no, read_located
 from cratepy.storage.read.read_budget import BudgetSpent, ReadBudget
 from cratepy.storage.read.scanning import ChooseBlocks, LiveBlock, live_blocks, stores_large_integer
 from cratepy.storage.replica.change_feed import ChangeFeed
@@ -89,6 +101,14 @@ Q = TypeVar("Q")
 _STATE_ATTEMPTS: Final = 8
 
 
+@dataclass(slots=True)
+class _PinnedRows:
+    """The rows of a statement's view, and their last operation. They are None as long as the copy may stay idle."""
+
+    state: ShardState | None = None
+    seq_no: int = -1
+
+
 class Shard:
     """One open shard copy. Created by :meth:`ShardStore.open_shard`. Thread-safe."""
 
@@ -115,6 +135,13 @@ class Shard:
         )
         #: Set in the result of :meth:`as_of`.
         self._snapshot: Snapshot | None = None
+        #: Set in the results of :meth:`for_transaction` and :meth:`pin_rows`, with the object that they were made of.
+        self._transaction_id = ""
+        self._pinned: _PinnedRows | None = None
+        self._origin: Shard | None = None
+        self.drafts = self._core.drafts
+        #: Hold this to change :attr:`drafts` or one of them.
+        self.drafts_lock = self._core.write_lock.in_memory
         self._writer = ShardWriter(self._core)
         self._maintainer = ShardMaintainer(self._core)
         self._merger = ShardMerger(self._core)
@@ -183,6 +210,8 @@ class Shard:
         core = self._core
         if not core.health.is_usable or core.is_idle or (core.cold is not None and core.text.is_opening):
             return False
+        if core.drafts.by_id:
+            return False
         is_replicated = core.manifest.local_checkpoint >= core.manifest.max_seq_no
         if not is_replicated or self.needs_refresh or self.is_unflushed or not self._merger.check_settled():
             return False
@@ -195,7 +224,7 @@ class Shard:
         summary = core.summary
         if summary is None or summary.max_seq_no != core.history.max_seq_no or self._snapshot is not None:
             return None
-        return summary
+        return summary if self._pinned is None or self._pinned.state is None else None
 
     @property
     def needs_summary(self) -> bool:
@@ -312,14 +341,19 @@ class Shard:
         nothing was written.
         """
         result = self._writer.write(batch, is_awaited=is_awaited)
-        self._maintainer.enforce_limits(len(batch.ids))
-        return result
+        return self._finish_write(batch, result)
 
     def write_nowait(self, batch: WriteBatch, *, is_awaited: bool = False) -> WriteResult | None:
         """Write a small batch like :meth:`write`, or return None and write nothing if looking up its ids takes long."""
         result = run_if_warm(self._writer.write, batch, is_awaited=is_awaited)
-        if result is not None:
+        return None if result is None else self._finish_write(batch, result)
+
+    def _finish_write(self, batch: WriteBatch, result: WriteResult) -> WriteResult:
+        if batch.transaction is None:
             self._maintainer.enforce_limits(len(batch.ids))
+        # A draft must rest on durable rows. With a unique index, any write may have freed one of its keys.
+        elif not self.definition.unique_indexes and self.position_to_await(batch.ids) is None:
+            return WriteResult(NO_POSITION, result.failures, result.first_seq_no, result.versions, result.primary_term)
         return result
 
     def write_row(
@@ -338,6 +372,79 @@ class Shard:
         If this raises or returns None, none was.
         """
         return self._writer.write_rows(rows, primary_term=primary_term, is_awaited=is_awaited)
+
+    # --- transactions: see cratepy.storage.drafts ---
+
+    def for_transaction(self, transaction_id: str) -> Shard:
+        """Return this copy with reads by key that ask a transaction's draft first."""
+        if not self.drafts.is_active:
+            return self
+        view = self._make_view()
+        view._transaction_id = transaction_id
+        return view
+
+    def pin_rows(self) -> Shard:
+        """Return this copy with all reads fixed to the rows of the last refresh. Does not wake an idle copy."""
+        view = self._make_view()
+        view._pinned = _PinnedRows()
+        if not self.is_idle:
+            view.fix_rows()
+        return view
+
+    def fix_rows(self) -> ShardState:
+        """Return the rows of a pinned view. For a copy that was idle, call this before a commit changes it."""
+        pinned = self._pinned
+        assert pinned is not None
+        if pinned.state is None:
+            # A refresh sets the number after the state, so the state has at least these operations.
+            pinned.seq_no = self._core.visibility.seq_no
+            pinned.state = self._core.state
+        return pinned.state
+
+    def add_drafts(self, committed: Sequence[Draft], uncommitted: Draft | None) -> Shard:
+        """Give a pinned view the commits that it may lack, in their order, and the reader's own draft. Return it."""
+        assert self._pinned is not None
+        state = self.fix_rows()
+        for draft in committed:
+            if draft.applied_seq_no is None or draft.applied_seq_no > self._pinned.seq_no:
+                state = add_committed(state, draft, self.layout)
+        self._pinned.state = state if uncommitted is None else add_uncommitted(state, uncommitted, self.layout)
+        return self
+
+    def without_view(self) -> Shard:
+        """Return the object that the store has for this copy."""
+        return self._origin or self
+
+    def _make_view(self) -> Shard:
+        view = Shard.__new__(Shard)
+        view.__dict__.update(self.__dict__, _origin=self.without_view())
+        return view
+
+    def _get_latest_state(self) -> ShardState:
+        """Return the rows that a read by key sees unless they are pinned."""
+        state = self._core.state
+        draft = self.drafts.by_id.get(self._transaction_id) if self._transaction_id else None
+        return state if draft is None else state.with_draft(draft.buffer)
+
+    def _get_searched_state(self) -> ShardState:
+        return self._core.state if self._pinned is None else self.fix_rows()
+
+    def undo_draft(self, draft: Draft, first_step: int, end_step: int) -> None:
+        """Do what :meth:`Draft.undo` does under the write lock."""
+        with self._core.write_lock:
+            draft.undo(first_step, end_step)
+
+    def check_changes(self, draft: Draft, changes: DraftChanges, *, primary_term: int) -> None:
+        """Raise an error unless the copy would still accept the changes of a draft."""
+        self._writer.check_changes(draft, changes, primary_term)
+
+    def apply_changes(self, changes: DraftChanges, *, primary_term: int, request_id: str = "") -> int:
+        """Write the rows of a commit. See :meth:`ShardWriter.apply_changes`."""
+        seq_no = self._writer.apply_changes(changes, primary_term, request_id)
+        if not is_on_event_loop():
+            with suppress(CrateError, StaleRouting):  # The rows are written, whatever becomes of their segment.
+                self._maintainer.enforce_limits()
+        return seq_no
 
     # --- replication ---
 
@@ -396,7 +503,9 @@ class Shard:
         core = self._core
         core.raise_if_unusable()
         try:
-            return get_rows(core.state, ids, sources, core.layout, bytes_max)
+            if self._pinned is not None:
+                return read_located(locate_rows(self.fix_rows(), ids), sources, core.layout)
+            return get_rows(self._get_latest_state(), ids, sources, core.layout, bytes_max)
         except SegmentDamaged as error:
             raise core.health.fail_with(error) from error
 
@@ -404,6 +513,8 @@ class Shard:
         self, ids: Sequence[str], sources: Sequence[str], bytes_max: int | None = None
     ) -> list[tuple[Any, ...] | None] | None:
         """Return what :meth:`get` does, or None if that needs a worker thread: the copy is idle, or the rows cold."""
+        if self._transaction_id and (self.drafts.is_recovering or self.drafts.list_committing(ids)):
+            return None
         return None if self._core.is_idle else run_if_warm(self.get, ids, sources, bytes_max)
 
     def get_columns(
@@ -419,7 +530,9 @@ class Shard:
         if layout.definition.columns != definition.columns:
             return None
         try:
-            found = get_columns(core.state, ids, [f"c{column.oid}" for column in definition.columns], layout, budget)
+            found = get_columns(
+                self._get_latest_state(), ids, [f"c{column.oid}" for column in definition.columns], layout, budget
+            )
         except BudgetSpent:
             return None
         except SegmentDamaged as error:
@@ -448,6 +561,8 @@ class Shard:
         id. With ``translog.durability`` ASYNC, local durability is not awaited.
         """
         core = self._core
+        if self._pinned is not None:
+            return None
         log, tracker = core.log, core.role.global_checkpoint
         if tracker is not None:
             known = min(tracker.seq_no, self.durable_seq_no)
@@ -548,7 +663,7 @@ class Shard:
         core = self._core
         if not core.health.is_usable or core.is_idle or core.cold is not None or self.in_doubt_seq_no is not None:
             return None
-        if (state := core.state).ranges or (core.has_unrefreshed_changes and self.is_search_idle):
+        if (state := self._get_searched_state()).ranges or (core.has_unrefreshed_changes and self.is_search_idle):
             return None
         self.record_search()
         core.visibility.record_index_use()
@@ -577,6 +692,8 @@ class Shard:
         core = self._core
         for _ in range(_STATE_ATTEMPTS):
             core.visibility.record_index_use()
+            if self._pinned is not None:
+                return self._search_with_retry(ask, question, includes_ranges=True)[0]
             if core.state.ranges:
                 core.builds.raise_if_backing_off()
                 if not self._build_for_search():
@@ -614,7 +731,7 @@ class Shard:
         for attempt in range(_STATE_ATTEMPTS):
             core.raise_if_unusable()
             core.check_sizes()
-            segments = (state := core.state).segments
+            segments = (state := self._get_searched_state()).segments
             try:
                 if includes_ranges and state.ranges:
                     text, extended = core.text.include_ranges(segments, state.ranges, core.layout, core.cache)
@@ -623,6 +740,8 @@ class Shard:
             except SegmentDamaged as error:
                 raise core.health.fail_with(error) from error
             except FileNotFoundError as error:
+                if self._pinned is not None and core.state.segments is not segments:
+                    raise ViewLost(f"A merge has removed a full-text index of {core}. Try again") from error
                 if attempt + 1 == _STATE_ATTEMPTS or core.state.segments is segments:
                     raise core.health.fail_with(error) from error
             finally:
@@ -639,6 +758,8 @@ class Shard:
         Touches no file, and does not wake an idle copy.
         """
         self._core.raise_if_failed_or_closed()
+        if self._pinned is not None and self._pinned.state is not None:
+            return sum(live.live_count for live in self._pinned.state.searchable)
         return measure_segments(self._core)[0]
 
     def segments(self) -> list[Segment]:
@@ -647,7 +768,7 @@ class Shard:
 
     def searchable_segments(self) -> list[Segment | BufferedSegment | HeadSegment]:
         """Return the stored segments, followed by the buffered rows as of the last refresh."""
-        return [live.segment for live in self._core.state.searchable]
+        return [live.segment for live in self._get_searched_state().searchable]
 
     def bounds(self, source: str) -> Bounds | None:
         """Return a column's min/max over the scannable rows from statistics, or None if unknown.
@@ -667,7 +788,7 @@ class Shard:
     def _scanned_segments(self) -> tuple[SearchableSegment, ...]:
         """Return the segments of the last refresh, or those of the snapshot that this object reads."""
         # Read these first: a refresh hands them to the snapshot before it replaces them.
-        current = self._core.state.searchable
+        current = self._get_searched_state().searchable
         return current if self._snapshot is None or self._snapshot.segments is None else self._snapshot.segments
 
     # --- snapshots and changes: see cratepy.storage.core.change_tracking ---------------------------------------------
@@ -702,7 +823,7 @@ class Shard:
         return other is not None and other._core is self._core
 
     def _fix_to(self, snapshot: Snapshot) -> Shard:
-        fixed = copy.copy(self)
+        fixed = self._make_view()
         fixed._snapshot = snapshot
         return fixed
 

@@ -72,6 +72,7 @@ class ShardStore:
         self._unsummarized: dict[tuple[str, int], Shard] = {}
         #: The tables that had a copy opened, closed or made idle since :meth:`take_changed_tables`.
         self._changed_tables: set[str] = set()
+        self._before_opening: list[Callable[[Shard], None]] = []
         self._on_opened: list[Callable[[Shard], None]] = []
         self._by_table: dict[str, dict[int, Shard]] = {}
         #: Held while a copy of the shard is opened or closed. A replica may be asked to follow while it is being
@@ -173,6 +174,8 @@ class ShardStore:
             self._is_root_synced = False
             raise
         opened.share_small_segment_lock(self._small_segment_lock)
+        for listener in self._before_opening:
+            listener(opened)
         with self._lock:
             self._shards[definition.uuid, shard] = opened
             self._by_table.setdefault(definition.uuid, {})[shard] = opened
@@ -183,6 +186,10 @@ class ShardStore:
         for listener in self._on_opened:
             listener(opened)
         return opened
+
+    def before_opening(self, listener: Callable[[Shard], None]) -> None:
+        """Register a listener like :meth:`on_opened`, which gets each copy before anybody else can find it."""
+        self._before_opening.append(listener)
 
     def on_opened(self, listener: Callable[[Shard], None]) -> None:
         """Register a listener that is called with each copy that is opened, on the thread that opened it."""

@@ -45,7 +45,8 @@ from cratepy.errors import (
     SQLParseError,
 )
 from cratepy.model.catalog.catalog_objects import ForeignTable
-from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS
+from cratepy.model.catalog.commit_table import define_commit_table
+from cratepy.model.catalog.names import COMMIT_TABLE, DEFAULT_SCHEMA, SYSTEM_SCHEMAS
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.table_blocks import check_replication
 from cratepy.model.cluster.commands import (
@@ -107,6 +108,7 @@ from cratepy.model.cluster.commands import (
     ForgetDeletions,
     GrantRoles,
     KeepTable,
+    MarkTransactional,
     MoveCopies,
     MovePartition,
     PrimariesOutdated,
@@ -212,6 +214,12 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             if is_same and command.table_uuid in state.unfilled_tables:
                 return apply(kept, DropTable(name=name), avoided)
             return table_commands.prevent_creation(kept, command.table_uuid)
+        case MarkTransactional():
+            if state.table(COMMIT_TABLE) is None:
+                create = CreateTable(definition=define_commit_table(command.commit_table_uuid))
+                state = table_commands.create_table(state, create, avoided)
+            marked = tuple(sorted(state.tables.keys() & {*state.transactional_tables, *command.table_uuids}))
+            return state if marked == state.transactional_tables else replace(state, transactional_tables=marked)
         case KeepTable(table_uuid):
             others = tuple(uuid for uuid in state.unfilled_tables if uuid != table_uuid)
             return state if others == state.unfilled_tables else replace(state, unfilled_tables=others)

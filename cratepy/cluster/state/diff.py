@@ -88,6 +88,7 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     cold_owners: dict[str, ColdOwner] | None = None
     former_repositories: dict[str, FormerRepository] | None = None
     unfilled_tables: tuple[str, ...] | None = None
+    transactional_tables: tuple[str, ...] | None = None
     dump_holds: dict[str, tuple[DumpHold, ...]] | None = None
     publications: dict[str, Publication] = {}
     removed_publications: tuple[str, ...] = ()
@@ -160,6 +161,7 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         cold_owners=_if_changed(old.cold_owners, new.cold_owners),
         former_repositories=_if_changed(old.former_repositories, new.former_repositories),
         unfilled_tables=_if_changed(old.unfilled_tables, new.unfilled_tables),
+        transactional_tables=_if_changed(old.transactional_tables, new.transactional_tables),
         dump_holds=_if_changed(old.dump_holds, new.dump_holds),
         removed_retention=_removed_keys(old.retention, new.retention),
         publications=_changed_entries(old.publications, new.publications),
@@ -215,6 +217,9 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
         if change.former_repositories is None
         else change.former_repositories,
         unfilled_tables=old.unfilled_tables if change.unfilled_tables is None else change.unfilled_tables,
+        transactional_tables=old.transactional_tables
+        if change.transactional_tables is None
+        else change.transactional_tables,
         dump_holds=old.dump_holds if change.dump_holds is None else change.dump_holds,
         retention=_patch_dict(old.retention, change.retention, change.removed_retention),
         publications=_patch_dict(old.publications, change.publications, change.removed_publications),

@@ -221,6 +221,7 @@ FEATURES: Final = (
     StateFeature(
         Capability.REPLICA_LABELS, "a replica label", lambda state: bool(state.setting(REPLICA_LABEL)), marks_log=False
     ),
+    StateFeature(Capability.TRANSACTIONS, "transactions", lambda state: bool(state.transactional_tables)),
     StateFeature(
         Capability.AUDIT_LOG,
         "the audit log",

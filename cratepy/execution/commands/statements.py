@@ -104,6 +104,7 @@ from cratepy.model.cluster.commands import (
     ForgetDeletions,
     GrantRoles,
     KeepTable,
+    MarkTransactional,
     MoveCopies,
     MovePartition,
     PrimariesOutdated,
@@ -395,6 +396,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | DropPartitions()
             | DropUnfilledTable()
             | KeepTable()
+            | MarkTransactional()
             | AddColumns()
             | ChangeTable()
             | AlterTableSettings()

@@ -70,7 +70,9 @@ class FragmentHost:
         """Return the local shards of a plan, or None if this node lacks one or has an older state than the plan."""
         if self._cluster.state.version < state_version:
             return None
-        shards, missing = resolve_shards(self._copies, plan.phases, self._services.node_id, plan.snapshots)
+        shards, missing = resolve_shards(
+            self._copies, plan.phases, self._services.node_id, plan.snapshots, plan.context
+        )
         return None if missing else shards
 
     async def _run_in_task(self, source: str, execution_id: str, plan: RunPlan, state_version: int) -> Collected:

@@ -78,7 +78,7 @@ class Freshness:
 
     def _list_stale_tables(self, plan: QueryPlan, context: StatementContext) -> set[str]:
         """Return the tables and partitions of ``tables_to_refresh`` that this execution of the plan scans."""
-        if not plan.tables_to_refresh:
+        if not plan.tables_to_refresh or context.transaction_id:  # Pinning has refreshed them.
             return set()
         phases = plan.uncut_phases or plan.phases
         phases = phases if plan.rollups else prune_phases(phases, self._cluster.state, context)

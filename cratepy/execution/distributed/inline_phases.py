@@ -84,6 +84,7 @@ class InlinePhases:
         backoff = derive(plan, Backoff)
         if (
             _needs_task(context)
+            or context.transaction_id
             or is_closed(AccessPath.EVENT_LOOP, context)
             or self._cluster.is_cut_off
             or backoff.should_skip()
@@ -140,7 +141,7 @@ class InlinePhases:
             # `ORDER BY ts DESC LIMIT 10` reads the newest partition first. Only that round is tried here.
             phases = next(iter(rounds), phases)
 
-        shards, missing_shards = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots)
+        shards, missing_shards = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots, context)
         if missing_shards:
             return None
         result = self.run_phase(phases[0], shards, context, materialized=materialized, rows_max=rows_max)

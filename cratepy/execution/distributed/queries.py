@@ -75,6 +75,7 @@ from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+from cratepy.shards.transactions.pins import LocalPins
 from cratepy.support.backoff import Backoff
 
 if TYPE_CHECKING:
@@ -94,10 +95,13 @@ class QueryRunner:
         registry: QueryRegistry,
         key_reads: KeyReads,
         freshness: Freshness,
+        pins: LocalPins | None = None,
     ) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
         self._copies = SearchableCopies(cluster=cluster, store=store)
+        if pins is not None:
+            self._copies.find_view = pins.find_view
         self._services = services
         self._registry = registry
         self._key_reads = key_reads
@@ -364,7 +368,7 @@ class QueryRunner:
         """Create the state for one execution of the pruned phases: look up the local shards, and adapt the plan to the
         oldest node.
         """
-        shards, missing = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots)
+        shards, missing = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots, context)
         if missing:
             raise missing_shards_error(self._services.name_of(self._services.node_id), missing, self._cluster.state)
         oldest = min(self._transport.message_version(node_id) for phase in phases for node_id in phase.nodes)

@@ -91,7 +91,9 @@ class RemoteExecution:
         plan = messages.decode_plan(request.plan)
         phases = [replace(phase, relation=self._kept.find_equal(phase.relation)) for phase in plan.phases]
         plan = replace(plan, phases=tuple(phases))
-        shards, missing = resolve_shards(self._copies, plan.phases, self._services.node_id, plan.snapshots)
+        shards, missing = resolve_shards(
+            self._copies, plan.phases, self._services.node_id, plan.snapshots, plan.context
+        )
         if not missing:
             try:
                 await self._copies.wait_until_replicated(shards.values())

@@ -189,7 +189,9 @@ class KeyReads:
     async def read(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
         """Return the plan's rows, in key order unless the plan sorts them. A key without a row is skipped."""
         prepared = self._prepare(plan)
-        found = await self._fetch_rows(prepared, self._evaluate_keys(prepared, context), for_change=False)
+        found = await self._fetch_rows(
+            prepared, self._evaluate_keys(prepared, context), for_change=False, job_id=context.job_id
+        )
         context.tally.add_rows(len(found))
         return await self._run_operators(prepared, found, context)
 
@@ -210,7 +212,9 @@ class KeyReads:
         keys = evaluate() if is_quick else await run_in_thread(evaluate)
         if keys is None or len(keys.ids) > limits.PRIMARY_KEY_GETS_MAX:  # An id may have to be sought in every shard.
             return None
-        rows = await self._fetch_rows(prepared, self._skip_closed(prepared.definition, keys), for_change=False)
+        rows = await self._fetch_rows(
+            prepared, self._skip_closed(prepared.definition, keys), for_change=False, job_id=context.job_id
+        )
         context.tally.add_rows(len(rows))
         return rows
 
@@ -262,13 +266,15 @@ class KeyReads:
         # The rows have changed between the two reads, or the first read saw a write that was lost.
         return await self._run_operators(prepared, durable, context)
 
-    async def _fetch_rows(self, prepared: _PreparedLookup, keys: _Keys, *, for_change: bool) -> list[Row]:
+    async def _fetch_rows(
+        self, prepared: _PreparedLookup, keys: _Keys, *, for_change: bool, job_id: str = ""
+    ) -> list[Row]:
         """Fetch the rows with these keys, once each."""
         by_id: dict[str, Row] = {}
         for part in self._put_cold_last(prepared, keys):
             part = part.without(by_id)
             found = await self._reader.read(
-                prepared.definition, part.ids, part.shards, prepared.sources, for_change=for_change
+                prepared.definition, part.ids, part.shards, prepared.sources, for_change=for_change, job_id=job_id
             )
             # Deduplicate by id: after a resize, every former shard that was asked for a row returns it.
             by_id |= {key: row for key, row in zip(part.ids, found, strict=True) if row is not None}

@@ -25,18 +25,23 @@ from cratepy.errors import (
     RequestTimeout,
     ShardUnavailable,
     StaleRouting,
+    VersionConflict,
+    ViewLost,
     drop_tracebacks,
 )
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import find_resize_successor, full_definition, resolve_shard_key
 from cratepy.model.cluster.routing import possible_shards
 from cratepy.model.cluster.state import ClusterState, ShardCopy
+from cratepy.model.plan.transactions import TransactionStamp
 from cratepy.runtime.future import Future
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.primary.durability import Durability, is_demoted
 from cratepy.shards.primary.local_primary import primary_nowait, wait_for_primary
 from cratepy.shards.primary.primary_routing import any_opening, primary_of, wait_for_routing, wait_until_opened
 from cratepy.shards.primary.write_requests import GET, ShardGet, ShardRows
+from cratepy.shards.transactions.handler import get_transaction
+from cratepy.shards.transactions.service import Transactions
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.support.records import dataclass
@@ -56,6 +61,8 @@ class ShardRead:
     for_change: bool
     waits_for_definition: bool = False
     bytes_max: int | None = None
+    transaction: TransactionStamp | None = None
+    pinned_job: str = ""
 
     def read(self, copy: Shard) -> _RowsRead:
         """Read the rows from a local shard copy.
@@ -91,6 +98,8 @@ class ShardRead:
             sources=list(self.sources),
             for_change=self.for_change,
             bytes_max=self.bytes_max,
+            transaction=self.transaction,
+            pinned_job=self.pinned_job,
         )
 
 
@@ -117,7 +126,15 @@ class _GatheredRows:
 class RowReader:
     """Reads rows by id from local and remote primaries."""
 
-    def __init__(self, *, cluster: ClusterService, store: ShardStore, durability: Durability) -> None:
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        durability: Durability,
+        transactions: Transactions | None = None,
+    ) -> None:
+        self.transactions = transactions
         self._cluster = cluster
         self._store = store
         self._durability = durability
@@ -139,6 +156,8 @@ class RowReader:
         except PartitionUnknown:
             return [None] * len(ids)
         copy = self._local_primary(definition, shard)
+        if copy is not None and copy.drafts.is_active and (transaction := get_transaction()) is not None:
+            copy = copy.for_transaction(transaction.id)
         if copy is None or (rows := copy.get_nowait(ids, sources)) is None:
             return None
         return rows if copy.position_to_await(ids) is None else None
@@ -159,10 +178,28 @@ class RowReader:
         primary = None if table is None else table.routing[shard].primary
         if primary is None or primary.node_id is None or primary.node_id == self._cluster.node_id:
             return None
-        wanted = ShardRead(definition, shard, ids, sources, for_change=False)
+        wanted = ShardRead(definition, shard, ids, sources, for_change=False, transaction=_make_stamp())
         return self._cluster.transport.request_nowait(
             primary.node_id, GET, wanted.to_request(primary), reply_type=ShardRows
         )
+
+    async def open_view(
+        self, copy: Shard, ids: Sequence[str], stamp: TransactionStamp | None, pinned_job: str = ""
+    ) -> Shard:
+        """Return a local primary as a reader sees it. A transaction first waits for the rows' running commits."""
+        if stamp is not None and self.transactions is not None and not pinned_job:
+            await self.transactions.drafts.wait_for_commits(copy, ids)
+        return self._get_view(copy, stamp, pinned_job)
+
+    def _get_view(self, copy: Shard, stamp: TransactionStamp | None, pinned_job: str) -> Shard:
+        if stamp is None or self.transactions is None:
+            return copy
+        self.transactions.drafts.find(stamp)
+        if not pinned_job:
+            return copy.for_transaction(stamp.id)
+        if (view := self.transactions.pins.find_view(pinned_job, (copy.table_uuid, copy.shard))) is None:
+            raise ViewLost(f"The primary of [{copy.definition.name}][{copy.shard}] has changed. Try again")
+        return view
 
     def _local_primary(self, definition: TableDefinition, shard: int) -> Shard | None:
         """Return the shard's primary if it is open on this node and may be read, or else None.
@@ -200,6 +237,7 @@ class RowReader:
         for_change: bool = False,
         waits_for_definition: bool = False,
         bytes_max: int | None = None,
+        job_id: str = "",
     ) -> list[Row | None]:
         """Return the newest version of each row, in the order of ``ids``, once the rows are durable.
 
@@ -215,11 +253,15 @@ class RowReader:
 
         With ``bytes_max``, the result may cover only the first ids, and at least one. The shards share these bytes by
         their numbers of ids, and each may exceed its part by one row.
+
+        If the job ``job_id`` has pinned its shards, this reads those views instead of the newest versions.
         """
         by_shard: dict[int, list[int]] = {}
         for position, shard_key in enumerate(shard_keys):
             by_shard.setdefault(shard_key, []).append(position)
         state = self._cluster.state
+        stamp = _make_stamp()
+        pinned_job = job_id if self.transactions is not None and self.transactions.is_pinned(job_id) else ""
         found = _GatheredRows(len(ids))
         remote: list[tuple[ShardRead, list[int]]] = []
         unsynced: list[tuple[Shard, int]] = []
@@ -233,8 +275,13 @@ class RowReader:
                 except PartitionUnknown:
                     continue
                 own_ids, own_bytes = [ids[i] for i in positions], bytes_max and bytes_max * len(positions) // len(ids)
-                wanted = ShardRead(entry, shard, own_ids, sources, for_change, waits_for_definition, own_bytes)
+                wanted = ShardRead(
+                    entry, shard, own_ids, sources, for_change, waits_for_definition, own_bytes, stamp, pinned_job
+                )
                 copy = self._local_primary(entry, shard)
+                if copy is not None and stamp is not None:
+                    # Only the read on the event loop notices a commit that it has to wait for.
+                    copy = self._get_view(copy, stamp, pinned_job) if read is ShardRead.read_nowait else None
                 if copy is None or copy.is_idle or (result := read(wanted, copy)) is None:
                     remote.append((wanted, positions))
                     continue
@@ -270,7 +317,7 @@ class RowReader:
         """
         try:
             rows = await self._read_shard(wanted)
-        except (ShardUnavailable, RelationUnknown, NoMaster, ColdUnavailable, OutcomeUnknown) as error:
+        except (ShardUnavailable, RelationUnknown, NoMaster, ColdUnavailable, OutcomeUnknown, VersionConflict) as error:
             failures.append(error)
             siblings.cancel()
             return
@@ -293,6 +340,7 @@ class RowReader:
                 copy = self._local_primary(definition, shard)
                 if copy is None:
                     return await self._read_remote(primary_of(state, definition.uuid, shard, definition.name), wanted)
+                copy = await self.open_view(copy, wanted.ids, wanted.transaction, wanted.pinned_job)
                 rows, unsynced = wanted.read_nowait(copy) or await run_in_thread(wanted.read, copy)
                 await self._durability.wait(unsynced)
                 return rows
@@ -372,6 +420,8 @@ class RowReader:
         """Handle another node's read: inline if the rows are few and durable, otherwise by returning an awaitable."""
         if len(request.ids) <= limits.GET_INLINE_KEYS:
             copy = primary_nowait(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
+            if copy is not None and request.transaction is not None:
+                copy = self._get_view(copy, request.transaction, request.pinned_job)
             if (
                 copy is not None
                 and not copy.is_sealed
@@ -396,10 +446,16 @@ class RowReader:
                 return ShardRows(status="stale")
         if copy.is_sealed:
             return ShardRows(status="stale")
+        copy = await self.open_view(copy, request.ids, request.transaction, request.pinned_job)
         wanted = _shard_read_of(copy, request)
         rows, unsynced = wanted.read_nowait(copy) or await run_in_thread(wanted.read, copy)
         await self._durability.wait(unsynced)
         return _build_reply(copy, rows)
+
+
+def _make_stamp() -> TransactionStamp | None:
+    transaction = get_transaction()
+    return None if transaction is None else transaction.make_stamp()
 
 
 def _shard_read_of(copy: Shard, request: ShardGet) -> ShardRead:

@@ -102,11 +102,16 @@ class ResolvedShards(NamedTuple):
 
 
 def resolve_shards(
-    copies: SearchableCopies, phases: Sequence[Phase], node_id: str, snapshots: Mapping[str, int]
+    copies: SearchableCopies,
+    phases: Sequence[Phase],
+    node_id: str,
+    snapshots: Mapping[str, int],
+    context: StatementContext,
 ) -> ResolvedShards:
     """Look up the shards that the phases read on this node.
 
-    A shard that is in ``snapshots`` is read as it was at that sequence number.
+    A shard that is in ``snapshots`` is read as it was at that sequence number. Otherwise a transaction reads the
+    view that its statement has pinned.
     """
     found: dict[tuple[str, int], Shard] = {}
     missing: list[str] = []
@@ -116,10 +121,13 @@ def resolve_shards(
                 continue
             for number in source.shards:
                 shard = copies.get(source.table_uuid, number)
-                if snapshots and shard is not None:
-                    seq_no = snapshots.get(shard_key(source.table_uuid, number))
-                    if seq_no is not None:
-                        shard = shard.as_of(seq_no)
+                seq_no = snapshots.get(shard_key(source.table_uuid, number)) if snapshots else None
+                if shard is not None and seq_no is not None:
+                    shard = shard.as_of(seq_no)
+                elif shard is not None and context.transaction_id:
+                    view = copies.find_view(context.job_id, (source.table_uuid, number))
+                    # The tables that a rollup's read adds to the plan are not pinned.
+                    shard = view or (shard if snapshots else None)
                 if shard is None:
                     missing.append(shard_key(source.table_uuid, number))
                 else:

@@ -95,13 +95,12 @@ def _is_unique_input(given: FragmentInput, blocks: Sequence[BlockRows], key: Seq
         return False
     live = [part.block for part in blocks]
     kinds = tuple(column.type.kind for column in given.columns if column.id in key)
-    # A block only loses rows, so their number identifies them.
     cache_key = (
         None,
         "unique",
         sources,
         kinds,
-        *((block.live.segment.key, block.index, block.row_count) for block in live),
+        *((block.live.segment.key, block.index, block.row_count, block.generation) for block in live),
     )
     if (known := live[0].cache.find(cache_key)) is not None:
         return bool(known)

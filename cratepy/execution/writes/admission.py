@@ -26,6 +26,7 @@ from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.plans import CompiledStatement, CopyFromPlan, DeletePlan
 from cratepy.shards.primary.primary_routing import wait_for_routing
 from cratepy.shards.primary.write_barrier import EARLIER_WRITES, EarlierWrites, WritesEnded
+from cratepy.shards.transactions.handler import get_transaction
 from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
@@ -64,6 +65,7 @@ class WriteAdmission:
             _check_plan(compiled, user, state)
         except (CrateError, StaleRouting):
             return False
+        _record_in_transaction((table_uuid,), state)
         return True
 
     async def admit(self, job: Job, compiled: CompiledStatement) -> None:
@@ -94,6 +96,7 @@ class WriteAdmission:
             if not is_reader:
                 state = await self._wait_until_open(uuids)
         _check_plan(compiled, job.context.user, state)
+        _record_in_transaction(uuids, state)
         job.record_writes(uuids, state_version=job.writes_since if job.written_tables else state.version)
 
     @contextlib.asynccontextmanager
@@ -138,6 +141,12 @@ class WriteAdmission:
             streams = (stream for of_session in self._streams.values() for stream in of_session)
             running.update(stream.table_uuid for stream in streams if stream.state_version < request.state_version)
         return WritesEnded(state.version >= request.state_version and wanted not in map(state.current_uuid, running))
+
+
+def _record_in_transaction(uuids: tuple[str, ...], state: ClusterState) -> None:
+    if (transaction := get_transaction()) is not None:
+        for uuid in uuids:
+            transaction.tables.setdefault(uuid, state.version)
 
 
 def _check_plan(compiled: CompiledStatement, user: str, state: ClusterState) -> None:

@@ -126,7 +126,7 @@ class FewRowsWriter:
         started = StartedRows(plan, context, insert, rows, ids is not None, scope)
         for definition, shard, indexes in shards:
             copy, term = self._router.local_primary(state, definition, shard)
-            if copy is None or copy.global_checkpoint is not None:
+            if copy is None or copy.global_checkpoint is not None or context.transaction_id:
                 started.batches.append(_make_shard_batch(rows, definition, shard, indexes, rule))
             else:
                 self._write_locally(started, copy, term, indexes)

@@ -14,6 +14,7 @@ import msgspec
 
 from cratepy.cluster.service import ClusterService
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.rows.key_change import BoundChange, KeyChange, NewRow, as_batch
 from cratepy.execution.writes.rows.layout import LayoutCache
 from cratepy.model.plan.derived import derive
@@ -55,12 +56,20 @@ class ChangeReceiver:
     """The handler of `ChangeRow`."""
 
     def __init__(
-        self, *, cluster: ClusterService, store: ShardStore, engine: Engine, remote: RemoteWrites, layouts: LayoutCache
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        engine: Engine,
+        remote: RemoteWrites,
+        layouts: LayoutCache,
+        reader: RowReader,
     ) -> None:
         self._cluster = cluster
         self._store = store
         self._engine = engine
         self._remote = remote
+        self._reader = reader
         self._layouts = layouts
         self._decode = lru_cache(RECEIVED_CHANGES_KEPT)(CHANGE_DECODER.decode)
 
@@ -90,6 +99,8 @@ class ChangeReceiver:
         write = request.write
         if (change := self._bind(request, copy)) is None:
             return _UNDECIDED
+        if write.transaction is not None:
+            copy = await self._reader.open_view(copy, write.ids, write.transaction)
         found = copy.get_nowait(write.ids, change.sources)
         (stored,) = found or await run_in_thread(copy.get, write.ids, change.sources, None)
         if copy.definition.version != write.definition_version:
@@ -108,6 +119,7 @@ class ChangeReceiver:
             primary_term=write.primary_term,
             expected=None if stored is None else [(stored[-2], stored[-1])],
             operation=write.op_id,
+            transaction=write.transaction,
         )
 
     def _bind(self, request: ChangeRow, copy: Shard) -> BoundChange | None:

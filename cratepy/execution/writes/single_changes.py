@@ -238,7 +238,9 @@ class SingleRowChanges:
     async def _try_send(
         self, plan: UpdatePlan | InsertPlan, layout: TableLayout, writes: RowWrites, context: StatementContext
     ) -> ChangeOutcome | Declined | None:
-        may_be_local = not is_closed(AccessPath.SINGLE_WRITES, context) and derive(plan, _needs_request, layout)
+        # A transaction gets here if its row is locked, and then decides as soon as it has the lock.
+        needs_request = bool(context.transaction_id) or derive(plan, _needs_request, layout)
+        may_be_local = needs_request and not is_closed(AccessPath.SINGLE_WRITES, context)
         if (shard_batch := self._route(writes, may_be_local=may_be_local)) is None:
             return None
         # Any node may hold the primary by the time that the change has to be sent again.

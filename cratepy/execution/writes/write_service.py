@@ -42,7 +42,7 @@ from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.batched_changes import BatchedChanges
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.few_rows import FewRowsWriter
-from cratepy.execution.writes.inserts import InsertExecutor
+from cratepy.execution.writes.inserts import InsertExecutor, execute_one_by_one
 from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress
 from cratepy.execution.writes.received_changes import ChangeReceiver
@@ -139,11 +139,13 @@ class WriteService:
         self._building = limit_threads("index builds", INDEX_BUILDS_MAX)
         self._layouts = layouts = LayoutCache()
         self._primary = PrimaryWriter(store=store, durability=durability)
+        if reader.transactions is not None:
+            self._primary.open_draft = reader.transactions.drafts.join
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)
         router = WriteRouter(cluster=cluster, primary=self._primary, clock=clock)
         self.reserver = RowReserver(cluster=cluster, clock=clock, local=self._primary.reservations)
         self._receiver = ChangeReceiver(
-            cluster=cluster, store=store, engine=engine, remote=self._remote, layouts=layouts
+            cluster=cluster, store=store, engine=engine, remote=self._remote, layouts=layouts, reader=reader
         )
         self._growth = SchemaEvolution(cluster=cluster, store=store, transport=self._transport)
         self.conflicts = ConflictCounts(cluster, clock)
@@ -300,6 +302,11 @@ class WriteService:
         match plan:
             case InsertPlan():
                 return await self._inserter.insert_bulk(plan, context, parameter_rows, stops_at_error=stops_at_error)
+            case UpdatePlan() | DeletePlan() if context.transaction_id:
+                # Clients sort their keys to avoid deadlocks, so the rows are locked in that order. No item syncs.
+                return await execute_one_by_one(
+                    self._update_delete.change, plan, context, parameter_rows, stops_at_error=True
+                )
             case UpdatePlan():
                 return await self._update_delete.update_bulk(
                     plan, context, parameter_rows, stops_at_error=stops_at_error

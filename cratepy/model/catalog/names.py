@@ -31,6 +31,7 @@ class RelationName(msgspec.Struct, frozen=True, gc=False, order=True):
 
 #: The one stored table of ``sys``. No statement of any version can create a relation there.
 AUDIT_LOG: Final = RelationName("sys", "audit_log")
+COMMIT_TABLE: Final = RelationName("sys", "commit_records")
 
 _FORBIDDEN: Final = frozenset('\\/*?"<>| ,#')
 _SUBSCRIPT: Final = re.compile(r"\['.*'\]|\[\d+\]", re.DOTALL)

@@ -23,7 +23,7 @@ from cratepy.model.catalog.full_text import (
 )
 from cratepy.model.catalog.materialized_views import MaterializedView, ViewSource
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
-from cratepy.model.catalog.names import AUDIT_LOG, RelationName
+from cratepy.model.catalog.names import AUDIT_LOG, COMMIT_TABLE, RelationName
 from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS, IdLayout, ShardGrowth
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
@@ -359,7 +359,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     @property
     def is_permanent(self) -> bool:
         """True for a visible, non-temporary table of users, which snapshots and publications of all tables include."""
-        return self.is_relation and not is_temporary(self.name.schema) and self.name != AUDIT_LOG
+        return self.is_relation and not is_temporary(self.name.schema) and self.name not in (AUDIT_LOG, COMMIT_TABLE)
 
     @property
     def rollup(self) -> RollupProgress | None:

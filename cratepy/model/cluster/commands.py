@@ -76,6 +76,13 @@ class KeepTable(msgspec.Struct, frozen=True, tag_field="$", tag="keep_table"):
     table_uuid: str
 
 
+class MarkTransactional(msgspec.Struct, frozen=True, tag_field="$", tag="mark_transactional", kw_only=True):
+    """Adds to ``ClusterState.transactional_tables``, and creates the commit table unless it exists."""
+
+    table_uuids: tuple[str, ...]
+    commit_table_uuid: str
+
+
 class NewPartition(msgspec.Struct, frozen=True, array_like=True):
     """A partition to create: its uuid, and its partition values as key strings."""
 
@@ -887,6 +894,7 @@ Command = (
     | CreatePartitions
     | DropUnfilledTable
     | KeepTable
+    | MarkTransactional
     | DropPartitions
     | AddColumns
     | ChangeTable

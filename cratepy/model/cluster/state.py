@@ -202,6 +202,8 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     former_repositories: dict[str, FormerRepository] = {}
     #: The uuids of the tables that CREATE TABLE AS is filling, and to which no other statement has written.
     unfilled_tables: tuple[str, ...] = ()
+    #: The uuids of the tables and partitions that may have parts in the commit table, which their new primaries ask.
+    transactional_tables: tuple[str, ...] = ()
     #: The running dumps, by the ephemeral id of their process.
     dump_holds: dict[str, tuple[DumpHold, ...]] = {}
     #: Logical replication, by name.

@@ -261,6 +261,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.DropPartitions()
             | commands.DropUnfilledTable()
             | commands.KeepTable()
+            | commands.MarkTransactional()
             | commands.ReserveNumbers()
             | commands.PutRepository()
             | commands.BeginSnapshot()

@@ -1108,6 +1108,9 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     is_background: bool = False
     #: See :class:`CompiledStatement`.
     changes_audit_log: bool = False
+    #: Is set if the statement runs in a transaction. Its scans then read the views that its job has pinned.
+    transaction_id: str = ""
+    lock_timeout_s: float | None = None
     #: The access paths that the statement took or declined. All copies of the context on one node share them.
     path_notes: PathNotes = {}
     #: The counts for ``pg_stat_statements``, which those copies share too.

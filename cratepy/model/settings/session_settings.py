@@ -132,6 +132,7 @@ def _declare_rule_setting(name: str) -> Setting:
     )
 
 
+TRANSACTIONS: Final = "transactions"
 READ_OWN_WRITES: Final = "read_own_writes"
 TRANSACTION_READ_ONLY: Final = "transaction_read_only"
 ROLE: Final = "role"
@@ -162,6 +163,9 @@ CRATEDB: Final = "cratedb"
 POSTGRES: Final = "postgres"
 #: The defaults that other settings have while ``compatibility`` is ``postgres``.
 POSTGRES_DEFAULTS: Final = {CATALOG_TYPES: "postgres", TIMESTAMP_PRECISION: "6"}
+PROFILE: Final = "profile"
+#: The settings that the profile ``postgres`` implies, unless they are set.
+POSTGRES_PROFILE: Final = {TRANSACTIONS: "on", COMPATIBILITY: POSTGRES}
 DUMP_MODE: Final = "dump_mode"
 DUMP: Final = "dump"
 #: The entry with the result of ``pg_export_snapshot()`` in the settings of a dump's statement. It cannot be set.
@@ -236,6 +240,14 @@ _SILENT: Final = (
     _declare(
         ROLE, "text", NO_ROLE,
         "The role whose privileges the session has in place of its user's, as after SET ROLE.",
+    ),
+    _declare(
+        PROFILE, ("crate", "postgres"), "crate",
+        "With postgres, switches on transactions and the other settings that applications for PostgreSQL need.",
+    ),
+    _declare(
+        TRANSACTIONS, ("on", "off"), "off",
+        "Whether BEGIN starts a transaction, and each statement outside a block is atomic.",
     ),
     _declare(
         ROLLBACK_AFTER_WRITES, ("warning", "error"), "warning",

@@ -130,6 +130,7 @@ class Capability(IntEnum):
     SHARED_PHASES = 30  # Passes the rows of a phase to its ``further_readers``.
     PLACED_WRITES = 30  # Runs a phase that ends in a write.
     SHARED_FILES = 30  # Reads its part of a shared file, and exports its own shards.
+    TRANSACTIONS = 31  # Keeps drafts and locks, and asks the commit table before a new primary serves.
 
 
 #: The protocol level of this node.

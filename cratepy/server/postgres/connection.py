@@ -421,6 +421,7 @@ class PostgresConnection:
 
     async def _send_ready_for_query(self) -> None:
         """Send ReadyForQuery, after closing the portals unless a transaction block is open and has not failed."""
+        await self.session.transaction.commit_implicit()
         self.session.end_request()
         self._report_settings()
         if self._portals and self.session.transaction_status != "T":

@@ -7,7 +7,7 @@ Queries wait until it is known whether those operations survive.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 import trio
@@ -35,6 +35,8 @@ class SearchableCopies:
     def __init__(self, *, cluster: ClusterService, store: ShardStore) -> None:
         self._cluster = cluster
         self._store = store
+        #: Returns a shard as a job of a transaction has pinned it.
+        self.find_view: Callable[[str, tuple[str, int]], Shard | None] = lambda _job_id, _shard: None
 
     def get(self, table_uuid: str, shard: int) -> Shard | None:
         """Return the local open copy of the shard if queries may read it, or else None."""

@@ -20,6 +20,7 @@ import trio
 
 from cratepy.errors import Condition, CrateError, OutcomeUnknown, ShardFailed
 from cratepy.runtime.future import Countdown, Future, OnDone
+from cratepy.storage.operations import NO_POSITION
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
@@ -53,7 +54,9 @@ class Durability:
         call, and TooManyRequests. Cancelling the wait does not undo the writes.
         """
         waiting = [
-            (copy, position) for copy, position in written if is_demoted(copy) or not copy.may_acknowledge(position)
+            (copy, position)
+            for copy, position in written
+            if position != NO_POSITION and (is_demoted(copy) or not copy.may_acknowledge(position))
         ]
         if not waiting:
             return
@@ -85,7 +88,7 @@ class Durability:
         With ASYNC durability, the local sync is not waited for. The waiter is called on the event loop, possibly before
         this returns, with None or the failure.
         """
-        if copy.is_synchronous or copy.global_checkpoint is not None or is_demoted(copy):
+        if position != NO_POSITION and (copy.is_synchronous or copy.global_checkpoint is not None or is_demoted(copy)):
             self._call_when_durable(copy, position, waiter)
         else:
             waiter(None)
@@ -119,7 +122,7 @@ class Durability:
         if not self._gathered:
             self._token = self._token or trio.lowlevel.current_trio_token()
             self._turn_end.watch()
-        self._gathered.setdefault(copy, []).append((position, on_synced))
+        self._gathered.setdefault(copy.without_view(), []).append((position, on_synced))
 
     def _request_gathered_syncs(self) -> bool:
         """Pass the gathered waiters to the committer, or fail them if it is full. Return False if there are none."""

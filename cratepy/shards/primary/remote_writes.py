@@ -40,6 +40,7 @@ from cratepy.shards.primary.write_requests import (
     make_done_reply,
 )
 from cratepy.shards.primary.writer import PrimaryWriter, as_outcome_unknown
+from cratepy.storage.drafts.locks import RowLocked
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.operations import Refusal, WriteBatch, WriteResult
@@ -142,7 +143,8 @@ class RemoteWrites:
         return await outcome.wait()
 
     async def _decide_in_turn(self, request: ShardWrite, copy: Shard, decide: Decide) -> WriteResult:
-        async with self._primary.reservations.take_turn([(copy.definition.name, request.ids)]):
+        rows = [(copy.definition.name, request.ids)] if request.transaction is None else []
+        async with self._primary.reservations.take_turn(rows):
             # The successor of a sealed copy may have newer rows, which only a write would notice.
             if await self._started_copy(request) is not copy or copy.is_sealed:
                 raise StaleRouting(f"{copy} has been replaced")
@@ -295,7 +297,10 @@ class RemoteWrites:
         if isinstance(error, StaleRouting):
             # Nothing was executed, so a retry may try again.
             self._operations.pop(request.op_id, None)
-            outcome.complete(ShardWritten(status="labels" if isinstance(error, UnknownSeries) else "stale"))
+            status = "labels" if isinstance(error, UnknownSeries) else "stale"
+            outcome.complete(
+                ShardWritten(status=status, blocker=error.blocker if isinstance(error, RowLocked) else None)
+            )
         elif isinstance(error, OutcomeUnknown):
             # The write is in the local translog but another copy is now the primary. That copy knows whether it
             # survived.
@@ -379,6 +384,7 @@ def _make_batch(
         operation=request.op_id,
         holder=request.holder,
         rule=request.rule,
+        transaction=request.transaction,
     )
 
 

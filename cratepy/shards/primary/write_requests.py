@@ -20,6 +20,8 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
+from cratepy.model.plan.transactions import TransactionStamp
+from cratepy.storage.drafts.locks import Blocker
 from cratepy.storage.head.series_keys import SeriesKey
 from cratepy.storage.operations import ConflictRule, KeyRefusal, WriteResult
 from cratepy.storage.rows.ids import IdArray
@@ -64,6 +66,7 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     batch_schema: bytes | None = None
     holder: str = ""
     rule: ConflictRule | None = None
+    transaction: TransactionStamp | None = None
 
 
 class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):
@@ -76,6 +79,8 @@ class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):
     versions: list[int] = []
     #: The row that the primary has computed, from `encode_rows`, if the sender of a change has asked for it.
     row: bytes | None = None
+    #: With the status ``stale``: what the write has to wait for, if a transaction is in its way.
+    blocker: Blocker | None = None
 
 
 class NodeWrite(msgspec.Struct, frozen=True, kw_only=True):
@@ -122,6 +127,9 @@ class ShardGet(msgspec.Struct, frozen=True, kw_only=True):
     for_change: bool = False
     #: As in ``Shard.get``. A node of an earlier version ignores it, and returns all rows.
     bytes_max: int | None = None
+    transaction: TransactionStamp | None = None
+    #: The job whose pinned view is read in place of the latest rows.
+    pinned_job: str = ""
 
 
 class ShardRows(msgspec.Struct, frozen=True, kw_only=True):

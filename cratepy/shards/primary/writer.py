@@ -27,6 +27,7 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.plan.transactions import TransactionStamp
 from cratepy.model.series_rows import SeriesRows
 from cratepy.resources.scheduler import TableThreads, limit_threads
 from cratepy.resources.work_budget import run_if_warm
@@ -66,6 +67,8 @@ class PrimaryWriter:
         #: The allocation ids of the shard copies of which a small write is building a segment.
         self._building: set[str] = set()
         self.reservations = RowReservations()
+        #: Creates the draft for a write of a transaction. It is set on a node that has transactions.
+        self.open_draft: Callable[[Shard, TransactionStamp], object] = lambda _copy, _stamp: None
 
     def local_shard(self, table_uuid: str, shard: int, allocation_id: str) -> Shard:
         """Return the open shard copy with this allocation id. Raises StaleRouting if it is not on this node."""
@@ -89,6 +92,8 @@ class PrimaryWriter:
         """
         if copy.is_over_quota or copy.is_idle or self._looks_full(is_small=True) or self._must_queue(copy, batch):
             return None
+        if batch.transaction is not None:
+            self.open_draft(copy, batch.transaction)
         result = self._write_row(copy, batch)
         if batch.holder and result is not None:
             self.reservations.record_write(batch.holder, copy.definition.name, batch.ids)
@@ -96,7 +101,7 @@ class PrimaryWriter:
 
     def _must_queue(self, copy: Shard, batch: WriteBatch) -> bool:
         """Return True if a batch would change a row that another statement has reserved."""
-        if batch.kind == "insert" or batch.holder:
+        if batch.kind == "insert" or batch.holder or batch.transaction is not None:
             return False
         return self.reservations.is_reserved(copy.definition.name, batch.ids)
 
@@ -143,8 +148,7 @@ class PrimaryWriter:
         self._check_blocks(copy.definition, batch.kind)
         before = copy.position
         result = copy.write_nowait(batch, is_awaited=copy.is_synchronous)
-        if result is not None:
-            self._unchecked_bytes += result.position - before
+        self._unchecked_bytes += copy.position - before
         return result
 
     def _check_blocks(self, definition: TableDefinition, kind: str) -> None:
@@ -153,7 +157,7 @@ class PrimaryWriter:
         The check is cached per table definition.
         """
         if self._unblocked.get(kind) is not definition:
-            _check_writable(definition, kind)
+            check_writable(definition, kind)
             self._unblocked[kind] = definition
 
     async def write_all(
@@ -163,7 +167,8 @@ class PrimaryWriter:
 
         This first waits for reserved rows, and then does what `write_in_turn` does.
         """
-        if all(batch.kind == "insert" for _, batch in batches):
+        # A transaction passes reservations, whose holders may be waiting for its locks.
+        if all(batch.kind == "insert" or batch.transaction is not None for _, batch in batches):
             return await self.write_in_turn(batches)
         # The ticket also makes a later reservation wait while the rows are written on a thread.
         rows = [(copy.definition.name, batch.ids) for copy, batch in batches if not batch.holder]
@@ -190,6 +195,9 @@ class PrimaryWriter:
         is_small = is_small and not any(copy.is_idle for copy, _ in batches)
         for copy, _ in batches if is_small else batches[:1]:
             await self._wait_for_capacity(copy, is_small=is_small)
+        for copy, batch in batches:
+            if batch.transaction is not None:
+                self.open_draft(copy, batch.transaction)
         done = _write_each(batches, self._begin_no_sync, Shard.write_nowait) if is_small else []
         if not (rest := batches[len(done) :]):
             return done
@@ -339,7 +347,7 @@ def as_outcome_unknown(error: CrateError) -> OutcomeUnknown:
     return error if isinstance(error, OutcomeUnknown) else OutcomeUnknown(error.message)
 
 
-def _check_writable(definition: TableDefinition, kind: str) -> None:
+def check_writable(definition: TableDefinition, kind: str) -> None:
     """Raise an error if a table block forbids this kind of write, or StaleRouting while the table or partition is being
     restored.
     """
@@ -400,7 +408,7 @@ def _write_each(
     results: list[WriteResult | CrateError | StaleRouting] = []
     for copy, batch in batches:
         try:
-            _check_writable(copy.definition, batch.kind)
+            check_writable(copy.definition, batch.kind)
             if (result := write(copy, batch)) is None:
                 break
             results.append(result)

@@ -52,6 +52,7 @@ from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.row_conversions import RowConversion, RowUpdate
 from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try, run_path
+from cratepy.model.settings.session_settings import TRANSACTIONS
 from cratepy.plan_analysis.partition_pruning import filters_whole_partitions
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources.work_budget import count_steps_apart
@@ -440,7 +441,8 @@ def _plan_key_update(statement: AnalyzedUpdate, change: RowUpdate, context: Plan
 
 def _plan_delete(statement: AnalyzedDelete, context: PlannerContext) -> DeletePlan:
     """Plan a DELETE, as a drop of whole partitions if possible and otherwise row by row."""
-    dropped = _plan_partition_drop(statement, context)
+    is_transactional = context.paths.settings.get(TRANSACTIONS) == "on"  # A dropped partition cannot come back.
+    dropped = None if is_transactional else _plan_partition_drop(statement, context)
     if dropped is not None:
         return DeletePlan(
             table_uuid=statement.table_uuid,

@@ -60,8 +60,9 @@ def admit(
     settings = session.settings
     if settings.is_read_only and bound.is_change:
         raise ReadOnlyTransaction(f"cannot execute {compiled.tag.removesuffix(' 0')} in a read-only transaction")
-    unseen = _find_unseen_writes(session, bound, is_refreshed=is_refreshed) if bound.scanned_tables else []
-    if bound.scanned_tables and (bound.stores_result or is_export) and session.serves_client:
+    needs_refresh = bound.scanned_tables and not session.transaction.is_enabled  # Pinning refreshes by itself.
+    unseen = _find_unseen_writes(session, bound, is_refreshed=is_refreshed) if needs_refresh else []
+    if needs_refresh and (bound.stores_result or is_export) and session.serves_client:
         unseen += [(set(), uuid) for uuid in _list_refreshing_tables(session.services.cluster.state, bound)]
     if (
         unseen
@@ -89,7 +90,7 @@ def settle(
     """
     if bound.is_change:
         session.record_written_tables(bound)  # Even after an error, some of the rows may have been written.
-        if session.transaction_status != "I":
+        if session.transaction_status != "I" and not context.transaction_id:
             session.transaction_block.record_change(compiled, outcome, session.services.cluster.state)
     if isinstance(outcome, BaseException):
         return

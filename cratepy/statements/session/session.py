@@ -88,7 +88,7 @@ from cratepy.model.plan.plans import (
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.plan.routines import Routine
 from cratepy.model.plan.statement_tally import Tally
-from cratepy.model.settings.access_paths import CLOSED_PATHS, FORCE_OPTIMIZATIONS, close_inline_paths
+from cratepy.model.settings.access_paths import CLOSED_PATHS, FORCE_OPTIMIZATIONS, close_inline_paths, close_paths
 from cratepy.model.settings.session_settings import (
     CATALOG_SPELLING,
     CATALOG_TYPES,
@@ -106,6 +106,7 @@ from cratepy.model.settings.session_settings import (
     TIME_ZONE,
     TIMESTAMP_PRECISION,
     TRANSACTION_READ_ONLY,
+    TRANSACTIONS,
     UNENFORCED,
     VIEW_READS,
 )
@@ -115,6 +116,7 @@ from cratepy.protocols.decoding.batches import FlatRows
 from cratepy.protocols.decoding.decoded_rows import Rows
 from cratepy.resources.scheduler import CURRENT_USER, Scheduler
 from cratepy.runtime.clock import Clock, SystemClock
+from cratepy.shards.transactions.service import Transactions
 from cratepy.sql.analyze.catalog import list_schemas
 from cratepy.sql.parse.parser import is_valid_without_nested_comments
 from cratepy.sql.session_view import SessionView
@@ -128,6 +130,12 @@ from cratepy.statements.session.cursors import Cursor
 from cratepy.statements.session.dump_holds import DumpHolds
 from cratepy.statements.session.dumps import warn_of_losses
 from cratepy.statements.session.nested_statements import describe_execute
+from cratepy.statements.session.open_transaction import (
+    PATHS_WITHOUT_TRANSACTIONS,
+    OpenTransaction,
+    is_atomic_alone,
+    is_transactional,
+)
 from cratepy.statements.session.registry import SessionRegistry
 from cratepy.statements.session.search_parameters import bind_searches
 from cratepy.statements.session.session_plans import SESSION_PLANS, show_columns
@@ -160,6 +168,7 @@ _PLANNING_SETTINGS: Final = frozenset(
         CLIENT_ENCODING,
         CLOSED_PATHS,
         FORCE_OPTIMIZATIONS,
+        TRANSACTIONS,
         UNENFORCED,
         VIEW_READS,
         DUMP_MODE,
@@ -178,6 +187,7 @@ class Execution(Protocol):
     cluster_totals: ClusterTotals
     rollup_reads: RollupReads
     row_statements: RowStatements
+    transactions: Transactions
     verifications: Verifications
 
     @property
@@ -353,6 +363,7 @@ class Session:
         self._compile_job: tuple[str, str] | None = None
         self._aborts_transactions = aborts_transactions
         self.transaction_block = TransactionBlock()
+        self.transaction = OpenTransaction(self)
         #: The statements created by SQL PREPARE, by name.
         self.prepared: dict[str, PreparePlan] = {}
         self.prepared_memory = KeptMemory(services.client_memory)
@@ -517,6 +528,8 @@ class Session:
             self.settings.resolve_user_schema(self.user, list_schemas(self.services.cluster.state))
         if self._view_version != self.settings.version:
             changed = self.settings.changed_values
+            if self.transaction.is_enabled:
+                changed = close_paths({**changed, TRANSACTIONS: "on"}, *PATHS_WITHOUT_TRANSACTIONS)
             planning: dict[str, SettingValue] = {
                 name: value
                 for name, value in changed.items()
@@ -840,7 +853,11 @@ class Session:
         # Only a task ends the SET LOCAL of a request.
         if bound.changes_settings or (self.has_pending_settings and self.transaction_status == "I"):
             return Unanswered.NEEDS_TASK
-        context = self.make_context(compiled, parameters)
+        is_alone = bound.is_change and self.transaction_status == "I"
+        if self.transaction_status == "I" and self.transaction.is_enabled:
+            if self.transaction.has_drafts or (is_alone and not is_atomic_alone(compiled.plan, bound)):
+                return Unanswered.NEEDS_TASK  # Only a task commits.
+        context = self.make_context(compiled, parameters, needs_transaction=not is_alone)
         if bound.is_change:  # A query without set_config has nothing to settle.
             on_answer = partial(self._settle_pending, compiled, bound, context, on_answer)
         outcome: Answer | Unanswered = Unanswered.NEEDS_TASK
@@ -997,7 +1014,9 @@ class Session:
             settle(self, job.compiled, bound, job.context, 0 if result is None else result.written)
         return results
 
-    def make_context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:
+    def make_context(
+        self, compiled: CompiledStatement, parameters: Sequence[Any], *, needs_transaction: bool = True
+    ) -> StatementContext:
         """Create the context of a new job for the statement, and make that job the target of cancel requests."""
         self._update_view()
         services = self.services
@@ -1020,8 +1039,17 @@ class Session:
         settings = self._context_settings
         if self.transaction_status != "I" and (dumps := self.get_dump_holds()) is not None:
             settings = {**settings, DUMP_SNAPSHOT: dumps.export_snapshot(self)}
+        transaction_id = ""
+        if (
+            needs_transaction
+            and settings.get(TRANSACTIONS) == "on"
+            and is_transactional(compiled, bind_statement(compiled.plan))
+        ):
+            transaction_id = self.transaction.get_id()
         return StatementContext(
             job_id=job_id,
+            transaction_id=transaction_id,
+            lock_timeout_s=self.settings.lock_timeout_s,
             session_id=self.id,
             handler_id=services.cluster.node_id,
             user=self.user,
@@ -1061,6 +1089,7 @@ class Session:
         """
         self.audit_refusal(request or self.last_statement, error)
         self.running_job_id = None
+        self.transaction.note_error()
         if self.transaction_status == "I" and self.has_pending_settings:
             self.roles.roll_back_request()  # The RESET ROLE at the end of the message will not run.
             self.follow_roles()
@@ -1085,6 +1114,7 @@ class Session:
         if self.running_job_id is not None:
             self.services.execution.cancel(self.running_job_id, JobKilled(CLIENT_DISCONNECTED))
             self.running_job_id = None
+        self.transaction.abort()
         self.services.sessions.remove(self.id)
         self.end_dump()
         self.prepared_memory.hold(0)

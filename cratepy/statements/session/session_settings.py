@@ -29,6 +29,8 @@ from cratepy.model.settings.session_settings import (
     DUMP_MODE,
     POSTGRES,
     POSTGRES_DEFAULTS,
+    POSTGRES_PROFILE,
+    PROFILE,
     READ_OWN_WRITES,
     RESTORE,
     ROLE,
@@ -37,6 +39,7 @@ from cratepy.model.settings.session_settings import (
     SQL_DIALECT,
     TIME_ZONE,
     TRANSACTION_READ_ONLY,
+    TRANSACTIONS,
     UNENFORCED,
     USER_SQL_SETTINGS,
 )
@@ -126,6 +129,8 @@ class SessionSettings:
         self.statement_timeout_s: float | None = None
         self.is_read_only = False
         self.reads_own_writes = True
+        self.uses_transactions = False
+        self.lock_timeout_s: float | None = None
         #: True if ``compatibility`` is ``postgres``.
         self.is_postgres = False
         self.dump_mode = "off"
@@ -409,7 +414,7 @@ class SessionSettings:
     def _on_change(self) -> None:
         """Increase ``version`` and recompute everything that is derived from the settings."""
         self.version += 1
-        given = dict(self._values)
+        given = (POSTGRES_PROFILE if self._values.get(PROFILE) == POSTGRES else {}) | self._values
         self.is_postgres = given.get(COMPATIBILITY) == POSTGRES
         self.dump_mode = given.get(DUMP_MODE, "off")
         self._effective = POSTGRES_DEFAULTS | given if self.is_postgres else given
@@ -434,6 +439,7 @@ class SessionSettings:
         if self.is_read_only:
             self._effective[TRANSACTION_READ_ONLY] = "on"  # Drivers ask for it to find a session that can write.
         self.reads_own_writes = given.get(READ_OWN_WRITES, "on").lower() in TRUE_WORDS
+        self.uses_transactions = self._effective.get(TRANSACTIONS) == "on"
         timeout = self._values.get("statement_timeout")
         milliseconds = duration_ms(timeout) if timeout else 0
         self.statement_timeout_s = milliseconds / 1000 if milliseconds else None

@@ -33,6 +33,8 @@ async def run_transaction_statement(
         raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
     if status == "I" and plan.action not in ("begin", "set_default"):
         warning: str | None = "there is no transaction in progress"
+        if plan.action in ("commit", "rollback"):
+            await (session.transaction.commit() if plan.action == "commit" else session.transaction.roll_back())
         if plan.action == "set" and session.is_in_script:
             warning = _change_block(session, plan)
         elif plan.action in ("commit", "rollback") and session.has_pending_settings:
@@ -50,6 +52,8 @@ async def run_transaction_statement(
         await session.services.dump_holds.import_snapshot(session, plan.name or "")
         warning = None
     else:
+        if plan.action == "rollback_to":
+            await session.transaction.roll_back_to(session.transaction_block.find_savepoint(plan.name))
         warning = _change_block(session, plan)
     return Result(rowcount=0, warnings=(warning,) if warning else ())
 
@@ -58,6 +62,7 @@ async def _end_block(session: Session, *, is_rollback: bool) -> str | None:
     """End the transaction block, and return a warning for the client or None. The block also ends if this raises."""
     block = session.transaction_block
     try:
+        await (session.transaction.roll_back() if is_rollback else session.transaction.commit())
         return _roll_back(session, depth=0, since=0) if is_rollback else None
     finally:
         for table_uuid in block.written.tables:
@@ -106,6 +111,7 @@ def _change_block(session: Session, plan: TransactionPlan) -> str | None:
         case "savepoint":
             if len(block.savepoints) >= SAVEPOINTS_MAX:
                 raise TooManyRequests(f"A transaction block has at most {SAVEPOINTS_MAX} savepoints")
+            session.transaction.set_savepoint(len(block.savepoints))
             block.savepoints.append((plan.name, block.change_count))
             session.roles.save(depth=len(block.savepoints))
             block.settings[len(block.savepoints)] = session.settings.take_snapshot()

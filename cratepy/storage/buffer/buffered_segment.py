@@ -356,6 +356,12 @@ class LiveRange:
     segment: BufferedSegment | HeadSegment
     deletes: BitMap | None
     buffer: WriteBuffer
+    #: Is set if ``deletes`` has rows that only one statement takes for deleted.
+    private_generation: int = 0
+
+    def without(self, rows: BitMap, generation: int) -> LiveRange:
+        """Return the range with further deleted rows."""
+        return LiveRange(self.segment, rows if self.deletes is None else self.deletes | rows, self.buffer, generation)
 
     @property
     def deleted(self) -> int:
@@ -364,7 +370,7 @@ class LiveRange:
     @property
     def generation(self) -> int:
         """Return a number that changes with ``deletes``, to which rows are only ever added."""
-        return self.deleted
+        return self.private_generation or self.deleted
 
     @property
     def live_count(self) -> int:

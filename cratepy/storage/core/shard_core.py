@@ -38,6 +38,7 @@ from cratepy.storage.core.role import ReplicationRole
 from cratepy.storage.core.running_merges import RunningMerges
 from cratepy.storage.core.visibility import SearchVisibility
 from cratepy.storage.core.write_lock import WriteLock
+from cratepy.storage.drafts.locks import ShardDrafts
 from cratepy.storage.io.filesystem import FileSystem, is_disk_full
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
@@ -97,6 +98,7 @@ class ShardCore:
         "counters",
         "deduplicator",
         "directory",
+        "drafts",
         "files",
         "fully_merged",
         "has_had_head",
@@ -180,6 +182,7 @@ class ShardCore:
         self.fully_merged: frozenset[int] = frozenset()
         self.counters = ShardCounters()
         self.deduplicator = RequestDeduplicator(clock)
+        self.drafts = ShardDrafts(clock)
         self.text = ShardText(files, directory)
         #: When rows or files were last used, to within ``FILE_SIZES_FRESH_S``. The file sizes were checked then.
         self.used_at = clock.monotonic()

@@ -72,6 +72,11 @@ class ShardState:
     segments: tuple[LiveSegment, ...]
     #: The refreshed rows of ``frozen``, and then those of ``active``. Lookups by id ask the buffers instead.
     ranges: tuple[LiveRange, ...] = ()
+    #: The uncommitted rows of the transaction that looks up ids in this state. They go before all others.
+    draft: WriteBuffer | None = None
+
+    def with_draft(self, draft: WriteBuffer) -> ShardState:
+        return ShardState(self.active, self.frozen, self.segments, self.ranges, draft)
 
     @property
     def searchable(self) -> tuple[SearchableSegment, ...]:
@@ -81,6 +86,8 @@ class ShardState:
 
 def find_row(state: ShardState, id: str) -> RowLocation | None:
     """Return the location of the live row with this id, or None if there is none."""
+    if state.draft is not None and (row := state.draft.find(id)) is not None:
+        return (state.draft, row) if row >= 0 else None
     row = state.active.find(id)
     if row is not None:
         return (state.active, row) if row >= 0 else None
@@ -88,10 +95,11 @@ def find_row(state: ShardState, id: str) -> RowLocation | None:
         row = state.frozen.find(id)
         if row is not None:
             return (state.frozen, row) if row >= 0 else None
-    return _find_in_segments(state.segments, id)
+    return find_in_segments(state.segments, id)
 
 
-def _find_in_segments(segments: Sequence[LiveSegment], id: str) -> RowLocation | None:
+def find_in_segments(segments: Sequence[LiveSegment], id: str) -> RowLocation | None:
+    """Return the location of the row with this id that was alive at the segments' refresh."""
     id_hash, shape, key = -1, "", None
     # A match counts only if the row is alive, because replaced versions stay in their segments.
     for live in reversed(segments):
@@ -125,7 +133,7 @@ def mark_new_ids(state: ShardState, ids: Sequence[str]) -> list[bool]:
     segments: Sequence[LiveSegment] = state.segments
     if segments and (prefix := find_shared_prefix(ids)) is not None:
         segments = [live for live in segments if _may_have_prefix(live.segment, prefix)]
-    return [_find_in_segments(segments, row_id) is None for row_id in ids] if segments else [True] * len(ids)
+    return [find_in_segments(segments, row_id) is None for row_id in ids] if segments else [True] * len(ids)
 
 
 def _may_have_prefix(segment: Segment, prefix: str) -> bool:
@@ -191,7 +199,7 @@ def find_rows(state: ShardState, wanted: WantedIds) -> RowLocations:
     rows: np.ndarray = np.full(len(ids), -1, dtype=np.int64)
     #: The positions of the ids that no newer buffer knows.
     left: np.ndarray = np.arange(len(ids))
-    for buffer in (state.active, state.frozen):
+    for buffer in (state.draft, state.active, state.frozen):
         if buffer is None or buffer.is_empty:
             continue
         # The head is asked first, because a writer adds a replacement before it marks the head's row dead.
@@ -269,7 +277,17 @@ def get_rows(
     are found too. Raises StaleRouting for an unknown source. With ``bytes_max``, the result may end early, once
     its rows take about that much. It always covers the first id.
     """
-    rows = _stored_rows(state, ids, sources, layout, bytes_max)
+    return _widen(_stored_rows(state, ids, sources, layout, bytes_max), sources, layout)
+
+
+def read_located(
+    locations: Sequence[RowLocation | None], sources: Sequence[str], layout: Layout
+) -> list[tuple[Any, ...] | None]:
+    """Return what :func:`get_rows` does for rows that have been found already."""
+    return _widen([_row_values(location, sources, layout) for location in locations], sources, layout)
+
+
+def _widen(rows: list[tuple[Any, ...] | None], sources: Sequence[str], layout: Layout) -> list[tuple[Any, ...] | None]:
     if not layout.widenings or layout.widenings.keys().isdisjoint(sources):
         return rows
     widenings = list(map(layout.widenings.get, sources))

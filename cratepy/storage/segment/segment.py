@@ -497,6 +497,10 @@ class LiveSegment:
     def live_count(self) -> int:
         return self.segment.rows - self.deleted
 
+    def without(self, rows: BitMap, generation: int) -> LiveSegment:
+        """Return the segment with further deleted rows."""
+        return LiveSegment(self.segment, rows if self.deletes is None else self.deletes | rows, generation)
+
     def is_dead(self, row: int) -> bool:
         """Return True if the row at this position of the segment is deleted."""
         return self.deletes is not None and row in self.deletes

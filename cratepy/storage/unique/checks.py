@@ -103,6 +103,11 @@ class UniqueCheck:
         for claim in self._unaccepted:
             self._claims[claim] = row_id, row
 
+    def list_claims(self, accepted: Sequence[int] | None) -> list[tuple[str, int]]:
+        """Return the signature and the hash of each key of these rows, or else of all."""
+        rows = range(self._block.row_count) if accepted is None else accepted
+        return [(key.signature, int(hashes[row])) for key, _, hashes, _ in self._indexes for row in rows if hashes[row]]
+
     def record_written(self, accepted: Sequence[int] | None = None) -> None:
         """Record that these rows, or else all, have been added to the buffer."""
         for _, stored, hashes, _ in self._indexes:

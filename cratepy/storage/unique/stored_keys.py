@@ -134,8 +134,8 @@ class StoredKeys:
 
 
 def list_buffered_rows(state: ShardState) -> Iterator[tuple[WriteBuffer, range]]:
-    """Yield the numbers of all buffered rows, beginning with the ordinary rows of the active buffer."""
-    for buffer in (state.active, state.frozen):
+    """Yield the numbers of all buffered rows, beginning with the ordinary rows of the buffer that is written."""
+    for buffer in (state.draft, state.active, state.frozen):
         if buffer is not None:
             yield buffer, range(buffer.row_count)
             if buffer.head is not None:

@@ -12,8 +12,9 @@ for a few rows. Samples of series go to the buffer's *head*, which stores each s
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import numpy as np
@@ -30,10 +31,13 @@ from cratepy.errors import (
     StaleRouting,
 )
 from cratepy.model.catalog.table_blocks import check_not_cold
+from cratepy.model.plan.transactions import TransactionStamp
 from cratepy.model.series_rows import SeriesRows
 from cratepy.resources.work_budget import is_on_event_loop, spend_work
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.shard_core import ShardCore
+from cratepy.storage.drafts.changes import DraftChanges
+from cratepy.storage.drafts.draft import Draft
 from cratepy.storage.head.series_head import PreparedRows, SeriesHead
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.index.allowances import checking_duplicates
@@ -43,6 +47,7 @@ from cratepy.storage.operations import DEFAULT_RULE, KeyRefusal, Refusal, WriteB
 from cratepy.storage.read.lookup import (
     RowHolder,
     RowLocation,
+    ShardState,
     are_all_new,
     find_row,
     find_rows,
@@ -60,6 +65,7 @@ from cratepy.storage.translog.records import NO_SCHEMA, LoggedRows, RecordHeader
 from cratepy.storage.translog.series_records import HeadNumbering
 from cratepy.storage.unique.checks import UniqueCheck
 from cratepy.storage.write.decisions import Decision, decide, decide_all_new, decide_distinct
+from cratepy.storage.write.draft_writes import add_to_draft, check_locks, decide_committed
 from cratepy.storage.write.sealed_times import check_sealed_times
 from cratepy.storage.write.series_writes import find_head, find_uncertain_rows
 from cratepy.types.utf8 import find_invalid_utf8, is_utf8
@@ -95,6 +101,8 @@ class ShardWriter:
         if isinstance(batch.rows, pa.RecordBatch):
             _check_utf8(batch.rows)
         try:
+            if batch.transaction is not None:
+                return self._write_draft(batch, batch.transaction)
             return self._write(batch, is_awaited=is_awaited)
         except UnicodeEncodeError as error:
             raise _lone_surrogate_error(error) from error
@@ -140,6 +148,8 @@ class ShardWriter:
                 decision = self._decide(batch, first_seq_no, hashes)
             except SegmentDamaged as error:
                 raise core.health.fail_with(error) from error
+            if core.drafts.is_active or (core.drafts.recorded and batch.kind == "delete"):
+                check_locks(core, batch, decision, None, None)
             if batch.versions is not None:
                 is_all_new = decision.is_all_new and max(batch.versions) == 1
                 decision = replace(decision, versions=batch.versions, is_all_new=is_all_new)
@@ -153,26 +163,98 @@ class ShardWriter:
         core, rule, layout = self._core, batch.rule or DEFAULT_RULE, self._core.layout
         assert isinstance(batch.rows, pa.RecordBatch | TupleRow)
         keys = list_unique_keys(layout)
-        # The check may have to hash whole segments, and the event loop must not wait for that.
-        with (
-            checking_duplicates(),
-            contextlib.nullcontext() if is_on_event_loop() else core.write_lock.waiting_for_disk(),
-        ):
+        with self._deciding_slowly(batch.primary_term), checking_duplicates():
             unique = UniqueCheck(keys, batch.rows, core.state, layout, core.cache, rule.unchanged)
             decision = None if unique.has_suspects else self._decide(batch, first_seq_no, hashes)
             if decision is None or (decision.failures and rule.scope != "row"):
                 decision = decide(batch, self._locate(batch), first_seq_no, unique)
-        self._check_may_write(batch.primary_term)
-        if core.layout is not layout and _describe_rules(core.layout) != _describe_rules(layout):
-            raise StaleRouting(f"the definition of {core} has changed")
+        if core.drafts.is_active:
+            check_locks(core, batch, decision, unique, None)
         if not rule.is_trial:
             self._log_and_apply(batch, decision, first_seq_no, is_awaited=is_awaited)
             unique.record_written(decision.accepted)
         return WriteResult(core.log.position, decision.failures, first_seq_no, decision.versions, batch.primary_term)
 
-    def _locate(self, batch: WriteBatch) -> dict[str, RowLocation]:
+    @contextlib.contextmanager
+    def _deciding_slowly(self, primary_term: int) -> Iterator[None]:
+        """Keep the event loop from waiting for the write lock during a decision, which may hash whole segments.
+
+        Raise StaleRouting if it has meanwhile changed the copy's role or the table's rules.
+        """
+        core, layout = self._core, self._core.layout
+        if is_on_event_loop():
+            yield
+            return
+        with core.write_lock.waiting_for_disk():
+            yield
+        self._check_may_write(primary_term)
+        if core.layout is not layout and _describe_rules(core.layout) != _describe_rules(layout):
+            raise StaleRouting(f"the definition of {core} has changed")
+
+    def _write_draft(self, batch: WriteBatch, stamp: TransactionStamp) -> WriteResult:
+        """Check a batch of a transaction like any other, and add it to that transaction's draft. Raises RowLocked."""
+        core, rule, unique = self._core, batch.rule or DEFAULT_RULE, None
+        assert not isinstance(batch.rows, SeriesRows)
+        if isinstance(batch.rows, TupleRow):
+            batch.rows.serialize()  # A lone surrogate must fail its statement, and not the commit.
+        with core.write_lock:
+            self._admit(batch)
+            draft, layout, first_seq_no = core.drafts.get_open(stamp), core.layout, core.drafts.next_seq_no
+            state, keys = core.state.with_draft(draft.buffer), list_unique_keys(layout)
+            try:
+                with self._deciding_slowly(batch.primary_term), checking_duplicates():
+                    if layout.has_sealed_times:
+                        check_sealed_times(core, batch.rows, () if batch.kind == "insert" else batch.ids)
+                    if batch.rows is not None and (keys or batch.rule):
+                        unique = UniqueCheck(keys, batch.rows, state, layout, core.cache, rule.unchanged)
+                    locations = self._locate(batch, state)
+                    decision = decide(batch, locations, first_seq_no, unique)
+                check_locks(core, batch, decision, unique, draft)
+                if not rule.is_trial:
+                    add_to_draft(core, batch, decision, unique, locations)
+            except SegmentDamaged as error:
+                raise core.health.fail_with(error) from error
+        return WriteResult(core.log.position, decision.failures, first_seq_no, decision.versions, batch.primary_term)
+
+    def check_changes(self, draft: Draft, changes: DraftChanges, primary_term: int) -> None:
+        """Raise an error unless the copy would still accept a draft's rows. Once they have committed, it has to."""
+        core = self._core
+        with core.write_lock:
+            self._check_may_write(primary_term)
+            self._check_buffer_space(is_delete=not changes.ids)
+            if core.layout.has_sealed_times:
+                check_sealed_times(core, changes.rows, draft.replaced_ids)
+            checked = draft.checked_keys
+            if checked is not None and any(key.signature not in checked for key in list_unique_keys(core.layout)):
+                raise StaleRouting(f"{core.layout.definition.name} has got another unique index")
+
+    def apply_changes(self, changes: DraftChanges, primary_term: int, request_id: str) -> int:
+        """Write those changes whose rows still have their base versions, and return the last sequence number.
+
+        A refresh shows all of them or none. With a ``request_id``, this write is the commit itself. Otherwise the
+        commit has happened, and not even a seal refuses it.
+        """
+        core = self._core
+        make_batch = partial(WriteBatch, primary_term=primary_term, operation=request_id)
+        batches = [make_batch(kind="delete", ids=changes.deleted_ids, rows=None)] if changes.deleted_ids else []
+        if changes.ids:
+            batches.append(make_batch(kind="index", ids=changes.ids, rows=changes.rows))
+        with core.write_lock:
+            core.raise_if_unusable()
+            # The event loop must not wait for the lock while a large commit is looked up.
+            with contextlib.nullcontext() if is_on_event_loop() else core.write_lock.waiting_for_disk():
+                try:
+                    decisions = [decide_committed(batch, changes, self._locate(batch)) for batch in batches]
+                except SegmentDamaged as error:
+                    raise core.health.fail_with(error) from error
+            self._begin_term(primary_term, is_committed=not request_id)
+            for batch, decision in zip(batches, decisions, strict=True):
+                self._log_and_apply(batch, decision, core.history.max_seq_no + 1, is_awaited=core.layout.is_synchronous)
+            return core.history.max_seq_no
+
+    def _locate(self, batch: WriteBatch, state: ShardState | None = None) -> dict[str, RowLocation]:
         """Return the location of each id of a batch that has a row."""
-        ids, state = batch.ids, self._core.state
+        ids, state = batch.ids, state or self._core.state
         if len(ids) < _ARRAY_IDS_MIN:
             found = [find_row(state, row_id) for row_id in ids]
         else:
@@ -199,6 +281,8 @@ class ShardWriter:
         with core.write_lock:
             if (done := self._admit(batch)) is not None:
                 return done
+            if core.drafts.is_active or batch.transaction is not None:
+                return None
             head = find_head(core.state.active, ids, quota_bytes=core.buffer_bytes_max)
             if head is None or ids.key.recipe != core.layout.key_recipe or batch.rule or list_unique_keys(core.layout):
                 return None
@@ -296,6 +380,8 @@ class ShardWriter:
             self._check_may_write(primary_term)
             if core.builds.problem is not None or core.is_other_copy_full:
                 self._check_buffer_space(is_delete=False)
+            if core.drafts.is_active:
+                return None
             try:
                 for values in rows.values if core.layout.has_sealed_times else ():
                     check_sealed_times(core, TupleRow(rows.schema, values), ())
@@ -361,7 +447,7 @@ class ShardWriter:
         """Do the work of :meth:`_write_row`. The caller holds the write lock, and has checked the primary term."""
         core = self._core
         state = core.state
-        if operation and core.deduplicator.has(operation):
+        if core.drafts.is_active or (operation and core.deduplicator.has(operation)):
             return None
         if core.builds.problem is not None or core.is_other_copy_full:
             self._check_buffer_space(is_delete=False)
@@ -437,7 +523,7 @@ class ShardWriter:
                 "and cannot be written as a segment; see sys.checks, and try again later"
             )
 
-    def _begin_term(self, primary_term: int) -> None:
+    def _begin_term(self, primary_term: int, *, is_committed: bool = False) -> None:
         """Check that the copy may accept a write of this primary term, and adopt the term if it is newer.
 
         Raise StaleRouting if the term is outdated, or if the copy is not the primary, is sealed for a resize, or is
@@ -446,9 +532,10 @@ class ShardWriter:
         core = self._core
         if primary_term < core.history.primary_term or not core.role.is_primary:
             raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.history.primary_term}")
-        if core.layout.is_sealed:
+        if core.layout.is_sealed and not is_committed:
             raise StaleRouting(f"{core} is being replaced by shards of another number")
-        check_not_cold(core.layout.definition)
+        if not is_committed or core.cold is not None:
+            check_not_cold(core.layout.definition)
         if core.role.writes_blocked_until:
             if core.clock.monotonic() < core.role.writes_blocked_until:
                 raise StaleRouting(f"{core} is being handed over to another node")

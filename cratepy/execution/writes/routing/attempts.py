@@ -44,6 +44,10 @@ from cratepy.shards.primary.local_primary import may_decide_writes
 from cratepy.shards.primary.primary_routing import newer_than
 from cratepy.shards.primary.write_requests import WRITE, ShardWrite, ShardWritten, encode_rows, make_done_reply
 from cratepy.shards.primary.writer import PrimaryWriter
+from cratepy.shards.transactions.handler import get_transaction
+from cratepy.shards.transactions.lock_waits import wait_for_rows
+from cratepy.shards.transactions.primaries import PrimaryTarget, find_primary
+from cratepy.storage.drafts.locks import Blocker, RowLocked
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -57,15 +61,6 @@ WAIT_FOR_ACTIVE: Final = "write.wait_for_active_shards"
 ATTEMPT_ERRORS: Final = (StaleRouting, PeerUnavailable, RequestTimeout, CrateError)
 #: Takes one attempt of a write to the node with the given id, as a part of another message.
 Deliver = Callable[[str, ShardWrite], Awaitable[ShardWritten]]
-
-
-@dataclass(frozen=True, slots=True)
-class PrimaryTarget:
-    """The location and term of a shard's primary, according to this node's cluster state."""
-
-    node_id: str
-    allocation_id: str
-    primary_term: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,7 +139,7 @@ def make_shard_write(
     sent_ms_ago: int = 0,
 ) -> ShardWrite:
     """Build the request for a shard batch whose ids and rows have been encoded."""
-    writes = shard_batch.writes
+    writes, transaction = shard_batch.writes, get_transaction()
     return ShardWrite(
         table_uuid=writes.definition.uuid,
         shard=shard_batch.shard,
@@ -160,6 +155,7 @@ def make_shard_write(
         schema=schema,
         holder=get_holder(),
         rule=writes.rule,
+        transaction=None if transaction is None else transaction.contact(target.node_id),
     )
 
 
@@ -187,6 +183,8 @@ class RetryingWrite:
         self._requests = requests
         self._deliver = deliver
         self._shard_batch = shard_batch
+        self._shard_id = shard_batch.writes.definition.uuid, shard_batch.shard
+        self._transaction = get_transaction()
         self._op_id = op_id or clock.new_id()
         self._begun = clock.monotonic()
         self._pause_s = limits.WRITE_RETRY_FIRST_S
@@ -209,12 +207,12 @@ class RetryingWrite:
         """
         if failed is not None:
             self._record_failure(failed.error, failed.sent_at)
-            if not isinstance(failed.error, UnknownSeries):
+            if not isinstance(failed.error, UnknownSeries | RowLocked):
                 await self._wait_before_retry(failed.state)
         while True:
             state = self._cluster.state
             routing = self._routing(state)
-            target = find_primary_target(state, routing)
+            target = find_primary(state, self._shard_id)
             if target is not None or routing.opening is not None:
                 self._primary_seen = self._clock.monotonic()
             elif self._first_sent is not None:
@@ -226,14 +224,39 @@ class RetryingWrite:
             if target is not None and not self._lacks_copies and is_known_soon:
                 sent_at = self._clock.monotonic()
                 try:
-                    return await self._attempt(target)
+                    reply = await self._attempt(target)
+                except RowLocked as locked:
+                    if await self._wait_for_rows(target, locked.blocker):
+                        continue
                 except ATTEMPT_ERRORS as error:
                     self._record_failure(error, sent_at)
+                else:
+                    if self._transaction is not None:
+                        self._transaction.confirm(self._shard_id, target)
+                    return reply
             await self._wait_before_retry(state)
+
+    async def _wait_for_rows(self, target: PrimaryTarget, blocker: Blocker) -> bool:
+        """Wait for the transaction that is in the way. Return False if the primary has gone meanwhile."""
+        ids = [] if blocker.mode is None else sorted(set(self._shard_batch.writes.ids))
+        started = self._clock.monotonic()
+        try:
+            await wait_for_rows(self._cluster, self._clock, self._shard_id, target, ids, blocker)
+        except (StaleRouting, PeerUnavailable, RequestTimeout):
+            return False
+        except CrateError as error:
+            self._record_failure(error, started)
+        finally:
+            # Only the statement's own timeouts limit a wait for a lock.
+            self._primary_seen = self._master_seen = self._clock.monotonic()
+            self._begun += self._primary_seen - started
+        return True
 
     def _record_failure(self, error: Exception, sent_at: float) -> None:
         """Note whether a failed attempt may have been applied, and raise if the write must not be tried again."""
         match error:
+            case PeerUnavailable(sent=True) | RequestTimeout() | OutcomeUnknown() if self._transaction is not None:
+                raise self._transaction.fail("the node of a shard did not confirm a write") from error
             case PeerUnavailable(sent=True) | RequestTimeout():
                 self._mark_sent(sent_at)
             case StaleRouting():
@@ -294,7 +317,10 @@ class RetryingWrite:
         if not may_decide_writes(self._cluster, copy):
             raise StaleRouting(f"{copy} may not be the primary any more")
         operation = self._op_id if copy.global_checkpoint is not None else ""
-        result = await self._primary.write(copy, self._shard_batch.batch(target.primary_term, operation))
+        stamp = None if self._transaction is None else self._transaction.contact(target.node_id)
+        result = await self._primary.write(
+            copy, self._shard_batch.batch(target.primary_term, operation, transaction=stamp)
+        )
         try:
             await self._primary.wait_durable([(copy, result.position)])
         except OutcomeUnknown as error:
@@ -360,6 +386,8 @@ def check_write_reply(reply: ShardWritten, shard_batch: ShardBatch, node_id: str
             return reply
         case "moved":
             raise PeerUnavailable(node_id, sent=True)
+        case "stale" if reply.blocker is not None:
+            raise RowLocked(reply.blocker)
         case "stale":
             raise StaleRouting(f"[{shard_batch.writes.definition.name}][{shard_batch.shard}] is not at {node_id}")
         case "labels":
@@ -394,14 +422,5 @@ def find_remote_primary(cluster: ClusterService, definition: TableDefinition, sh
     table = state.tables.get(definition.uuid)
     if table is None or not has_enough_copies(table.routing[shard], definition):
         return None
-    target = find_primary_target(state, table.routing[shard])
+    target = find_primary(state, (definition.uuid, shard))
     return None if target is None or target.node_id == cluster.node_id else target
-
-
-def find_primary_target(state: ClusterState, routing: ShardRouting) -> PrimaryTarget | None:
-    """Return the location of a shard's primary, or None if it has no started primary on a node in the cluster."""
-    primary = routing.primary
-    node = None if primary is None or primary.node_id is None else state.nodes.get(primary.node_id)
-    if primary is None or node is None:
-        return None
-    return PrimaryTarget(node.id, primary.allocation_id, routing.primary_term)

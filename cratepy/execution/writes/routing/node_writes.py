@@ -20,7 +20,6 @@ from cratepy.errors import CrateError, PeerUnavailable, UnknownSeries, error_fro
 from cratepy.execution.writes.routing.attempts import (
     ATTEMPT_ERRORS,
     FailedAttempt,
-    PrimaryTarget,
     WriteRequestBuilder,
     check_write_reply,
     find_remote_primary,
@@ -40,6 +39,7 @@ from cratepy.shards.primary.write_requests import (
     ShardWritten,
     encode_ids,
 )
+from cratepy.shards.transactions.primaries import PrimaryTarget
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.tuple_rows import TupleRow

@@ -30,6 +30,7 @@ from cratepy.shards.primary.reservations import (
     RowReservations,
     RowsReserved,
 )
+from cratepy.shards.transactions.handler import get_transaction
 from cratepy.support.records import dataclass
 
 #: A statement reserves its rows once it has lost this many rounds. A single loss is usually chance.
@@ -121,7 +122,8 @@ class Reservation:
         Rows are left out if their primary cannot be asked. The read that follows waits for it, or reports the error.
         """
         self.release()
-        if (table := self._cluster.state.current(table_uuid)) is None:
+        # A transaction locks the rows that it has lost.
+        if (table := self._cluster.state.current(table_uuid)) is None or get_transaction() is not None:
             return
         by_node = _group_by_node(self._cluster.state, table.definition, list(ids[:RESERVED_ROWS_MAX]))
         node_ids = sorted(filter(self._takes_reservations, by_node))

@@ -22,7 +22,14 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, RelationUnknown, StaleRouting
+from cratepy.errors import (
+    CrateError,
+    OutcomeUnknown,
+    PartitionUnknown,
+    RelationUnknown,
+    StaleRouting,
+    UnsupportedFeature,
+)
 from cratepy.execution.writes.replaced_tables import explain_for_table
 from cratepy.execution.writes.routing.attempts import (
     Deliver,
@@ -35,6 +42,7 @@ from cratepy.execution.writes.routing.attempts import (
 from cratepy.execution.writes.routing.first_writer import may_be_dropped_by_another
 from cratepy.execution.writes.routing.node_writes import FirstAttempt, NodeWriter, lacks_first_encoding
 from cratepy.execution.writes.routing.pending import (
+    InDoubt,
     OutcomeOf,
     PendingWrite,
     RowWriteResult,
@@ -58,9 +66,12 @@ from cratepy.model.cluster.commands import KeepTable
 from cratepy.model.cluster.partitions import find_resize_successor, resolve_shard_key
 from cratepy.model.cluster.state import ClusterState
 from cratepy.runtime.clock import Clock
+from cratepy.runtime.future import Future
 from cratepy.shards.primary.local_primary import may_decide_writes
 from cratepy.shards.primary.write_requests import WRITE, ShardWritten, make_done_reply
 from cratepy.shards.primary.writer import PrimaryWriter
+from cratepy.shards.transactions.handler import get_transaction
+from cratepy.shards.transactions.primaries import PrimaryTarget
 from cratepy.storage.operations import KeyRefusal, WriteBatch, WriteResult, has_key_refusal
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
@@ -148,7 +159,7 @@ class WriteRouter:
         if not self._primary.has_capacity or may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             return None
         try:
-            if has_scattered_keys(writes, self._cluster.state):
+            if get_transaction() is not None or has_scattered_keys(writes, self._cluster.state):
                 return None
             local, remote = self._split_local_and_remote(self._split(writes))
         except PartitionUnknown:
@@ -183,6 +194,11 @@ class WriteRouter:
         if may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             await self._cluster.submit(KeepTable(writes.definition.uuid))
         if started is None and has_scattered_keys(writes, self._cluster.state):
+            if get_transaction() is not None:  # It could wait for a lock while it holds the table's turn.
+                raise UnsupportedFeature(
+                    f"A transaction cannot write to {writes.definition.name}, because one of its unique keys is spread "
+                    "over several shards; see sys.checks"
+                )
             async with self._turns.take(writes.definition.name):
                 return await self._write_scattered(writes)
         batches = await self._start_whole(writes) if started is None else started.batches
@@ -244,6 +260,8 @@ class WriteRouter:
 
         Raises CrateError, having written nothing, if the write buffer stays full.
         """
+        if get_transaction() is not None:
+            return StartedBatches([], list(shard_batches), WriteReport())
         local, remote = self._split_local_and_remote(shard_batches)
         results = []
         if local:
@@ -256,6 +274,10 @@ class WriteRouter:
         With ``waits_for_group``, the other statements of the request share the messages too. That includes those to
         the replicas of local primaries, which are sent once a writer waits for them.
         """
+        if get_transaction() is not None:
+            for batches in started:
+                await self._write_in_order(batches)
+            return
         attempts: list[tuple[FirstAttempt, WriteReport]] = []
         for batches in started:
             unsent = batches.unsent
@@ -277,6 +299,15 @@ class WriteRouter:
                 for wait in waits:
                     nursery.start_soon(wait)
                 await self._finish_local(started)
+
+    async def _write_in_order(self, batches: StartedBatches) -> None:
+        """Write the batches of a transaction shard by shard, so that two statements cannot each lock one of two."""
+        report = batches.report
+        for shard_batch in sorted(batches.unsent, key=lambda batch: (batch.writes.definition.uuid, batch.shard)):
+            if report.errors:
+                _record_error(report, shard_batch, next(iter(report.errors.values())))
+            else:
+                await self._write_shard_batch(shard_batch, report)
 
     def _list_remote_waits(
         self, attempts: Sequence[tuple[FirstAttempt, WriteReport]]
@@ -321,6 +352,10 @@ class WriteRouter:
         if target is None:
             return None
         shard_batch = _single_row_batch(definition, shard, kind, id, row, None)
+        if get_transaction() is not None:
+            pending: PendingWrite = Future()
+            pending.complete(InDoubt(partial(self._resolve_in_doubt, shard_batch, "", None, outcome_of)))
+            return pending
         op_id, sent_at = self._clock.new_id(), self._clock.monotonic()
         reply = self._cluster.transport.request_nowait(
             target.node_id, WRITE, self._requests.make(shard_batch, target, op_id), reply_type=ShardWritten
@@ -352,8 +387,9 @@ class WriteRouter:
 
         ``expected`` is the (seq_no, primary term) that the existing row must have.
         """
-        op_id = "" if copy.global_checkpoint is None else self._clock.new_id()
-        if kind == "insert":
+        transaction, node_id = get_transaction(), self._cluster.node_id
+        op_id = "" if copy.global_checkpoint is None or transaction is not None else self._clock.new_id()
+        if kind == "insert" and transaction is None:
             assert row is not None
             started = self._primary.insert_nowait(copy, id, row, primary_term=primary_term, operation=op_id)
         else:
@@ -364,9 +400,16 @@ class WriteRouter:
                 primary_term=primary_term,
                 expected=None if expected is None else (expected,),
                 operation=op_id,
+                transaction=None if transaction is None else transaction.contact(node_id),
             )
             result = self._primary.write_nowait(copy, batch)
-            started = None if result is None else (result.position, bool(result.failures))
+            if result is None:
+                return None
+            if transaction is not None:
+                transaction.confirm(
+                    (definition.uuid, copy.shard), PrimaryTarget(node_id, copy.allocation_id, primary_term)
+                )
+            started = None if has_key_refusal(result.failures) else (result.position, bool(result.failures))
         if started is None:
             return None
         position, is_refused = started
@@ -388,7 +431,7 @@ class WriteRouter:
         )
 
     async def _resolve_in_doubt(
-        self, shard_batch: ShardBatch, op_id: str, sent_at: float, outcome_of: OutcomeOf
+        self, shard_batch: ShardBatch, op_id: str, sent_at: float | None, outcome_of: OutcomeOf
     ) -> RowWriteResult:
         """Determine the result of an in-doubt single-row write by resending it with the same request id."""
         done = await self._make_retrying_write(shard_batch, op_id, sent_at).run()
@@ -475,6 +518,8 @@ class WriteRouter:
             copy = self._primary.local_shard(definition.uuid, shard, primary.allocation_id)
         except StaleRouting:
             return None, 0
+        if copy.drafts.is_active and (transaction := get_transaction()) is not None:
+            copy = copy.for_transaction(transaction.id)
         return (copy, routing.primary_term) if may_decide_writes(self._cluster, copy) else (None, 0)
 
     async def _finish_node(

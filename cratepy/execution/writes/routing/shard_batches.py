@@ -18,6 +18,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import resolve_shard_key
 from cratepy.model.cluster.routing import possible_shards, shards_of
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.transactions import TransactionStamp
 from cratepy.model.series_rows import SeriesRows
 from cratepy.shards.primary.series_messages import EncodedReferences, EncodedSeries, encode_series_rows
 from cratepy.storage.head.series_keys import SeriesIds
@@ -69,7 +70,13 @@ class ShardBatch:
     references: EncodedReferences | None = None
 
     def batch(
-        self, primary_term: int, operation: str, *, has_new_ids: bool = False, checked_at: int | None = None
+        self,
+        primary_term: int,
+        operation: str,
+        *,
+        has_new_ids: bool = False,
+        checked_at: int | None = None,
+        transaction: TransactionStamp | None = None,
     ) -> WriteBatch:
         """Build the `WriteBatch` for the shard. ``operation`` is the request id, needed if the write may be retried."""
         writes = self.writes
@@ -83,6 +90,7 @@ class ShardBatch:
             has_new_ids=has_new_ids,
             checked_at=checked_at,
             holder=get_holder(),
+            transaction=transaction,
             rule=writes.rule,
         )
 

@@ -1,0 +1,83 @@
+"""Decides which shards a statement of a transaction has to pin (:mod:`cratepy.shards.transactions.pins`), and when."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import StaleRouting
+from cratepy.execution.bound_statement import StatementKind, bind_statement
+from cratepy.execution.jobs import Job
+from cratepy.model.cluster.partitions import tables_with_shards
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.derived import derive
+from cratepy.model.plan.plans import CompiledStatement, QueryPlan, StatementContext, key_read, list_all_forms
+from cratepy.model.plan.scanned_tables import list_queries
+from cratepy.plan_analysis.shard_pruning import prune_phases
+from cratepy.shards.transactions.messages import ShardId
+from cratepy.shards.transactions.service import Transactions
+
+
+class StatementViews:
+    """Pins the shards that the queries of a statement read."""
+
+    def __init__(self, cluster: ClusterService, transactions: Transactions) -> None:
+        self._cluster = cluster
+        self._transactions = transactions
+
+    async def pin_statement(self, job: Job, compiled: CompiledStatement, context: StatementContext) -> None:
+        """Give an attempt of a statement its views. Raises StaleRouting if its plan may lack a partition."""
+        plan = compiled.plan
+        job.unread_queries = list(list_queries(plan))
+        job.subquery_values.clear()  # Those of an earlier attempt come from other views.
+        if bind_statement(plan).kind is StatementKind.DIRECT_WRITE or (type(plan) is QueryPlan and not needs_pin(plan)):
+            return
+        state = self._cluster.state
+        is_whole = len(job.unread_queries) == 1  # The steps of a larger statement get further parameters.
+        shards = {
+            shard for query in job.unread_queries for shard in _list_shards(query, state, context if is_whole else None)
+        }
+        if shards and await self._transactions.pin(context, sorted(shards)) > compiled.state_version:
+            tables = filter(None, (state.tables.get(uuid) for query in job.unread_queries for uuid in query.tables))
+            if compiled.may_recompile and any(table.definition.partitioned_by for table in tables):
+                raise StaleRouting("A commit may have added a partition since the statement was compiled")
+
+    async def pin_query(self, job: Job, query: QueryPlan, context: StatementContext) -> None:
+        """Pin anew unless a query runs for the first time. A recheck has to see the writes that it has waited for."""
+        for index, unread in enumerate(job.unread_queries):
+            if unread is query:
+                del job.unread_queries[index]
+                return
+        queries = (query, *job.unread_queries)
+        shards = {shard for part in queries for shard in _list_shards(part, self._cluster.state, None)}
+        await self._transactions.pin(context, sorted(shards))
+
+
+def needs_pin(plan: QueryPlan) -> bool:
+    """Return False if a query reads at most one row of the users' tables, and so cannot see half of a commit."""
+    return derive(plan, _reads_several_rows)
+
+
+def _reads_several_rows(plan: QueryPlan) -> bool:
+    if plan.subplans:
+        return True
+    if (leaf := key_read(plan)) is not None:
+        return len(leaf.keys) != 1 or leaf.key_list is not None or leaf.may_find_several
+    return plan.by_key is not None or any(phase.shards for phase in plan.phases)
+
+
+def _list_shards(plan: QueryPlan, state: ClusterState, context: StatementContext | None) -> Iterator[ShardId]:
+    """Yield the shards that any form of a query may read. With a context, its parameters may rule out some."""
+    for subplan in plan.subplans:
+        yield from _list_shards(subplan.plan, state, None)
+    forms = list_all_forms(plan)
+    for form in forms:
+        if (leaf := key_read(form)) is not None:
+            for uuid in tables_with_shards(state, state.current_uuid(leaf.table_uuid)):
+                routings = state.tables[uuid].routing if uuid in state.tables else ()
+                yield from ((uuid, routing.shard) for routing in routings)
+        phases = form.phases
+        if context is not None and len(forms) == 1 and not (plan.subplans or plan.rollups):
+            phases = prune_phases(phases, state, context)
+        for phase in (*phases, *form.uncut_phases, *form.fallback_phases):
+            yield from ((source.table_uuid, number) for source in phase.shards for number in source.shards)

@@ -1,0 +1,35 @@
+"""Defines what requests say about their transaction, and the modes of row locks."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+import msgspec
+
+
+class LockMode(IntEnum):
+    """PostgreSQL's four row locks, from the weakest to the strongest."""
+
+    KEY_SHARE = 1
+    SHARE = 2
+    NO_KEY_UPDATE = 3
+    UPDATE = 4
+
+    def conflicts_with(self, other: int) -> bool:
+        """Return True if two transactions cannot hold these modes together. An ``other`` of 0 means no lock.
+
+        KEY SHARE conflicts only with UPDATE, and each stronger mode with one more.
+        """
+        return self + other > LockMode.UPDATE
+
+
+class TransactionStamp(msgspec.Struct, frozen=True, array_like=True):
+    """Names the transaction for which a request reads, writes or locks rows."""
+
+    id: str
+    handler_id: str
+    session_id: int
+    #: Rises with each savepoint and each rollback to one, which undoes a range of steps.
+    step: int
+    #: The nodes that have confirmed a write or a lock. If one of them does not know the transaction, it has lost those.
+    nodes: tuple[str, ...]

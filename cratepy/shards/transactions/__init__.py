@@ -1,0 +1,6 @@
+"""Runs transactions across shards and nodes. docs/architecture/transactions.md describes the protocol.
+
+On the client's node, `handler` keeps a transaction's state, `commit` commits it, and `lock_waits` waits for locks. On
+the nodes of its primaries, `participant` keeps its drafts, `lock_queues` grants locks, `pins` gives statements their
+views, and `recovery` ends what a failure has left open. `commit_table` decides, and `service` wires them together.
+"""

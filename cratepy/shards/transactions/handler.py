@@ -1,0 +1,102 @@
+"""Defines a transaction as the node of its session sees it, and tells the layers below a statement which one runs."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Final
+
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.transactions import TransactionStamp
+from cratepy.shards.transactions.local_drafts import make_abort_error
+from cratepy.shards.transactions.messages import ShardId
+from cratepy.shards.transactions.primaries import PrimaryTarget, describe_shard, find_primary
+
+
+class Transaction:
+    """Where a transaction has drafts, and whether it can still commit. Change it only on the event loop."""
+
+    def __init__(self, transaction_id: str, session_id: int, cluster: ClusterService) -> None:
+        self.id = transaction_id
+        self.session_id = session_id
+        self._cluster = cluster
+        #: See :class:`TransactionStamp`.
+        self.step = 0
+        #: The primaries that have confirmed a write or a lock, and their nodes.
+        self.primaries: dict[ShardId, PrimaryTarget] = {}
+        self.nodes: tuple[str, ...] = ()
+        #: The last step in which each node was sent a write or a lock, whatever has become of that.
+        self.contacted: dict[str, int] = {}
+        #: The tables that it has written, each with the version of the cluster state that admitted the first write.
+        self.tables: dict[str, int] = {}
+        #: The error of all further statements, once the database has rolled it back.
+        self.failure: CrateError | None = None
+        self.is_committing = False
+
+    def check(self) -> None:
+        """Raise the error of a transaction that has been rolled back."""
+        if self.failure is not None:
+            raise self.failure.copy()
+
+    def make_stamp(self) -> TransactionStamp:
+        """Return the stamp for a read. Raises the error of :meth:`check`."""
+        self.check()
+        return TransactionStamp(self.id, self._cluster.node_id, self.session_id, self.step, self.nodes)
+
+    def contact(self, node_id: str) -> TransactionStamp:
+        """Return the stamp for a write or a lock on a node, which will be told of the transaction's end."""
+        self.contacted[node_id] = self.step
+        return self.make_stamp()
+
+    def confirm(self, shard: ShardId, target: PrimaryTarget) -> None:
+        """Record that a primary has a draft. Raises TransactionAborted if it has been replaced meanwhile."""
+        if shard not in self.primaries:
+            self.primaries[shard] = target
+            if target.node_id not in self.nodes:
+                self.nodes += (target.node_id,)
+            self._check_primary(self._cluster.state, shard)
+        self.check()
+
+    def check_primaries(self, state: ClusterState) -> None:
+        """Fail the transaction if one of its drafts is not on a primary of this cluster state."""
+        for shard in self.primaries:
+            self._check_primary(state, shard)
+
+    def _check_primary(self, state: ClusterState, shard: ShardId) -> None:
+        if find_primary(state, shard) != self.primaries[shard]:
+            self.fail(f"{describe_shard(self._cluster.state, shard)} has been moved, replaced or dropped")
+
+    def fail(self, reason: str) -> CrateError:
+        """Make all further statements and the commit fail, and return their error."""
+        self.failure = self.failure or make_abort_error(reason)
+        return self.failure.copy()
+
+
+class ActiveStatement:
+    """A context manager within which reads by key, writes and waits for locks belong to a statement.
+
+    A context variable spares each layer between the executor and the primaries an argument that it would only pass on.
+    """
+
+    __slots__ = ("_token", "context", "transaction")
+
+    def __init__(self, context: StatementContext, transaction: Transaction | None) -> None:
+        self.context = context
+        self.transaction = transaction
+
+    def __enter__(self) -> None:
+        self._token = ACTIVE_STATEMENT.set(self)
+
+    def __exit__(self, *_: object) -> None:
+        ACTIVE_STATEMENT.reset(self._token)
+
+
+ACTIVE_STATEMENT: Final[ContextVar[ActiveStatement | None]] = ContextVar("statement", default=None)
+
+
+def get_transaction() -> Transaction | None:
+    """Return the transaction of the statement that the current task or thread works for."""
+    statement = ACTIVE_STATEMENT.get()
+    return None if statement is None else statement.transaction

@@ -1,0 +1,187 @@
+"""Keeps track of the transactions that have drafts on this node's primaries. Use it only on the event loop."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from enum import Enum, auto
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import ShardUnavailable, StaleRouting, TransactionAborted, UnsupportedFeature
+from cratepy.model.catalog.names import COMMIT_TABLE
+from cratepy.model.plan.transactions import TransactionStamp
+from cratepy.shards.transactions.messages import SessionId, ShardId
+from cratepy.storage.drafts.changes import DraftChanges
+from cratepy.storage.drafts.draft import Draft, DraftBudget
+from cratepy.storage.shard import Shard
+
+
+class Phase(Enum):
+    """How far a transaction has got on one node."""
+
+    OPEN = auto()
+    #: It may have committed, so only its handler node or the commit table can end it.
+    PREPARED = auto()
+    #: Its rows have to be written, and stay locked until they are.
+    COMMITTED = auto()
+    ENDED = auto()
+
+
+@dataclass(slots=True, eq=False)
+class HeldDraft:
+    """A draft with its primary, and its changes once it is prepared."""
+
+    copy: Shard
+    draft: Draft
+    changes: DraftChanges | None = None
+
+    @property
+    def shard(self) -> ShardId:
+        return self.copy.table_uuid, self.copy.shard
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class LocalTransaction:
+    """One transaction's drafts on this node."""
+
+    id: str
+    session: SessionId
+    #: The time on trio's clock at which it came here, or was lost.
+    since: float
+    drafts: dict[ShardId, HeldDraft] = field(default_factory=dict)
+    budget: DraftBudget = field(default_factory=DraftBudget)
+    phase: Phase = Phase.OPEN
+    first_step: int = 0
+    #: How often it has been prepared, each time for another ticket.
+    prepare_count: int = 0
+    is_alone: bool = False
+    is_applying: bool = False
+    #: Its place in the order of commits, or -1 if it has committed as a single record.
+    order: int | None = None
+    #: Why this node has rolled it back.
+    loss: str = ""
+
+    def list_locking(self) -> list[HeldDraft]:
+        return [held for held in self.drafts.values() if not held.draft.is_dropped]
+
+
+class LocalDrafts:
+    """Creates and removes the drafts of this node."""
+
+    def __init__(self, node_id: str) -> None:
+        self._node_id = node_id
+        self.transactions: dict[str, LocalTransaction] = {}
+        #: Is called after a draft has given up locks, with the ids whose deletion it has committed.
+        self.on_release: Callable[[ShardId, Collection[str]], None] = lambda _shard, _deleted: None
+        #: Is called with the id of a transaction that this node has rolled back, and the reason.
+        self.on_loss: Callable[[str, str], None] = lambda _id, _reason: None
+        self._changed = trio.lowlevel.ParkingLot()
+
+    def find(self, stamp: TransactionStamp) -> LocalTransaction | None:
+        """Return the transaction of a request if it has been here. Raises TransactionAborted if it has been lost."""
+        local = self.transactions.get(stamp.id)
+        if local is None and self._node_id in stamp.nodes:
+            raise make_abort_error("a node has lost its uncommitted rows and its locks")
+        if local is not None and local.loss:
+            raise make_abort_error(local.loss)
+        return local
+
+    def get_or_begin(self, stamp: TransactionStamp) -> LocalTransaction:
+        if (local := self.find(stamp)) is None:
+            local = self.transactions[stamp.id] = LocalTransaction(
+                id=stamp.id, session=(stamp.handler_id, stamp.session_id), since=trio.current_time()
+            )
+        return local
+
+    def join(self, copy: Shard, stamp: TransactionStamp) -> Draft:
+        """Return the transaction's draft on a primary, creating it if necessary. Raises CrateError."""
+        local, shard = self.get_or_begin(stamp), (copy.table_uuid, copy.shard)
+        if local.phase is not Phase.OPEN:
+            raise make_abort_error("its request arrived too late")
+        if (held := local.drafts.get(shard)) is not None and not held.copy.is_same_copy(copy):
+            self.give_up(local, held, f"the primary of [{copy.definition.name}][{copy.shard}] has changed")
+            return self.join(copy, stamp)
+        if held is None:
+            if not copy.is_synchronous:
+                raise UnsupportedFeature(
+                    f"A transaction cannot write or lock rows of {copy.definition.name}, whose translog.durability is "
+                    "ASYNC. Change that to REQUEST, or SET transactions = off"
+                )
+            held = local.drafts[shard] = HeldDraft(copy.without_view(), Draft(stamp.id, local.budget, copy.cache))
+            held.draft.first_step = local.first_step
+            with copy.drafts_lock:
+                copy.drafts.add(held.draft)
+        return held.draft
+
+    def release(self, held: HeldDraft, deleted: Collection[str] = ()) -> None:
+        """Remove a draft from its shard, and let the next writers have its rows."""
+        if not held.draft.is_dropped:
+            with held.copy.drafts_lock:
+                held.copy.drafts.remove(held.draft)
+            self.announce(held.shard, deleted)
+
+    def end(self, local: LocalTransaction) -> None:
+        """Release all that a transaction still holds, and forget it."""
+        local.phase = Phase.ENDED
+        self.transactions.pop(local.id, None)
+        for held in local.drafts.values():
+            self.release(held)
+
+    def lose(self, local: LocalTransaction, reason: str) -> None:
+        """Roll back a transaction that cannot have committed, and remember that for its next requests."""
+        self.end(local)
+        local.loss, local.since, local.drafts = reason, trio.current_time(), {}
+        self.transactions[local.id] = local
+        self.on_loss(local.id, reason)
+
+    def give_up(self, local: LocalTransaction, held: HeldDraft, reason: str) -> None:
+        """Drop a draft whose primary is going away. If it has committed, the next primary gets it from the table."""
+        self.release(held)
+        if local.phase is Phase.OPEN and held.draft.locks:
+            self.lose(local, reason)
+        elif local.phase is Phase.OPEN:
+            del local.drafts[held.shard]
+
+    def announce(self, shard: ShardId, deleted: Collection[str] = ()) -> None:
+        """Wake those who wait for a shard's drafts."""
+        self.on_release(shard, deleted)
+        if self._changed:
+            self._changed.unpark_all()
+
+    async def wait_until(self, condition: Callable[[], bool], timeout_s: float) -> bool:
+        """Wait for a condition on drafts, and return False if it does not hold in time."""
+        with trio.move_on_after(timeout_s):
+            while not condition():
+                await self._changed.park()
+        return condition()
+
+    async def wait_for_commits(self, copy: Shard, ids: Collection[str] = ()) -> None:
+        """Wait until a primary has all commits from before its time, and those of these rows that have begun.
+
+        Raises ShardUnavailable, and StaleRouting if it stops being the primary.
+        """
+        drafts = copy.drafts
+        committing = drafts.list_committing(ids) if ids else []
+        if not drafts.is_recovering and not committing:
+            return
+
+        def is_gone() -> bool:
+            return not copy.is_primary or copy.is_closing
+
+        def are_applied() -> bool:
+            return is_gone() or (not drafts.is_recovering and all(draft.is_dropped for draft in committing))
+
+        if not await self.wait_until(are_applied, limits.COMMIT_WAIT_S):
+            raise ShardUnavailable(
+                f"[{copy.definition.name}][{copy.shard}] cannot finish its last commits. Check that {COMMIT_TABLE} has "
+                "a primary in sys.allocations, and that no disk is full"
+            )
+        if is_gone():
+            raise StaleRouting(f"{copy} is no longer the primary")
+
+
+def make_abort_error(reason: str) -> TransactionAborted:
+    """Return the error for a transaction that the database has rolled back."""
+    return TransactionAborted(f"The transaction was rolled back, because {reason}. Run it again")

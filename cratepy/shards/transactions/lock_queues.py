@@ -1,0 +1,173 @@
+"""Queues the statements that wait for locks on this node's primaries, and serves them in the order of their arrival.
+
+A released row passes directly to the first waiter. If all waiters tried again instead, each commit on a busy row would
+cost work for every client, and a distant one might never win.
+"""
+
+from __future__ import annotations
+
+import bisect
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, StaleRouting
+from cratepy.model.plan.transactions import LockMode
+from cratepy.shards.transactions import messages
+from cratepy.shards.transactions.local_drafts import LocalDrafts
+from cratepy.shards.transactions.messages import Ids, LockReply, LockRows, LockWait, LockWaits, ShardId
+from cratepy.shards.transactions.primaries import get_leased_primary
+from cratepy.storage.drafts.draft import Draft
+from cratepy.storage.shard import Shard
+from cratepy.storage.store import ShardStore
+
+#: A request is answered after this time, well within its timeout, and is sent again if its statement still waits.
+LOCK_REQUEST_S: Final = 5.0
+#: How often a waiter looks at a reserved row, whose writer may be on a thread and wakes nobody.
+RESERVED_ROW_POLL_S: Final = 0.005
+
+
+@dataclass(slots=True, eq=False)
+class _Waiter:
+    """A request in a queue."""
+
+    request: LockRows
+    copy: Shard
+    draft: Draft | None
+    #: The rows that it does not have yet, and the transactions that hold the first of them.
+    ids: list[str]
+    holders: list[str] = field(default_factory=list)
+    outcome: LockReply | Exception | None = None
+    woken: trio.Event = field(default_factory=trio.Event)
+
+
+class LockQueues:
+    """Answers `LockRows`, and lists the waits of this node."""
+
+    def __init__(
+        self, *, cluster: ClusterService, store: ShardStore, drafts: LocalDrafts, hurry_forgetting: Callable[[], None]
+    ) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._drafts = drafts
+        self._hurry_forgetting = hurry_forgetting
+        #: A session runs one statement, so the queues are bounded by the connections of the cluster.
+        self._queues: dict[ShardId, list[_Waiter]] = {}
+        drafts.on_release = self._serve
+
+    def register(self) -> None:
+        self._cluster.transport.register(messages.LOCK, LockRows, self._on_lock)
+        self._cluster.transport.register(messages.WAITS, Ids, lambda _source, _: LockWaits(self.list_waits()))
+
+    def list_waits(self) -> list[LockWait]:
+        """Return who waits here, and for whom."""
+        for shard in list(self._queues):
+            self._serve(shard)  # A further holder of a shared lock may have come.
+        known = self._drafts.transactions
+        return [
+            LockWait(
+                session=waiter.request.session,
+                holders=tuple(sorted({known[holder].session for holder in waiter.holders if holder in known})),
+                since_ms=waiter.request.since_ms,
+                shard=shard,
+                mode=waiter.request.blocker.mode,
+            )
+            for shard, queue in self._queues.items()
+            for waiter in queue
+            if waiter.outcome is None
+        ]
+
+    async def _on_lock(self, _source: str, request: LockRows) -> LockReply:
+        copy, _ = get_leased_primary(self._cluster, self._store, request.shard)
+        await self._drafts.wait_for_commits(copy)
+        if copy.is_sealed:
+            raise StaleRouting(f"{copy} is being replaced by shards of another number")
+        draft = None if request.transaction is None else self._drafts.join(copy, request.transaction)
+        waiter = _Waiter(request, copy, draft, request.ids)
+        self._advance(waiter)
+        if waiter.outcome is None:
+            await self._wait_in_queue(waiter)
+        if isinstance(waiter.outcome, Exception):
+            raise waiter.outcome
+        return waiter.outcome or LockReply(is_done=False)
+
+    async def _wait_in_queue(self, waiter: _Waiter) -> None:
+        shard = waiter.request.shard
+        queue = self._queues.setdefault(shard, [])
+        bisect.insort(queue, waiter, key=lambda queued: queued.request.since_ms)
+        deadline = trio.current_time() + LOCK_REQUEST_S
+        try:
+            while waiter.outcome is None and (now := trio.current_time()) < deadline:
+                waiter.woken = trio.Event()
+                if waiter.holders:
+                    with trio.move_on_at(deadline):
+                        await waiter.woken.wait()
+                else:
+                    await trio.sleep_until(now + RESERVED_ROW_POLL_S)
+                    self._serve(shard)
+        finally:
+            queue.remove(waiter)
+            if not queue:
+                del self._queues[shard]
+
+    def _serve(self, shard: ShardId, deleted: Collection[str] = ()) -> None:
+        """Give a shard's waiters what has become free. A row that no longer exists needs no lock."""
+        gone = set(deleted) if shard in self._queues else ()
+        for waiter in self._queues.get(shard, ()):
+            if waiter.outcome is None:
+                if gone:
+                    waiter.ids = [row_id for row_id in waiter.ids if row_id not in gone]
+                self._advance(waiter)
+                if waiter.outcome is not None or not waiter.holders:
+                    waiter.woken.set()
+
+    def _advance(self, waiter: _Waiter) -> None:
+        """Lock what a waiter can have now, and set its outcome if its wait is over."""
+        request, copy = waiter.request, waiter.copy
+        try:
+            if not copy.is_primary or copy.is_closing:
+                raise StaleRouting(f"{copy} is no longer the primary")
+            if waiter.draft is not None and request.transaction is not None:
+                self._drafts.find(request.transaction)
+                waiter.draft.check_open(request.transaction.step)
+            with copy.drafts_lock:
+                if request.blocker.mode is None:
+                    self._watch_holder(waiter)
+                else:
+                    _lock_free_rows(waiter, request.blocker.mode)
+        except (CrateError, StaleRouting) as error:
+            waiter.outcome = error
+
+    def _watch_holder(self, waiter: _Waiter) -> None:
+        blocker, drafts = waiter.request.blocker, waiter.copy.drafts
+        holder = drafts.by_id.get(blocker.holder) or drafts.recorded.get(blocker.holder)
+        if holder is None or holder.revision != blocker.revision:
+            waiter.outcome = LockReply(is_done=True)
+            return
+        waiter.holders = [blocker.holder]
+        if holder.is_dropped:
+            self._hurry_forgetting()
+
+
+def _lock_free_rows(waiter: _Waiter, mode: LockMode) -> None:
+    """Lock the rows up to the first that is held. Two statements that list rows in one order thus never deadlock."""
+    request, drafts, ids = waiter.request, waiter.copy.drafts, waiter.ids
+    held = list(drafts.list_holders(ids, mode, waiter.draft))
+    blocked = {row_id for row_id, _ in held}
+    if request.policy == "wait":
+        blocked.update(drafts.list_reserved(ids, waiter.draft))
+        count = next((index for index, row_id in enumerate(ids) if row_id in blocked), len(ids))
+        free, waiter.ids = ids[:count], ids[count:]
+    else:
+        free, waiter.ids = [row_id for row_id in ids if row_id not in blocked], []
+    if waiter.draft is None or request.transaction is None:
+        drafts.reserve(request.ids[: len(request.ids) - len(waiter.ids)] if free else ())
+    elif new := [row_id for row_id in free if waiter.draft.locks.get(row_id, 0) < mode]:
+        waiter.draft.add(request.transaction.step, new, mode)
+    if waiter.ids:
+        waiter.holders = [draft.transaction_id for row_id, draft in held if row_id == waiter.ids[0]]
+    else:
+        waiter.outcome = LockReply(is_done=True, refused=sorted(blocked))

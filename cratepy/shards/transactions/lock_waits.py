@@ -1,0 +1,163 @@
+"""Waits for locks on behalf of a statement, until ``lock_timeout`` or until it is the victim of a deadlock.
+
+After a second, a waiter collects the waits of all nodes. Every member of a cycle computes the same victim from them,
+and only the victim acts, so no node has to coordinate that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
+
+import trio
+
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, DeadlockDetected, LockNotAvailable, PeerUnavailable, RequestTimeout
+from cratepy.runtime.clock import Clock
+from cratepy.runtime.tasks import run_concurrently
+from cratepy.shards.transactions import messages
+from cratepy.shards.transactions.handler import ACTIVE_STATEMENT, get_transaction
+from cratepy.shards.transactions.messages import (
+    Ids,
+    LockReply,
+    LockRows,
+    LockWait,
+    LockWaits,
+    SessionId,
+    ShardId,
+    WaitPolicy,
+)
+from cratepy.shards.transactions.primaries import PrimaryTarget
+from cratepy.storage.drafts.locks import Blocker
+
+#: How long a statement waits before each search for a deadlock, and for a node's answer. It is PostgreSQL's default.
+DEADLOCK_CHECK_S: Final = 1.0
+
+_T = TypeVar("_T")
+
+
+async def wait_for_rows(
+    cluster: ClusterService,
+    clock: Clock,
+    shard: ShardId,
+    target: PrimaryTarget,
+    ids: Sequence[str],
+    blocker: Blocker,
+    policy: WaitPolicy = "wait",
+) -> list[str]:
+    """Lock rows of one primary in their order, or wait for a blocker, and return the rows that the policy left out.
+
+    Raises the errors of :func:`limit_wait` and of the request. After StaleRouting, PeerUnavailable or RequestTimeout,
+    the caller may route again.
+    """
+    statement, transaction = ACTIVE_STATEMENT.get(), get_transaction()
+    session = (
+        (cluster.node_id, -1) if statement is None else (statement.context.handler_id, statement.context.session_id)
+    )
+    since_ms = clock.wall_ms()
+
+    async def ask() -> list[str]:
+        while True:
+            request = LockRows(
+                shard=shard,
+                ids=[] if blocker.mode is None else list(ids),
+                blocker=blocker,
+                transaction=None if transaction is None else transaction.contact(target.node_id),
+                session=session,
+                since_ms=since_ms,
+                policy=policy,
+            )
+            reply: LockReply = await cluster.transport.request(
+                target.node_id, messages.LOCK, request, reply_type=LockReply
+            )
+            if reply.is_done:
+                return reply.refused
+
+    timeout_s = None if statement is None else statement.context.lock_timeout_s
+    refused = await limit_wait(cluster, session, ask, timeout_s) if policy == "wait" else await ask()
+    if transaction is not None and blocker.mode is not None:
+        transaction.confirm(shard, target)
+    return refused
+
+
+async def limit_wait(
+    cluster: ClusterService, session: SessionId, wait: Callable[[], Awaitable[_T]], timeout_s: float | None
+) -> _T:
+    """Await a lock. Raises LockNotAvailable after the timeout, and DeadlockDetected."""
+    outcomes: list[_T | Exception] = []
+
+    async def watch(scope: trio.CancelScope) -> None:
+        await _wait_until_victim(cluster, session)
+        outcomes.append(DeadlockDetected("deadlock detected"))
+        scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        if timeout_s is not None:
+            nursery.cancel_scope.deadline = trio.current_time() + timeout_s
+        nursery.start_soon(watch, nursery.cancel_scope)
+        try:
+            outcomes.append(await wait())
+        except Exception as error:  # The nursery would wrap it.
+            outcomes.append(error)
+        nursery.cancel_scope.cancel()
+    if not outcomes:
+        raise LockNotAvailable("canceling statement due to lock timeout")
+    if isinstance(outcomes[0], Exception):
+        raise outcomes[0]
+    return outcomes[0]
+
+
+async def _wait_until_victim(cluster: ClusterService, session: SessionId) -> None:
+    while True:
+        await trio.sleep(DEADLOCK_CHECK_S)
+        waits = await collect_waits(cluster)
+        # The nodes answer at different moments. Waits that are in two rounds have all existed between them.
+        if choose_victim(waits, session) == session:
+            if choose_victim(waits & await collect_waits(cluster), session) == session:
+                return
+
+
+async def collect_waits(cluster: ClusterService) -> set[LockWait]:
+    """Return the waits for locks on all nodes that answer."""
+    waits: set[LockWait] = set()
+
+    async def ask(node_id: str) -> None:
+        with suppress(PeerUnavailable, RequestTimeout, CrateError):
+            reply = await cluster.transport.request(
+                node_id, messages.WAITS, Ids([]), reply_type=LockWaits, timeout_s=DEADLOCK_CHECK_S
+            )
+            waits.update(reply.waits)
+
+    await run_concurrently(sorted(cluster.state.nodes), ask)
+    return waits
+
+
+def choose_victim(waits: Collection[LockWait], session: SessionId) -> SessionId | None:
+    """Return the session that has to give up if this one is in a deadlock, and otherwise None.
+
+    As in PostgreSQL, that is the first member whose first check comes after the cycle has closed. If A waits from 0 s
+    and B from 0.3 s, it is A. If B waits from 2 s, it is B.
+    """
+    holders: dict[SessionId, set[SessionId]] = {}
+    waiters: dict[SessionId, set[SessionId]] = {}
+    for wait in waits:
+        # A session can wait for its own last transaction, whose end is still under way.
+        for holder in set(wait.holders) - {wait.session}:
+            holders.setdefault(wait.session, set()).add(holder)
+            waiters.setdefault(holder, set()).add(wait.session)
+    members = _list_reachable(holders, session) & _list_reachable(waiters, session)
+    if not (starts := [(wait.since_ms, wait.session) for wait in waits if wait.session in members]):
+        return None
+    closed_ms, _ = max(starts)
+    return min(start for start in starts if start[0] + DEADLOCK_CHECK_S * 1000 > closed_ms)[1]
+
+
+def _list_reachable(edges: Mapping[SessionId, set[SessionId]], start: SessionId) -> set[SessionId]:
+    reached: set[SessionId] = set()
+    pending = [start]
+    while pending:
+        found = edges.get(pending.pop(), set()) - reached
+        reached |= found
+        pending += found
+    return reached

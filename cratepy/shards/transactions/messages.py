@@ -1,0 +1,190 @@
+"""Defines the messages of transactions between nodes."""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+import msgspec
+
+from cratepy.model.plan.transactions import LockMode, TransactionStamp
+from cratepy.storage.drafts.locks import Blocker
+
+LOCK: Final = "transaction/lock"
+WAITS: Final = "transaction/waits"
+UNDO: Final = "transaction/undo"
+ABORT: Final = "transaction/abort"
+PREPARE: Final = "transaction/prepare"
+APPLY: Final = "transaction/apply"
+FIND_COMMIT: Final = "transaction/find_commit"
+RUNNING: Final = "transaction/running"
+PIN: Final = "transaction/pin"
+OPEN_VIEWS: Final = "transaction/open_views"
+UNPIN: Final = "transaction/unpin"
+DECIDE: Final = "commits/decide"
+DECIDED: Final = "commits/decided"
+PARTS: Final = "commits/parts"
+FORGET: Final = "commits/forget"
+
+#: The uuid of a table or partition, and the number of one of its shards.
+ShardId = tuple[str, int]
+#: The id of a node, and the number of one of its sessions.
+SessionId = tuple[str, int]
+#: What to do about a locked row. With "nowait" and "skip", the request does not wait.
+WaitPolicy = Literal["wait", "nowait", "skip"]
+
+
+class Ids(msgspec.Struct, frozen=True):
+    """The ids of some transactions, pins or rows, as a request or a reply."""
+
+    ids: list[str]
+
+
+class LockRows(msgspec.Struct, frozen=True, kw_only=True):
+    """Asks a primary to lock rows in their order, or to wait for a blocker. The reply is `LockReply`."""
+
+    shard: ShardId
+    ids: list[str]
+    blocker: Blocker
+    #: Without a transaction, the rows are only reserved for a moment.
+    transaction: TransactionStamp | None
+    session: SessionId
+    #: The wall time at which the wait began. It keeps the place in the queue when the request is renewed.
+    since_ms: int
+    policy: WaitPolicy = "wait"
+
+
+class LockReply(msgspec.Struct, frozen=True):
+    """Says whether the wait is over, and which rows were not locked because the policy is not to wait."""
+
+    is_done: bool
+    refused: list[str] = []
+
+
+class LockWait(msgspec.Struct, frozen=True, kw_only=True):
+    """A session that waits, and the sessions that it waits for."""
+
+    session: SessionId
+    holders: tuple[SessionId, ...]
+    since_ms: int
+    shard: ShardId | None = None
+    mode: LockMode | None = None
+
+
+class LockWaits(msgspec.Struct, frozen=True):
+    """The waits for the locks of one node."""
+
+    waits: list[LockWait]
+
+
+class Undo(msgspec.Struct, frozen=True):
+    """Removes the writes and locks from ``first_step`` up to the stamp's step."""
+
+    transaction: TransactionStamp
+    first_step: int
+
+
+class Part(msgspec.Struct, frozen=True, array_like=True):
+    """The changes of one transaction on one shard, from ``encode_changes``."""
+
+    transaction_id: str
+    shard: ShardId
+    changes: bytes
+    #: Its sequence number in the commit table, once it is there.
+    order: int = -1
+
+
+class Parts(msgspec.Struct, frozen=True):
+    """The reply to `Prepare` and to `AskForParts`."""
+
+    parts: list[Part]
+
+
+class Prepare(msgspec.Struct, frozen=True, kw_only=True):
+    """Asks a node to confirm its drafts, and to keep them until it knows the outcome.
+
+    If the node ``is_alone`` and needs at most one record, it commits at once, and replies without parts.
+    """
+
+    transaction_id: str
+    is_alone: bool
+    state_version: int
+
+
+class Apply(msgspec.Struct, frozen=True, kw_only=True):
+    """Tells a node of a commit. It replies once that is durable on these shards, whose primaries it must have."""
+
+    transaction_id: str
+    order: int
+    shards: list[ShardId]
+
+
+class FindCommit(msgspec.Struct, frozen=True):
+    """Asks a primary for a commit of one record. The reply has the id if that is known to be durable."""
+
+    transaction_id: str
+    shard: ShardId
+
+
+class Ticket(msgspec.Struct, frozen=True, array_like=True):
+    """A moment in the life of the commit table's primary: its random id, and the questions that it has answered."""
+
+    epoch: str
+    questions: int
+
+
+class Decide(msgspec.Struct, frozen=True, kw_only=True):
+    """Asks the commit table to store all parts of a transaction, which were prepared after the ticket was issued."""
+
+    parts: list[Part]
+    ticket: Ticket
+    request_id: str
+    state_version: int
+    #: The age of the first attempt that may have arrived, or 0.
+    sent_ms_ago: int = 0
+
+
+class Decision(msgspec.Struct, frozen=True):
+    """The reply to `Decide`: the place in the order of commits, or None for an outdated ticket, and a new ticket."""
+
+    order: int | None
+    ticket: Ticket
+
+
+class Decided(msgspec.Struct, frozen=True):
+    """Says which of some transactions the commit table has, and the last place in the order of commits."""
+
+    ids: list[str]
+    last_order: int
+    ticket: Ticket
+
+
+class AskForParts(msgspec.Struct, frozen=True):
+    """Asks for the committed parts of some shards, and outdates the tickets of all others on those shards."""
+
+    shards: list[ShardId]
+
+
+class Pin(msgspec.Struct, frozen=True, kw_only=True):
+    """Asks a node to fix what a statement sees of some primaries. The reply is `Pinned`."""
+
+    #: The statement's job, and an id for this attempt.
+    job_id: str
+    pin_id: str
+    transaction: TransactionStamp
+    shards: list[ShardId]
+    #: How long new commits wait for `OpenViews`. With 0, no other node is pinned, and the views are opened at once.
+    hold_s: float
+
+
+class Pinned(msgspec.Struct, frozen=True):
+    """The transactions whose outcome the node did not know, and the newest cluster state that a commit has used."""
+
+    undecided: list[str]
+    state_version: int
+
+
+class OpenViews(msgspec.Struct, frozen=True):
+    """Tells a node which of its undecided transactions belong to a pin."""
+
+    pin_id: str
+    decided: Decided | None

@@ -1,0 +1,211 @@
+"""Fixes what a statement sees of its shards, so that it has all of each commit or nothing of it.
+
+1. Each node refreshes the shards, *pins* their rows, and reports the prepared transactions whose outcome it does not
+   know. From then on it delays its replies to new prepares, so that those transactions cannot commit anywhere.
+2. Once all nodes have pinned, the commit table says which of the reported transactions have committed.
+3. Each node lets prepares go on, and lays those drafts, and the statement's own, over its pinned rows.
+
+A commit that one pin contains was decided before step 2. It must then have been prepared on every other node before
+that pinned, so each view has it. Nothing here waits for a commit, so readers can neither starve nor deadlock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import StaleRouting
+from cratepy.model.plan.transactions import TransactionStamp
+from cratepy.resources.work_budget import run_if_warm
+from cratepy.runtime.tasks import run_concurrently, run_in_thread
+from cratepy.shards.primary.durability import Durability
+from cratepy.shards.transactions import messages
+from cratepy.shards.transactions.commit_table import ask_decided
+from cratepy.shards.transactions.local_drafts import LocalDrafts, LocalTransaction, Phase
+from cratepy.shards.transactions.messages import Decided, Ids, OpenViews, Pin, Pinned, ShardId
+from cratepy.shards.transactions.primaries import describe_shard, find_local_primary
+from cratepy.storage.drafts.draft import Draft
+from cratepy.storage.shard import Shard
+from cratepy.storage.store import ShardStore
+
+#: The shards that one pin may refresh on the event loop, at about a tenth of a millisecond each.
+INLINE_REFRESHES_MAX: Final = 16
+
+
+@dataclass(slots=True, eq=False)
+class LocalPin:
+    """A statement's shards on this node."""
+
+    request: Pin
+    since: float
+    copies: dict[ShardId, Shard]
+    #: The commits that the refresh may have missed, in the order of their prepares.
+    commits: dict[str, LocalTransaction]
+    #: It is None until the rows are pinned.
+    views: dict[ShardId, Shard] | None = None
+    #: New commits wait until the event is set, but only until this time.
+    held_until: float = 0.0
+    released: trio.Event = field(default_factory=trio.Event)
+
+
+class LocalPins:
+    """The pins on this node's primaries."""
+
+    def __init__(
+        self, *, cluster: ClusterService, store: ShardStore, durability: Durability, drafts: LocalDrafts
+    ) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._durability = durability
+        self._drafts = drafts
+        self.pins: dict[str, LocalPin] = {}
+        #: The last pin of each job whose views have been opened.
+        self._by_job: dict[str, LocalPin] = {}
+        self._commit_state_version = 0
+        self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
+
+    def register(self) -> None:
+        transport = self._cluster.transport
+        transport.register(messages.PIN, Pin, self._on_pin)
+        transport.register(messages.OPEN_VIEWS, OpenViews, self._on_open_views)
+        transport.register(messages.UNPIN, Ids, lambda _source, request: self.unpin(request.ids))
+
+    def find_view(self, job_id: str, shard: ShardId) -> Shard | None:
+        """Return a shard as a statement has pinned it."""
+        pin = self._by_job.get(job_id)
+        return None if pin is None or pin.views is None else pin.views.get(shard)
+
+    def unpin(self, pin_ids: Collection[str]) -> None:
+        for pin_id in pin_ids:
+            if (pin := self.pins.pop(pin_id, None)) is not None:
+                pin.released.set()
+                if self._by_job.get(pin.request.job_id) is pin:
+                    del self._by_job[pin.request.job_id]
+
+    async def hold_commit(self, local: LocalTransaction, state_version: int) -> None:
+        """Tell the pins of a transaction that has just been prepared, and wait for those that must not contain it."""
+        self._commit_state_version = max(self._commit_state_version, state_version)
+        holding = []
+        for pin in self.pins.values():
+            if not (shards := pin.copies.keys() & local.drafts.keys()):
+                continue
+            if pin.views is None:
+                pin.commits[local.id] = local
+                continue
+            for shard in shards:
+                pin.views[shard].fix_rows()
+            holding.append(pin)
+        for pin in holding:
+            if not pin.released.is_set():
+                with trio.move_on_at(pin.held_until):
+                    await pin.released.wait()
+
+    async def _on_pin(self, _source: str, request: Pin) -> Pinned:
+        self._drafts.find(request.transaction)
+        copies = {shard: await self._wait_readable(shard) for shard in request.shards}
+        committing = [
+            local
+            for local in self._drafts.transactions.values()
+            if local.phase is not Phase.OPEN and not local.drafts.keys().isdisjoint(copies)
+        ]
+        # One that is being applied may have passed some of its rows on to one that is prepared now.
+        committing.sort(key=lambda local: (local.order is None, local.order))
+        pin = LocalPin(request, trio.current_time(), copies, {local.id: local for local in committing})
+        self.pins[request.pin_id] = pin
+        try:
+            await self._refresh(copies.values())
+            undecided = self._pin_rows(pin)
+            if not request.hold_s:
+                pin.released.set()
+                await self._open_views(pin, await ask_decided(self._cluster, undecided) if undecided else None)
+        except BaseException:
+            self.unpin([request.pin_id])
+            raise
+        return Pinned(undecided, self._commit_state_version)
+
+    def _pin_rows(self, pin: LocalPin) -> list[str]:
+        """Fix the rows of all shards at one moment, and return the transactions whose outcome has to be asked for."""
+        pin.views = {shard: copy.pin_rows() for shard, copy in pin.copies.items()}
+        pin.held_until = trio.current_time() + pin.request.hold_s
+        undecided = []
+        for local in list(pin.commits.values()):
+            if local.phase is not Phase.PREPARED:
+                continue
+            if local.is_alone and not pin.request.hold_s:
+                del pin.commits[local.id]  # No other node has a part of it, so nobody has seen it yet.
+            elif all(uuid in self._cluster.state.transactional_tables for uuid in _list_written(local)):
+                undecided.append(local.id)
+        return undecided
+
+    async def _wait_readable(self, shard: ShardId) -> Shard:
+        copy = self._store.shard(*shard)
+        if copy is not None:
+            await self._drafts.wait_for_commits(copy)
+            if copy.global_checkpoint is not None and not self._cluster.may_read_by_key:
+                await self._cluster.wait_lease()
+        return self._check_current(shard, copy)
+
+    def _check_current(self, shard: ShardId, copy: Shard | None) -> Shard:
+        """Return the copy unless another may have newer rows. Raises StaleRouting."""
+        if copy is not None and copy is find_local_primary(self._cluster, self._store, shard) and not copy.is_sealed:
+            if copy.global_checkpoint is None or self._cluster.may_read_by_key:
+                return copy
+        raise StaleRouting(f"{describe_shard(self._cluster.state, shard)} has no primary on this node")
+
+    async def _refresh(self, copies: Collection[Shard]) -> None:
+        stale = [copy for copy in copies if copy.has_unrefreshed_changes]
+        slow = [copy for copy in stale[:INLINE_REFRESHES_MAX] if not copy.show_rows_nowait()]
+        slow += stale[INLINE_REFRESHES_MAX:]
+        if slow:
+            await run_concurrently(
+                slow, lambda copy: run_in_thread(copy.show_rows, limiter=self._threads, abandon_on_cancel=True)
+            )
+
+    async def _on_open_views(self, _source: str, request: OpenViews) -> None:
+        pin = self.pins.get(request.pin_id)
+        if pin is None or trio.current_time() >= pin.held_until:
+            raise StaleRouting("the other nodes took too long to pin their shards")
+        pin.released.set()
+        await self._open_views(pin, request.decided)
+
+    async def _open_views(self, pin: LocalPin, decided: Decided | None) -> None:
+        assert pin.views is not None
+        for shard, copy in pin.copies.items():
+            self._check_current(shard, copy)
+        included = [local for local in pin.commits.values() if _has_committed(local, decided)]
+        pin.commits = {}
+        unsynced = []
+        for shard, view in pin.views.items():
+            committed = [local.drafts[shard].draft for local in included if shard in local.drafts]
+            uncommitted = self._find_draft(pin.request.transaction, shard)
+            if committed or uncommitted:
+                add = partial(view.add_drafts, committed, uncommitted)
+                if run_if_warm(add) is None:
+                    await run_in_thread(add)
+            if view.in_doubt_seq_no is not None or any(local.order == -1 for local in included):
+                unsynced.append((pin.copies[shard], view.position))
+        await self._durability.wait(unsynced)
+        if pin.request.pin_id in self.pins:
+            self._by_job[pin.request.job_id] = pin
+
+    def _find_draft(self, stamp: TransactionStamp, shard: ShardId) -> Draft | None:
+        local = self._drafts.find(stamp)
+        held = None if local is None else local.drafts.get(shard)
+        return held.draft if held is not None and held.draft.bases else None
+
+
+def _list_written(local: LocalTransaction) -> list[str]:
+    return [table_uuid for (table_uuid, _), held in local.drafts.items() if held.draft.bases]
+
+
+def _has_committed(local: LocalTransaction, decided: Decided | None) -> bool:
+    """Return True if a transaction had committed when the table was asked, which may have forgotten it by then."""
+    if decided is None:
+        return local.order is not None
+    return local.id in decided.ids or (local.order is not None and local.order <= decided.last_order)

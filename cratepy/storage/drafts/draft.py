@@ -1,0 +1,213 @@
+"""Defines the *draft*: what one transaction has written and locked on one shard. It is neither logged nor replicated.
+
+Its rows are in a private write buffer, which lookups ask before the shard's own. The draft also lists its writes and
+locks in their order, so that ROLLBACK TO can build it again without the later ones.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import pyarrow as pa
+from pyroaring import BitMap
+
+from cratepy import limits
+from cratepy.errors import CircuitBreaking, TransactionAborted, TransactionTooLarge
+from cratepy.model.plan.transactions import LockMode
+from cratepy.resources.memory import LEDGER, Use
+from cratepy.storage.buffer.buffered_segment import LiveRange
+from cratepy.storage.buffer.publishing import BufferPublisher
+from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.segment.blocks import Layout
+from cratepy.types.value_sizes import value_bytes
+
+#: What a row takes in a commit record beyond its values and its id.
+_RECORD_ROW_BYTES: Final = 16
+#: The memory of a row's entries in the dictionaries of a draft and of its buffer.
+_MEMORY_ROW_BYTES: Final = 300
+
+#: The sequence number and the primary term of a committed row, or None if the id has no row.
+BaseVersion = tuple[int, int] | None
+#: The signature of a unique index, and the hash of one of its keys.
+KeyClaim = tuple[str, int]
+
+
+def check_transaction_size(size_bytes: int) -> None:
+    """Raise TransactionTooLarge if the rows of a transaction would not fit into one commit record."""
+    if size_bytes > limits.TRANSACTION_BYTES_MAX:
+        raise TransactionTooLarge(
+            f"A transaction can write at most {limits.TRANSACTION_BYTES_MAX // limits.MIB} MiB. Write fewer rows "
+            "between commits, or run the load after SET transactions = off"
+        )
+
+
+class DraftBudget:
+    """Counts what the drafts of one transaction hold on one node. Thread-safe."""
+
+    def __init__(self) -> None:
+        self.size_bytes = 0
+        self._account = LEDGER.accounts[Use.TRANSACTIONS]
+        self._lock = threading.Lock()
+
+    def spend(self, size_bytes: int, rows: int) -> None:
+        """Count more rows. Raises TransactionTooLarge or CircuitBreaking, and then counts nothing."""
+        with self._lock:
+            check_transaction_size(self.size_bytes + size_bytes)
+            if not self._account.try_reserve(size_bytes + rows * _MEMORY_ROW_BYTES, own_bytes=self.size_bytes):
+                raise CircuitBreaking(
+                    "The uncommitted rows of this node exceed their share of its memory. Write fewer rows between "
+                    "commits, or run the load after SET transactions = off"
+                )
+            self.size_bytes += size_bytes
+
+    def refund(self, size_bytes: int, rows: int) -> None:
+        with self._lock:
+            self.size_bytes -= size_bytes
+            self._account.release(size_bytes + rows * _MEMORY_ROW_BYTES)
+
+
+@dataclass(slots=True, kw_only=True)
+class DraftWrite:
+    """The accepted rows of one write."""
+
+    rows: pa.RecordBatch | TupleRow | None
+    first_seq_no: int
+    primary_term: int
+    versions: Sequence[int]
+    #: The committed versions of the ids that the draft had not written before.
+    bases: Mapping[str, BaseVersion]
+    claims: Sequence[KeyClaim]
+
+
+@dataclass(slots=True)
+class _Entry:
+    """A lock on some rows, and the write that has taken it, if any."""
+
+    step: int
+    ids: Sequence[str]
+    mode: LockMode
+    write: DraftWrite | None
+    size_bytes: int
+
+
+class Draft:
+    """One transaction's rows and locks on one shard. Change it only under the shard's write lock."""
+
+    def __init__(self, transaction_id: str, budget: DraftBudget, cache: ColumnCache) -> None:
+        self.transaction_id = transaction_id
+        #: Requests of earlier steps have been rolled back, and are refused if they arrive late.
+        self.first_step = 0
+        #: Rises whenever the draft gives up locks.
+        self.revision = 0
+        #: True once the commit has begun, so that the rows may be committed already.
+        self.is_prepared = False
+        self.is_dropped = False
+        #: The shard's last sequence number after it has logged the rows.
+        self.applied_seq_no: int | None = None
+        #: The signatures of the unique indexes against which all rows were checked, or None before the first row.
+        self.checked_keys: set[str] | None = None
+        #: Held while a reader's view is built, since several may include a draft that is being committed.
+        self.view_lock = threading.Lock()
+        self._budget = budget
+        self._cache = cache
+        self._clear()
+
+    def _clear(self) -> None:
+        self._entries: list[_Entry] = []
+        self.locks: dict[str, int] = {}
+        self.buffer = WriteBuffer()
+        #: The committed version of each id that the draft has written or deleted.
+        self.bases: dict[str, BaseVersion] = {}
+        #: Those of the ids that have a committed row, in the order of their first writes.
+        self.replaced_ids: list[str] = []
+        #: Every unique key that a row has had. A rollback to a savepoint may bring back an earlier one.
+        self.claims: set[KeyClaim] = set()
+        #: For each segment's key: how many of ``replaced_ids`` were looked up in it, and their positions.
+        self.hidden_rows: dict[object, tuple[int, BitMap]] = {}
+        self._publisher: BufferPublisher | None = None
+        self._ranges: tuple[LiveRange, ...] = ()
+
+    def check_open(self, step: int) -> None:
+        """Raise TransactionAborted unless the draft takes requests of this step."""
+        if self.is_dropped or self.is_prepared or step < self.first_step:
+            raise TransactionAborted("The transaction has been rolled back")
+
+    def add(self, step: int, ids: Sequence[str], mode: LockMode, write: DraftWrite | None = None) -> None:
+        """Lock rows that nobody else has locked, and write them if ``write`` is given. Raises the budget's errors."""
+        size_bytes = sum(map(len, ids)) + len(ids) * _RECORD_ROW_BYTES
+        if write is not None and write.rows is not None:
+            rows = write.rows
+            size_bytes += sum(map(value_bytes, rows.values)) if isinstance(rows, TupleRow) else rows.nbytes
+        self._budget.spend(size_bytes, len(ids))
+        self._apply(_Entry(step, ids, mode, write, size_bytes))
+
+    def _apply(self, entry: _Entry) -> None:
+        self._entries.append(entry)
+        ids, write, buffer = entry.ids, entry.write, self.buffer
+        stronger = {row_id: mode for row_id in self.locks.keys() & ids if (mode := self.locks[row_id]) > entry.mode}
+        self.locks.update(dict.fromkeys(ids, entry.mode) | stronger)
+        if write is None:
+            return
+        self.bases.update(write.bases)
+        self.replaced_ids += [row_id for row_id, base in write.bases.items() if base is not None]
+        self.claims.update(write.claims)
+        earlier = [row for row in map(buffer.rows_by_id.get, ids) if row is not None and row >= 0]
+        first = buffer.row_count
+        if write.rows is None:
+            buffer.delete(ids, write.first_seq_no)
+        else:
+            buffer.add(
+                ids,
+                write.rows,
+                first_seq_no=write.first_seq_no,
+                primary_term=write.primary_term,
+                versions=write.versions,
+                payload_bytes=entry.size_bytes,
+            )
+            if len(write.bases) < len(ids):  # An id may occur twice in the write.
+                earlier += [row for row, row_id in enumerate(ids, first) if buffer.rows_by_id[row_id] != row]
+        buffer.dead.update(earlier)
+
+    def undo(self, first_step: int, end_step: int) -> None:
+        """Remove the writes and locks from ``first_step`` on, and refuse all steps before ``end_step``."""
+        if end_step <= self.first_step:
+            return  # A later rollback has overtaken this one.
+        self.first_step = end_step
+        entries = self._entries
+        if not entries or entries[-1].step < first_step:
+            return
+        self._refund(entry for entry in entries if entry.step >= first_step)
+        self._clear()
+        self.revision += 1
+        for entry in entries:
+            if entry.step < first_step:
+                self._apply(entry)
+
+    def drop(self) -> None:
+        """Give back the budget. A reader that includes the committed rows can still read them."""
+        self.is_dropped = True
+        self.revision += 1
+        self._refund(self._entries)
+        self._entries = []
+
+    def _refund(self, entries: Iterable[_Entry]) -> None:
+        size_bytes = rows = 0
+        for entry in entries:
+            size_bytes += entry.size_bytes
+            rows += len(entry.ids)
+        self._budget.refund(size_bytes, rows)
+
+    def list_ranges(self, layout: Layout) -> tuple[LiveRange, ...]:
+        """Return the present rows for scans. Later writes do not change them. Call under ``view_lock``."""
+        buffer = self.buffer
+        self._publisher = self._publisher or BufferPublisher(self._cache)
+        self._publisher.reads.read_at.clear()  # No column is encoded in advance, because this may be the event loop.
+        self._ranges = self._publisher.extend(
+            self._ranges, buffer, end=buffer.row_count, head_end=0, dead=buffer.dead, layout=layout
+        )
+        return self._ranges

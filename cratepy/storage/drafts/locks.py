@@ -1,0 +1,134 @@
+"""Holds the drafts of one shard, and finds out whether a write has to wait for one of them.
+
+Nothing waits here. A write that meets a lock raises :class:`RowLocked` without any effect, and its statement queues in
+:mod:`cratepy.shards.transactions.lock_queues`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+from cratepy.errors import StaleRouting, TransactionAborted
+from cratepy.model.plan.transactions import LockMode, TransactionStamp
+from cratepy.runtime.clock import Clock
+from cratepy.storage.drafts.draft import Draft, KeyClaim
+
+#: Uncommitted rows get sequence numbers from here on, so that none is taken for the version of a committed row.
+FIRST_DRAFT_SEQ_NO: Final = 2**52
+#: How long transactions leave a row to a writer without one that has queued for it, unless it writes the row earlier.
+RESERVED_ROW_S: Final = 0.25
+
+
+class Blocker(msgspec.Struct, frozen=True, array_like=True):
+    """What a write has to wait for. Without a mode or a holder, that is the recovery of the shard's commits."""
+
+    #: If this is set, the writer has to queue for a lock on its rows.
+    mode: LockMode | None = None
+    #: Otherwise it waits until this transaction's draft has another revision, since it may or may not keep a key.
+    holder: str = ""
+    revision: int = 0
+
+
+class RowLocked(StaleRouting):
+    """A transaction holds a row or a key. As with stale routing, nothing was written, and a task has to try again."""
+
+    def __init__(self, blocker: Blocker) -> None:
+        super().__init__("a row is locked")
+        self.blocker = blocker
+
+
+class ShardDrafts:
+    """The drafts of one primary. Change them only under its write lock."""
+
+    __slots__ = ("_clock", "_reserved", "by_id", "is_active", "is_recovering", "next_seq_no", "recorded")
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        #: The drafts that hold locks, by transaction. It is replaced and never changed, so readers need no lock.
+        self.by_id: dict[str, Draft] = {}
+        #: The committed drafts that the commit table still has. A new primary would apply those again, and thereby
+        #: bring back an inserted row that has since been deleted. Such a delete therefore waits.
+        self.recorded: dict[str, Draft] = {}
+        #: True until the copy, as a primary, has applied the commits that its predecessor may have missed.
+        self.is_recovering = False
+        #: False if no insert or update can have to wait, which is the only test that those pay for.
+        self.is_active = False
+        self.next_seq_no = FIRST_DRAFT_SEQ_NO
+        #: The end of each row's ``RESERVED_ROW_S``.
+        self._reserved: dict[str, float] = {}
+
+    def add(self, draft: Draft) -> None:
+        self.by_id = {**self.by_id, draft.transaction_id: draft}
+        self.is_active = True
+
+    def remove(self, draft: Draft) -> None:
+        """Release a draft's locks."""
+        draft.drop()
+        self.by_id = {key: other for key, other in self.by_id.items() if other is not draft}
+        self._update_activity()
+
+    def set_recovering(self, is_recovering: bool) -> None:
+        self.is_recovering = is_recovering
+        self._update_activity()
+
+    def _update_activity(self) -> None:
+        self.is_active = self.is_recovering or bool(self.by_id)
+        if self._reserved:
+            now = self._clock.monotonic()
+            self._reserved = {row_id: end for row_id, end in self._reserved.items() if end > now and self.by_id}
+
+    def get_open(self, stamp: TransactionStamp) -> Draft:
+        """Return the draft for a request. Raises TransactionAborted."""
+        if (draft := self.by_id.get(stamp.id)) is None:
+            raise TransactionAborted("The transaction has been rolled back")
+        draft.check_open(stamp.step)
+        return draft
+
+    def list_holders(self, ids: Collection[str], mode: LockMode, writer: Draft | None) -> Iterator[tuple[str, Draft]]:
+        """Yield each of the rows with each other draft that keeps the writer from locking it."""
+        held = {} if writer is None else writer.locks
+        for draft in self.by_id.values():
+            if draft is not writer:
+                for row_id in draft.locks.keys() & ids:
+                    if mode.conflicts_with(draft.locks[row_id]) and held.get(row_id, 0) < mode:
+                        yield row_id, draft
+
+    def list_reserved(self, ids: Collection[str], writer: Draft | None) -> list[str]:
+        """Return those of the rows that a transaction has to leave to a writer without one."""
+        if writer is None or not self._reserved:
+            return []
+        now = self._clock.monotonic()
+        reserved = self._reserved.keys() & ids
+        return [row_id for row_id in reserved if self._reserved[row_id] > now and row_id not in writer.locks]
+
+    def reserve(self, ids: Sequence[str]) -> None:
+        """Keep transactions from locking free rows for a moment, or a writer without one could wait for ever."""
+        self._reserved.update(dict.fromkeys(ids, self._clock.monotonic() + RESERVED_ROW_S))
+
+    def end_reservations(self, ids: Collection[str]) -> None:
+        for row_id in self._reserved.keys() & ids if self._reserved else ():
+            del self._reserved[row_id]
+
+    def check_rows(self, ids: Collection[str], mode: LockMode, writer: Draft | None) -> None:
+        """Raise RowLocked unless the writer may change these existing rows."""
+        if any(self.list_holders(ids, mode, writer)) or self.list_reserved(ids, writer):
+            raise RowLocked(Blocker(mode))
+
+    def check_keys(self, ids: Collection[str], claims: Collection[KeyClaim], writer: Draft | None) -> None:
+        """Raise RowLocked if it depends on another transaction whether these ids or unique keys exist."""
+        for draft in self.by_id.values():
+            if draft is not writer and not (draft.bases.keys().isdisjoint(ids) and draft.claims.isdisjoint(claims)):
+                raise RowLocked(Blocker(None, draft.transaction_id, draft.revision))
+
+    def check_deletes(self, ids: Collection[str]) -> None:
+        """Raise RowLocked if the commit table still has the insert of one of these rows."""
+        for draft in self.recorded.values():
+            if any(draft.bases[row_id] is None for row_id in draft.bases.keys() & ids):
+                raise RowLocked(Blocker(None, draft.transaction_id, draft.revision))
+
+    def list_committing(self, ids: Collection[str]) -> list[Draft]:
+        """Return the drafts that may have committed a newer version of one of these rows."""
+        return [draft for draft in self.by_id.values() if draft.is_prepared and not draft.bases.keys().isdisjoint(ids)]

@@ -1,0 +1,137 @@
+"""Lays drafts over the refreshed rows of a shard, for one statement that scans them or reads them by key.
+
+If a draft has updated the row 7, the view has a copy of its segment's deletes in which that row is dead, and the
+draft's rows as a further range. Scans need to know nothing else.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final, TypeVar
+
+import numpy as np
+import pyarrow as pa
+from pyroaring import BitMap
+
+from cratepy.resources.work_budget import leave_event_loop, spend_work
+from cratepy.storage.buffer.buffered_segment import BufferedSegment, LiveRange, SearchableSegment
+from cratepy.storage.buffer.write_buffer import FIRST_HEAD_ROW
+from cratepy.storage.drafts.draft import Draft
+from cratepy.storage.head.head_segment import HeadSegment
+from cratepy.storage.read.lookup import RowLocation, ShardState, find_in_segments
+from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.segment.blocks import ID, Layout
+from cratepy.storage.segment.segment import LiveSegment
+from cratepy.storage.segment.wanted_keys import WantedIds
+from cratepy.types import lazy_compute as pc
+
+#: Caches identify a segment's deletes by their generation. Private deletes count downwards, and never share a number
+#: with each other, with those of a refresh, or with the -1 that stands for none.
+_PRIVATE_GENERATIONS: Final = itertools.count(-2, -1)
+#: Up to this many ids are looked up one by one, which takes about so long for each.
+_FEW_IDS: Final = 64
+_LOOKUP_NS: Final = 3_000
+#: The time for each row of a range whose ids have to be searched.
+_SEARCHED_ROW_NS: Final = 100
+
+_Live = TypeVar("_Live", LiveSegment, LiveRange)
+
+
+def add_committed(state: ShardState, draft: Draft, layout: Layout) -> ShardState:
+    """Return a view with the rows of a committed draft, some or all of which the state may have already."""
+    spend_work(_LOOKUP_NS * len(draft.bases))
+    ids = list(draft.bases)
+    hidden = {live.segment.key: BitMap(_find_positions(live, ids).values()) for live in state.searchable}
+    return _add_rows(state, draft, hidden, layout)
+
+
+def add_uncommitted(state: ShardState, draft: Draft, layout: Layout) -> ShardState:
+    """Return a view with the reader's own draft. The state must have been refreshed since the draft's last write."""
+    # A block that alternates between writes and scans would otherwise look up all its ids for each scan.
+    known = {}
+    for live in state.searchable:
+        count, positions = draft.hidden_rows.get(live.segment.key) or (0, BitMap())
+        found = _find_positions(live, draft.replaced_ids[count:])
+        known[live.segment.key] = len(draft.replaced_ids), positions | BitMap(found.values())
+    draft.hidden_rows = known
+    return _add_rows(state, draft, {key: positions for key, (_, positions) in known.items()}, layout)
+
+
+def _add_rows(state: ShardState, draft: Draft, hidden: dict[object, BitMap], layout: Layout) -> ShardState:
+    with draft.view_lock:
+        added = draft.list_ranges(layout)
+    return replace(state, segments=_hide(state.segments, hidden), ranges=_hide(state.ranges, hidden) + added)
+
+
+def _hide(segments: tuple[_Live, ...], hidden: dict[object, BitMap]) -> tuple[_Live, ...]:
+    """Return the segments without some rows. An unchanged tuple is not copied, so that it keeps its text searcher."""
+    if not any(hidden[live.segment.key] for live in segments):
+        return segments
+    return tuple(
+        live.without(rows, next(_PRIVATE_GENERATIONS)) if (rows := hidden[live.segment.key]) else live
+        for live in segments
+    )
+
+
+def locate_rows(state: ShardState, ids: Sequence[str]) -> list[RowLocation | None]:
+    """Return the location of each id's row among those that a scan of the state sees."""
+    found: dict[str, RowLocation] = {}
+    for live in state.searchable:
+        for row_id, position in _find_positions(live, ids).items():
+            if isinstance(live, LiveSegment):
+                found[row_id] = live, position
+            elif isinstance(live.segment, BufferedSegment):
+                found[row_id] = live.buffer, live.segment.block.first + position
+            else:
+                found[row_id] = live.buffer, FIRST_HEAD_ROW + int(live.segment.rows_by_series.rows[position])
+    return list(map(found.get, ids))
+
+
+def _find_positions(live: SearchableSegment, ids: Sequence[str]) -> dict[str, int]:
+    """Return the positions of the live rows that a segment has for some ids."""
+    if not ids:
+        return {}
+    spend_work(_LOOKUP_NS * len(ids))
+    if isinstance(live, LiveSegment):
+        pairs = _search_segment(live, ids)
+    elif isinstance(live.segment, BufferedSegment):
+        pairs = _search_range(live.segment, ids)
+    else:
+        pairs = _search_head(live.segment, ids)
+    return {row_id: position for row_id, position in pairs if live.deletes is None or position not in live.deletes}
+
+
+def _search_segment(live: LiveSegment, ids: Sequence[str]) -> list[tuple[str, int]]:
+    if len(ids) <= _FEW_IDS:
+        return [(row_id, found[1]) for row_id in ids if (found := find_in_segments((live,), row_id)) is not None]
+    indexes, positions = live.segment.find_many(WantedIds(IdArray.of(ids)))
+    return list(zip(map(ids.__getitem__, indexes.tolist()), positions.tolist(), strict=True))
+
+
+def _search_range(segment: BufferedSegment, ids: Sequence[str]) -> list[tuple[str, int]]:
+    """Find ids in a range. The buffer knows only the newest row of each, so older ones need a search."""
+    block = segment.block
+    pairs, searched = [], ids
+    if len(ids) <= _FEW_IDS:
+        newest = {row_id: row for row_id in ids if (row := block.buffer.find(row_id)) is not None}
+        pairs = [(row_id, row - block.first) for row_id, row in newest.items() if block.first <= row < block.end]
+        searched = [row_id for row_id, row in newest.items() if not 0 <= row < block.end]
+    if searched:
+        spend_work(_SEARCHED_ROW_NS * block.row_count)
+        stored = block.buffer.column(pa.field(ID, pa.string()), block.first, block.end)
+        positions = pc.indices_nonzero(pc.is_in(stored, IdArray.of(searched).array))
+        pairs += zip(stored.take(positions).to_pylist(), positions.to_pylist(), strict=True)
+    return pairs
+
+
+def _search_head(segment: HeadSegment, ids: Sequence[str]) -> list[tuple[str, int]]:
+    leave_event_loop()
+    keys = WantedIds(IdArray.of(ids)).keys(segment.head.key_shape)
+    if not keys.count:
+        return []
+    found, rows = segment.head.find_keys(keys.columns)
+    id_of = dict(zip(rows.tolist(), map(ids.__getitem__, keys.positions[found].tolist()), strict=True))
+    sorted_rows = segment.rows_by_series.rows
+    return [(id_of[int(sorted_rows[at])], at) for at in np.flatnonzero(np.isin(sorted_rows, rows)).tolist()]

@@ -1,0 +1,108 @@
+"""Checks a decided write against the locks of transactions, and adds the write of a transaction to its draft.
+
+The caller holds the write lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+import pyarrow as pa
+
+from cratepy.model.plan.transactions import LockMode
+from cratepy.storage.core.shard_core import ShardCore
+from cratepy.storage.drafts.changes import DraftChanges
+from cratepy.storage.drafts.draft import Draft, DraftWrite
+from cratepy.storage.drafts.locks import Blocker, RowLocked
+from cratepy.storage.index.unique_keys import list_unique_keys
+from cratepy.storage.operations import KeyRefusal, WriteBatch
+from cratepy.storage.read.lookup import RowLocation, row_version_info
+from cratepy.storage.unique.checks import UniqueCheck
+from cratepy.storage.write.decisions import Decision, decide
+
+#: No row has this sequence number and term, so an insert that expects them is refused.
+_NO_VERSION: Final = (-1, -1)
+
+
+def check_locks(
+    core: ShardCore, batch: WriteBatch, decision: Decision, unique: UniqueCheck | None, writer: Draft | None
+) -> None:
+    """Raise RowLocked if the outcome of any row depends on another transaction."""
+    drafts = core.drafts
+    if drafts.is_recovering:
+        raise RowLocked(Blocker())
+    ids = list(batch.ids)
+    if batch.kind == "insert":
+        drafts.check_keys(ids, (), writer)
+    else:
+        # As in PostgreSQL, a row that is not committed yet does not exist for an UPDATE or a DELETE.
+        missing = {row for row, reason in decision.failures if reason == "missing"}
+        ids = [row_id for row, row_id in enumerate(ids) if row not in missing] if missing else ids
+        drafts.check_rows(ids, _choose_mode(batch), writer)
+    if batch.kind == "delete":
+        drafts.check_deletes(ids)
+    if unique is not None:
+        owners = [reason.owner for _, reason in decision.failures if isinstance(reason, KeyRefusal)]
+        drafts.check_keys(owners, unique.list_claims(decision.accepted), writer)
+    if writer is None and not decision.failures:
+        drafts.end_reservations(ids)
+
+
+def add_to_draft(
+    core: ShardCore,
+    batch: WriteBatch,
+    decision: Decision,
+    unique: UniqueCheck | None,
+    locations: Mapping[str, RowLocation],
+) -> None:
+    """Add the accepted rows of a batch to the draft of its transaction. Raises the errors of :meth:`Draft.add`."""
+    assert batch.transaction is not None
+    draft, step, mode = core.drafts.get_open(batch.transaction), batch.transaction.step, _choose_mode(batch)
+    ids, rows, versions = list(batch.ids), batch.rows, decision.versions
+    if decision.accepted is not None:
+        if batch.kind != "insert":
+            # The statement reads these rows again. With their locks, it cannot lose a second time.
+            draft.add(step, [ids[row] for row, reason in decision.failures if reason == "conflict"], mode)
+        if not decision.accepted:
+            return
+        ids = [ids[row] for row in decision.accepted]
+        versions = [versions[row] for row in decision.accepted]
+        if isinstance(rows, pa.RecordBatch):
+            rows = rows.take(pa.array(decision.accepted, pa.int32()))
+    write = DraftWrite(
+        rows=rows,
+        first_seq_no=core.drafts.next_seq_no,
+        primary_term=batch.primary_term,
+        versions=versions,
+        bases={
+            row_id: row_version_info(locations[row_id])[:2] if row_id in locations else None
+            for row_id in ids
+            if row_id not in draft.bases
+        },
+        claims=() if unique is None else unique.list_claims(decision.accepted),
+    )
+    draft.add(step, ids, mode, write)
+    core.drafts.next_seq_no += len(ids)
+    if rows is not None:
+        signatures = {key.signature for key in list_unique_keys(core.layout)}
+        draft.checked_keys = signatures if draft.checked_keys is None else signatures & draft.checked_keys
+    if unique is not None:
+        unique.record_written(decision.accepted)
+
+
+def decide_committed(batch: WriteBatch, changes: DraftChanges, locations: Mapping[str, RowLocation]) -> Decision:
+    """Accept the changes that the shard does not have yet: those whose rows are as the transaction has found them."""
+    expected = [changes.bases[row_id] or (_NO_VERSION if row_id in locations else None) for row_id in batch.ids]
+    decision = decide(replace(batch, expected=expected), locations, 0)
+    if batch.rows is None:
+        return decision
+    # Each update in the transaction counts. A row that replaces another must not have version 1, which means "new".
+    return replace(decision, versions=list(map(max, decision.versions, changes.versions)))
+
+
+def _choose_mode(batch: WriteBatch) -> LockMode:
+    """Return the lock that a write takes. Only an UPDATE that assigns to a unique key has a rule beyond its row."""
+    keeps_keys = batch.kind == "index" and (batch.rule is None or batch.rule.scope == "row")
+    return LockMode.NO_KEY_UPDATE if keeps_keys else LockMode.UPDATE
