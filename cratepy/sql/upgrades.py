@@ -118,6 +118,8 @@ _USER_SETTINGS: Final = {
     session_settings.COMPATIBILITY: Capability.POSTGRES_COMPATIBILITY,
     session_settings.CATALOG_SPELLING: Capability.DECLARED_SCHEMAS,
     session_settings.VERSION_STYLE: Capability.VERSION_STYLE,
+    session_settings.PROFILE: Capability.TRANSACTIONS,
+    session_settings.TRANSACTIONS: Capability.TRANSACTIONS,
     session_settings.ROLE: Capability.SESSION_ROLES,
     session_settings.ROLLBACK_AFTER_WRITES: Capability.SESSION_ROLES,
 }

@@ -22,7 +22,6 @@ from cratepy.execution.commands.duplicates import DuplicateSearch
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.catalog import unique_placement
 from cratepy.model.cluster.commands import ChangeTable
-from cratepy.model.settings.session_settings import APPLICATION_SETTINGS
 from cratepy.shards.mirroring.subscriber import Subscriber
 from cratepy.statements.session import unique_constraints
 from cratepy.statements.session.session import Session
@@ -258,7 +257,7 @@ def test_a_session_that_accepts_unenforced_constraints_is_never_refused() -> Non
 def test_the_user_of_an_application_gets_foreign_keys_but_never_an_unenforced_unique_constraint() -> None:
     async def script(node: Process) -> None:
         await run(node, TABLE, FILL, "INSERT INTO t VALUES (21, 7)", NOTICE, "CREATE UNIQUE INDEX recorded ON t (v)")
-        await run(node, f"CREATE USER app WITH ({APPLICATION_SETTINGS})", "GRANT ALL TO app")
+        await run(node, "CREATE USER app WITH (profile = 'postgres', transactions = 'off')", "GRANT ALL TO app")
         assert "not enforced" in await run(node, "CREATE TABLE u (id int REFERENCES doc.t)", user="app")
         for statement in (
             "ALTER TABLE doc.t ADD UNIQUE (v)",

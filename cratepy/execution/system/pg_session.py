@@ -17,7 +17,8 @@ from cratepy.types.registry import type_oid
 
 _LISTED_FOR_POSTGRES: Final = (
     "default_transaction_isolation", "default_transaction_read_only", "integer_datetimes", "lc_collate", "lc_ctype",
-    "server_encoding", "transaction_isolation", "transaction_read_only",
+    "server_encoding", "transaction_isolation", "transaction_read_only", "lock_timeout",
+    "idle_in_transaction_session_timeout", "profile", "transactions",
 )  # fmt: skip
 
 

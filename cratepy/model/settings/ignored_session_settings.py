@@ -9,6 +9,15 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from cratepy.model.settings.session_settings import (
+    DEFAULT_ISOLATION,
+    IDLE_BLOCK_TIMEOUT,
+    ISOLATION,
+    ISOLATION_LEVELS,
+    LOCK_TIMEOUT,
+)
+from cratepy.model.settings.session_values import read_timeout_s
+
 _OFF: Final = "off|false|f|no|n|0"
 _ON: Final = "on|true|t|yes|y|1"
 _NO_TIMEOUT: Final = r"0+ *[a-z]*"
@@ -27,13 +36,13 @@ IGNORED_SETTINGS: Final[dict[str, tuple[str, str]]] = {
     "exit_on_error": (_OFF, "an error does not end the session"),
     "extra_float_digits": ("[123]", "floats are written with all their digits"),
     "gin_fuzzy_search_limit": ("0", "a search returns all of its rows"),
-    "idle_in_transaction_session_timeout": (_NO_TIMEOUT, "an idle session is not ended, and it holds no locks"),
+    "idle_in_transaction_session_timeout": (_NO_TIMEOUT, "it needs a duration, and transactions = on"),
     "idle_session_timeout": (_NO_TIMEOUT, "an idle session is not ended"),
     "lc_messages": (_PLAIN_LOCALE, "messages are in English"),
     "lc_monetary": (_PLAIN_LOCALE, "amounts are formatted as in the locale C"),
     "lc_numeric": (_PLAIN_LOCALE, "numbers are formatted as in the locale C"),
     "lc_time": (_PLAIN_LOCALE, "days and months have their English names"),
-    "lock_timeout": (_NO_TIMEOUT, "there are no locks, and statement_timeout limits every wait"),
+    "lock_timeout": (_NO_TIMEOUT, "it is not a duration"),
     "password_encryption": ("scram-sha-256", "passwords are stored for SCRAM-SHA-256"),
     "quote_all_identifiers": (_OFF, "names are quoted only where they need it"),
     "restrict_nonsystem_relation_kind": ("", "views and foreign tables can still be read"),
@@ -47,9 +56,13 @@ IGNORED_SETTINGS: Final[dict[str, tuple[str, str]]] = {
 }
 
 
-def explain_ignored_value(name: str, text: str) -> str | None:
+def explain_ignored_value(name: str, text: str, *, has_transactions: bool = False) -> str | None:
     """Return the warning for setting this value, or None if the session behaves as the value says."""
     if name not in IGNORED_SETTINGS:
         return None
+    if (name == LOCK_TIMEOUT or (name == IDLE_BLOCK_TIMEOUT and has_transactions)) and read_timeout_s(text):
+        return None
     harmless, behaviour = IGNORED_SETTINGS[name]
+    if has_transactions and name in (ISOLATION, DEFAULT_ISOLATION):
+        harmless, behaviour = "|".join(ISOLATION_LEVELS), "it is not an isolation level"
     return None if re.fullmatch(harmless, text.lower()) else f"{name} {text} has no effect: {behaviour}"

@@ -133,6 +133,14 @@ def _declare_rule_setting(name: str) -> Setting:
 
 
 TRANSACTIONS: Final = "transactions"
+LOCK_TIMEOUT: Final = "lock_timeout"
+IDLE_BLOCK_TIMEOUT: Final = "idle_in_transaction_session_timeout"
+ISOLATION: Final = "transaction_isolation"
+DEFAULT_ISOLATION: Final = "default_transaction_isolation"
+READ_COMMITTED: Final = "read committed"
+#: The levels that promise more than transactions provide.
+HIGHER_ISOLATION_LEVELS: Final = ("repeatable read", "serializable")
+ISOLATION_LEVELS: Final = ("read uncommitted", READ_COMMITTED, *HIGHER_ISOLATION_LEVELS)
 READ_OWN_WRITES: Final = "read_own_writes"
 TRANSACTION_READ_ONLY: Final = "transaction_read_only"
 ROLE: Final = "role"
@@ -149,10 +157,6 @@ MAX_ROWS_PER_SECOND: Final = "max_rows_per_second"
 MAX_ACTIVE_SERIES: Final = "max_active_series"
 USER_CEILINGS: Final = (MAX_STATEMENT_TIME, MAX_STATEMENT_MEMORY, MAX_ROWS_PER_SECOND, MAX_ACTIVE_SERIES)
 UNENFORCED: Final = "unenforced"
-#: The settings of a user whose application was written for PostgreSQL. Some tools look for tables only in ``public``.
-APPLICATION_SETTINGS: Final = (
-    "compatibility = 'postgres', catalog_spelling = 'postgres', unenforced = 'except_unique', search_path = 'public'"
-)
 VERSION_STYLE: Final = "version_style"
 VIEW_READS: Final = "materialized_view_reads"
 TIMESTAMP_PRECISION: Final = "default_timestamp_precision"
@@ -164,8 +168,14 @@ POSTGRES: Final = "postgres"
 #: The defaults that other settings have while ``compatibility`` is ``postgres``.
 POSTGRES_DEFAULTS: Final = {CATALOG_TYPES: "postgres", TIMESTAMP_PRECISION: "6"}
 PROFILE: Final = "profile"
-#: The settings that the profile ``postgres`` implies, unless they are set.
-POSTGRES_PROFILE: Final = {TRANSACTIONS: "on", COMPATIBILITY: POSTGRES}
+#: The settings that the profile ``postgres`` implies, unless they are set. Some tools know only ``public``.
+POSTGRES_PROFILE: Final = {
+    TRANSACTIONS: "on",
+    COMPATIBILITY: POSTGRES,
+    CATALOG_SPELLING: POSTGRES,
+    UNENFORCED: "except_unique",
+    "search_path": "public",
+}
 DUMP_MODE: Final = "dump_mode"
 DUMP: Final = "dump"
 #: The entry with the result of ``pg_export_snapshot()`` in the settings of a dump's statement. It cannot be set.
@@ -294,9 +304,9 @@ _SILENT: Final = (
         "default_table_access_method", "text", "heap",
         "PostgreSQL's storage method for new tables.",
     ),
-    _declare_without_effect(
-        "default_transaction_isolation", "text", "read uncommitted",
-        "PostgreSQL's isolation level for new transactions.",
+    _declare(
+        DEFAULT_ISOLATION, "text", "read uncommitted",
+        "The isolation level of new transactions. With transactions on, the default is read committed.",
     ),
     _declare_without_effect(
         "escape_string_warning", "text", "on",
@@ -306,9 +316,9 @@ _SILENT: Final = (
         "extra_float_digits", "text", "1",
         "PostgreSQL's number of extra digits in the text of floats.",
     ),
-    _declare_without_effect(
-        "idle_in_transaction_session_timeout", "text", "0",
-        "PostgreSQL's timeout for a session that is idle in a transaction.",
+    _declare(
+        IDLE_BLOCK_TIMEOUT, "text", "0",
+        "How long a session with transactions may be idle within a block before it is ended. 0 means no limit.",
     ),
     _declare_without_effect(
         IS_SUPERUSER, "text", "on",
@@ -330,17 +340,17 @@ _SILENT: Final = (
         "lc_messages", "text", "C",
         "PostgreSQL's language of messages.",
     ),
-    _declare_without_effect(
-        "lock_timeout", "text", "0",
-        "PostgreSQL's timeout for waiting for a lock.",
+    _declare(
+        LOCK_TIMEOUT, "text", "0",
+        "How long a statement waits for a lock before it fails. 0 means no limit.",
     ),
     _declare_without_effect(
         "row_security", "text", "on",
         "PostgreSQL's switch for row-level security.",
     ),
-    _declare_without_effect(
-        "transaction_isolation", "text", "read uncommitted",
-        "PostgreSQL's isolation level of the current transaction.",
+    _declare(
+        ISOLATION, "text", "read uncommitted",
+        "The isolation level of the current transaction. Above read committed, a transaction may only read.",
     ),
 )  # fmt: skip
 SILENT_SETTINGS: Final[dict[str, Setting]] = {definition.name: definition for definition in _SILENT}

@@ -19,6 +19,7 @@ from cratepy.model.settings.session_settings import (
     DEFINITIONS,
     SILENT_SETTINGS,
     TIME_ZONE,
+    TRANSACTIONS,
 )
 from cratepy.model.settings.values import STORABLE_MAX, STORABLE_MIN, text_value
 from cratepy.types.time_zones import parse_zone_setting
@@ -54,7 +55,7 @@ def parse_user_setting(name: str, value: Any) -> SettingValue:
     if name == "intervalstyle":
         return check_choice(name, text.lower(), INTERVAL_STYLE_NAMES)
     normalized = parse_date_style(text, "ISO") if name == "datestyle" else normalize_value(name, text)
-    if name in (TIME_ZONE, COMPATIBILITY):
+    if name in (TIME_ZONE, COMPATIBILITY, TRANSACTIONS):
         return normalized
     if isinstance(value, int):
         return value if STORABLE_MIN <= value <= STORABLE_MAX else text
@@ -79,6 +80,8 @@ def normalize_value(name: str, text: str) -> str:
     """Validate a setting's value and return it in the form that SHOW prints."""
     if name == TIME_ZONE:
         return parse_zone_setting(text).name
+    if name == TRANSACTIONS:
+        return "on" if normalize_boolean(text) == "true" else "off"
     if name == CLOSED_PATHS:
         return normalize_closed_paths(text)
     if (silent := SILENT_SETTINGS.get(name)) is not None:
@@ -161,6 +164,14 @@ def duration_ms(text: str) -> int:
     if not lowered or total > limits.STATEMENT_TIMEOUT_MS_MAX:
         raise SQLParseError(f"Invalid interval format: {text}")
     return round(total)
+
+
+def read_timeout_s(text: str | None) -> float | None:
+    """Return a timeout in seconds, or None if it is unset, zero or not a duration."""
+    try:
+        return (duration_ms(text) / 1000 or None) if text else None
+    except SQLParseError:
+        return None
 
 
 def duration_text(milliseconds: int) -> str:

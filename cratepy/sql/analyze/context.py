@@ -30,7 +30,7 @@ from cratepy.model.catalog.stored_compatibility import (
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
-from cratepy.model.settings.session_settings import APPLICATION_SETTINGS, DUMP_MODE, RESTORE, UNENFORCED
+from cratepy.model.settings.session_settings import DUMP_MODE, RESTORE, UNENFORCED
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.parse.grammar.unenforced import UNSUPPORTED_UNIQUE_INDEX
 from cratepy.sql.parse.search_syntax import Term
@@ -378,7 +378,7 @@ class Context:
             head = "CREATE USER app WITH" if self.session.user == SUPERUSER else f"ALTER USER {user} SET"
             raise UnsupportedFeature(
                 f"{reason}. To go on without it: SET {UNENFORCED} = except_unique. "
-                f"To prepare the user of a new application or framework: {head} ({APPLICATION_SETTINGS})"
+                f"To prepare the user of a new application or framework: {head} (profile = 'postgres')"
             )
         self.notices.append(reason)
 

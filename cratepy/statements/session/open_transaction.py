@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from cratepy.errors import upgrade_needed
 from cratepy.execution.bound_statement import BoundStatement, StatementKind
 from cratepy.execution.statement_views import needs_pin
 from cratepy.model.plan import plans
 from cratepy.model.settings.access_paths import AccessPath
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.transactions.handler import Transaction
 
 if TYPE_CHECKING:
@@ -46,9 +48,15 @@ class OpenTransaction:
         """True if statements run in a transaction. One that has drafts goes on even if the setting is switched off."""
         return self._session.settings.uses_transactions or self.has_drafts
 
+    def check_cluster(self) -> None:
+        """Raise UnsupportedFeature if a node is too old to take part in transactions."""
+        if not self._session.services.cluster.state.all_nodes_have(Capability.TRANSACTIONS):
+            raise upgrade_needed("Transactions and the profile postgres")
+
     def get_id(self) -> str:
         """Return the id of the transaction, which this may begin."""
         if self.current is None:
+            self.check_cluster()
             self.current = self._session.services.execution.transactions.begin(self._session.id)
         return self.current.id
 

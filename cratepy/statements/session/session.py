@@ -97,8 +97,10 @@ from cratepy.model.settings.session_settings import (
     DUMP,
     DUMP_MODE,
     DUMP_SNAPSHOT,
+    ISOLATION,
     NO_ROLE,
     POSTGRES,
+    PROFILE,
     RESTORE,
     ROLE,
     SESSION_AUTHORIZATION,
@@ -110,7 +112,7 @@ from cratepy.model.settings.session_settings import (
     UNENFORCED,
     VIEW_READS,
 )
-from cratepy.model.settings.session_values import format_value
+from cratepy.model.settings.session_values import TRUE_WORDS, format_value
 from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.protocols.decoding.batches import FlatRows
 from cratepy.protocols.decoding.decoded_rows import Rows
@@ -406,7 +408,7 @@ class Session:
         self._view_key: tuple[Any, ...] = ()
         self._context_settings: dict[str, SettingValue] = {}
         of_cluster = services.cluster.state.setting(COMPATIBILITY)
-        if of_cluster is not None:
+        if of_cluster == POSTGRES:  # The default value must not override a profile.
             self.settings.set(COMPATIBILITY, of_cluster)
         self.settings.apply_user_settings(user_settings)
         if protocol not in _CLIENT_PROTOCOLS:  # The server's own statements are written for the default compatibility.
@@ -471,6 +473,14 @@ class Session:
             return None  # The request ends with this statement.
         if name == TRANSACTION_READ_ONLY and self.transaction_status != "I" and not self.settings.is_lasting(name):
             is_local = True  # It is the mode of this block, which the next client of a pool must not inherit.
+        if name in (TRANSACTIONS, PROFILE) and format_value(value).strip().lower() in (*TRUE_WORDS, POSTGRES):
+            self.transaction.check_cluster()
+        is_local |= (
+            name == ISOLATION
+            and self.protocol == "psql"
+            and self.transaction_status != "I"
+            and self.transaction.is_enabled
+        )
         self.has_pending_settings |= is_local or (name == ROLE and self.protocol == "psql")
         if name not in (ROLE, SESSION_AUTHORIZATION):
             return self.settings.set_local(name, value) if is_local else self.settings.set(name, value)

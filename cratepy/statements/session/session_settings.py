@@ -24,13 +24,19 @@ from cratepy.model.settings.ignored_session_settings import explain_ignored_valu
 from cratepy.model.settings.session_settings import (
     CLIENT_ENCODING,
     COMPATIBILITY,
+    DEFAULT_ISOLATION,
     DEFINITIONS,
     DUMP,
     DUMP_MODE,
+    HIGHER_ISOLATION_LEVELS,
+    IDLE_BLOCK_TIMEOUT,
+    ISOLATION,
+    LOCK_TIMEOUT,
     POSTGRES,
     POSTGRES_DEFAULTS,
     POSTGRES_PROFILE,
     PROFILE,
+    READ_COMMITTED,
     READ_OWN_WRITES,
     RESTORE,
     ROLE,
@@ -48,11 +54,11 @@ from cratepy.model.settings.session_values import (
     INTERVAL_STYLE_NAMES,
     TRUE_WORDS,
     check_choice,
-    duration_ms,
     format_value,
     normalize_boolean,
     normalize_value,
     parse_date_style,
+    read_timeout_s,
     read_user_settings,
     split_search_path,
 )
@@ -130,7 +136,10 @@ class SessionSettings:
         self.is_read_only = False
         self.reads_own_writes = True
         self.uses_transactions = False
+        #: The isolation level that the client has asked for, if transactions are on and do not provide it.
+        self.unmet_isolation = ""
         self.lock_timeout_s: float | None = None
+        self.idle_block_timeout_s: float | None = None
         #: True if ``compatibility`` is ``postgres``.
         self.is_postgres = False
         self.dump_mode = "off"
@@ -168,7 +177,7 @@ class SessionSettings:
             self._values[name] = normalize_value(name, text)
             # Any name is accepted, because clients set many that only PostgreSQL has.
             is_known = name in DEFINITIONS or name in SILENT_SETTINGS
-            if warning := explain_ignored_value(name, text):
+            if warning := self._explain_ignored(name, text):
                 notice = WarningText(warning)
             elif not is_known and (suggestion := suggest_name(name, DEFINITIONS)):
                 notice = f"{name} is not a known setting and has no effect{suggestion}"
@@ -179,11 +188,16 @@ class SessionSettings:
                 self._values[name] = _DUMP_MODE_SETTINGS[DUMP][name]
         elif name == DUMP_MODE:
             self._values |= _DUMP_MODE_SETTINGS.get(text, {})
+            if text == RESTORE and self.uses_transactions:
+                self._values[TRANSACTIONS] = "off"  # A table may be larger than any transaction.
             if text in _DUMP_MODE_SETTINGS:
                 self._values.pop(SQL_DIALECT, None)  # The user may have a dialect, but a dump is PostgreSQL's SQL.
         elif name in _DUMP_MODE_MARKERS and self._has_empty_search_path and DUMP_MODE not in self._values:
+            had_transactions = self.uses_transactions
             self.set(DUMP_MODE, _DUMP_MODE_MARKERS[name])
             notice = f"This is the start of a dump, so the session now has {COMPATIBILITY} = {POSTGRES}"
+            if had_transactions and not self.uses_transactions:
+                notice = WarningText(f"This is the start of a dump, so the session now has {TRANSACTIONS} = off")
         self._overridden.pop(name, None)
         self._on_change()
         return notice
@@ -201,7 +215,10 @@ class SessionSettings:
 
     def list_ignored(self) -> list[str]:
         """Return a warning for each current value that is not obeyed."""
-        return [warning for name, text in self._values.items() if (warning := explain_ignored_value(name, text))]
+        return [warning for name, text in self._values.items() if (warning := self._explain_ignored(name, text))]
+
+    def _explain_ignored(self, name: str, text: str) -> str | None:
+        return explain_ignored_value(name, text, has_transactions=self.uses_transactions)
 
     def reset_user_sql_settings(self) -> None:
         """Reset the settings that are meant for the SQL of a user, in a session whose statements the server writes.
@@ -209,6 +226,8 @@ class SessionSettings:
         The access path ``series_rows`` stays closed, because only such sessions take it.
         """
         closed_paths = self._values.get(CLOSED_PATHS, "").split(", ")
+        if "search_path" in self._effective:  # That of a profile also says where an agent's tables belong.
+            self._values["search_path"] = self._effective["search_path"]
         for name in sorted(USER_SQL_SETTINGS.intersection(self._values)):
             self._initial.pop(name, None)
             self.reset(name)
@@ -354,8 +373,10 @@ class SessionSettings:
         """Return a setting to the value that the session started with, or all settings if ``name`` is None."""
         known = self._values | self._initial | self._overridden
         if name is None:
-            # A READ ONLY block stays that.
-            names = [key for key in known if key != TRANSACTION_READ_ONLY or key not in self._overridden]
+            # A block keeps its modes.
+            names = [
+                key for key in known if key not in (TRANSACTION_READ_ONLY, ISOLATION) or key not in self._overridden
+            ]
         elif name.lower() == "optimizer":
             names = [key for key in known if key.startswith("optimizer_")]
         else:
@@ -387,7 +408,7 @@ class SessionSettings:
         return [
             (
                 definition.name,
-                self._values.get(definition.name, definition.default),
+                self._effective.get(definition.name, definition.default),
                 definition.description,
             )
             for definition in SETTINGS
@@ -418,7 +439,7 @@ class SessionSettings:
         self.is_postgres = given.get(COMPATIBILITY) == POSTGRES
         self.dump_mode = given.get(DUMP_MODE, "off")
         self._effective = POSTGRES_DEFAULTS | given if self.is_postgres else given
-        path = _parse_search_path(self._values.get("search_path"))
+        path = _parse_search_path(given.get("search_path"))
         self.has_user_in_path = _USER_SCHEMA in path
         if self.has_user_in_path:
             path = tuple(filter(None, (self._user_schema if name == _USER_SCHEMA else name for name in path)))
@@ -440,9 +461,14 @@ class SessionSettings:
             self._effective[TRANSACTION_READ_ONLY] = "on"  # Drivers ask for it to find a session that can write.
         self.reads_own_writes = given.get(READ_OWN_WRITES, "on").lower() in TRUE_WORDS
         self.uses_transactions = self._effective.get(TRANSACTIONS) == "on"
-        timeout = self._values.get("statement_timeout")
-        milliseconds = duration_ms(timeout) if timeout else 0
-        self.statement_timeout_s = milliseconds / 1000 if milliseconds else None
+        level = ""
+        if self.uses_transactions:
+            default_level = self._effective.setdefault(DEFAULT_ISOLATION, READ_COMMITTED)
+            level = self._effective[ISOLATION] = given.get(ISOLATION, default_level).lower()
+        self.unmet_isolation = level if level in HIGHER_ISOLATION_LEVELS else ""
+        self.statement_timeout_s = read_timeout_s(given.get("statement_timeout"))
+        self.lock_timeout_s = read_timeout_s(given.get(LOCK_TIMEOUT))
+        self.idle_block_timeout_s = read_timeout_s(given.get(IDLE_BLOCK_TIMEOUT))
 
 
 def _parse_search_path(text: str | None) -> tuple[str, ...]:

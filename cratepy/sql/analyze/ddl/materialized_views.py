@@ -30,6 +30,7 @@ from cratepy.model.settings.session_settings import (
     POSTGRES_DEFAULTS,
     RESTORE,
     TIME_ZONE,
+    TRANSACTIONS,
     VIEW_READS,
 )
 from cratepy.sql.analyze.context import Context, Stored
@@ -127,7 +128,9 @@ def _must_keep_rows(context: Context, view: TableDefinition) -> bool:
 def _settings_of_query(context: Context) -> dict[str, SettingValue]:
     """Return the session settings that the meaning of the analyzed query depends on."""
     settings = {
-        name: value for name, value in context.session.settings.items() if not name.startswith(_TUNING_SETTINGS)
+        name: value
+        for name, value in context.session.settings.items()
+        if not name.startswith(_TUNING_SETTINGS) and name != TRANSACTIONS
     }
     if context.is_postgres == context.session.is_postgres:
         return settings
