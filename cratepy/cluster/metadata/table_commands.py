@@ -36,7 +36,7 @@ from cratepy.model.catalog.inferred_types import (
     mark_as_inferred,
     types_by_keys,
 )
-from cratepy.model.catalog.names import AUDIT_LOG, RelationName
+from cratepy.model.catalog.names import AUDIT_LOG, COMMIT_TABLE, RelationName
 from cratepy.model.catalog.refresh_schedule import refresh_interval_ms
 from cratepy.model.catalog.retention import retention_policy
 from cratepy.model.catalog.schema import (
@@ -90,7 +90,7 @@ def create_table(state: ClusterState, command: CreateTable, avoided: Collection[
             return state
         raise RelationAlreadyExists(f"Relation '{definition.name}' already exists.")
     _check_settings(definition)
-    if not definition.partitioned_by:
+    if not definition.partitioned_by and definition.name != COMMIT_TABLE:
         check_shard_limit(state, definition.shards)
     columns, next_oid = _assign_oids(definition.columns, max(definition.next_column_oid, 1))
     indexes, next_oid = _assign_oids(definition.indexes, next_oid)
@@ -129,7 +129,8 @@ def check_shard_limit(state: ClusterState, added: int, *, are_hidden: bool = Fal
     allowed = int(setting or limits.SHARDS_PER_NODE_MAX) * max(data_nodes, 1)
     if count_all_shards(state.tables) + added <= allowed:
         return
-    total = sum(len(table.routing) for table in state.tables.values() if are_hidden or not table.definition.is_hidden)
+    counted = (table for table in state.tables.values() if table.definition.name != COMMIT_TABLE)
+    total = sum(len(table.routing) for table in counted if are_hidden or not table.definition.is_hidden)
     if total + added > allowed + extra:
         raise BadRequest(
             f"Validation Failed: 1: this action would add [{added}] total shards, but this cluster currently has "

@@ -32,7 +32,7 @@ from cratepy.execution.system.shown_names import ShownNames
 from cratepy.execution.system.unique_checks import list_invalid_unique_indexes, list_scattered_keys
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.catalog_objects import RuleGroup
-from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.names import COMMIT_TABLE, SUPERUSER
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.data_age import find_time_without_backup_ms
@@ -477,6 +477,20 @@ def _check_audit_log(view: SystemView) -> Iterator[Check]:
         yield _report(122, HIGH, rule, problems)
 
 
+def _check_commit_table(view: SystemView) -> Iterator[Check]:
+    """Yield the check that the commit table has a primary, once transactions have created that table."""
+    state = view.whole_state
+    if (table := state.table(COMMIT_TABLE)) is None:
+        return
+    rule = (
+        f"{COMMIT_TABLE} should have a primary. Without one, commits across shards fail, and the new primaries of "
+        "tables that had such commits wait for it and refuse writes."
+    )
+    marked = filter(None, map(view.state.tables.get, state.transactional_tables))
+    names = [str(COMMIT_TABLE), *sorted({str(entry.definition.name) for entry in marked})]
+    yield _report(150, HIGH, rule, names if table.routing[0].primary is None else ())
+
+
 def _check_rules(view: SystemView) -> Iterator[Check]:
     """Yield the checks of rules and receivers, if the user sees any rules."""
     if view.state.objects_of_kind(RuleGroup):
@@ -539,6 +553,7 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     others += tuple(_check_text_indexes(view))
     others += tuple(_check_unique_indexes(view))
     others += tuple(_check_index_limits(view))
+    others += tuple(_check_commit_table(view))
     for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *others, *_check_clocks(view)):
         yield {
             "id": check.id,

@@ -134,7 +134,7 @@ class SystemTables:
         """
         provider = PROVIDERS.get(table)
         shown = replace(local, state=self._show_current_types(local.state)) if table in _COLUMN_CATALOGS else local
-        shown = restrict_to_user(context.user, shown)
+        shown = restrict_to_user(context.user, shown, keeps_commit_table=table.schema == "sys")
         if is_dumping(context) and table.schema == "pg_catalog":
             shown = replace(shown, state=add_history_tables(shown.state, local.state, context.user))
             if table.name == "pg_proc":

@@ -19,7 +19,7 @@ import msgspec
 
 from cratepy.errors import MissingPrivilege, RelationUnknown, RoleUnknown, SchemaUnknown
 from cratepy.model.catalog.named_tokens import ConsoleLogin, NamedToken
-from cratepy.model.catalog.names import AUDIT_LOG, SUPERUSER, RelationName
+from cratepy.model.catalog.names import AUDIT_LOG, COMMIT_TABLE, SUPERUSER, RelationName
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.temporary_schemas import belongs_to, is_temporary
 
@@ -208,6 +208,8 @@ class Access:
             return permission != "AL" and any(belongs_to(schema, name) for name in self.roles())
         if relation == AUDIT_LOG.name and schema == AUDIT_LOG.schema:
             return permission == "DQL" and self._resolve(self.user, ("DQL",), schema, relation, levels=1) is True
+        if relation == COMMIT_TABLE.name and schema == COMMIT_TABLE.schema:
+            return permission == "DDL" and self.may("AL")  # That is for REROUTE, the only statement that can name it.
         return self._decide(permission, schema, relation) is True
 
     def is_denied(self, permission: Permission, schema: str = "", relation: str = "") -> bool:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.names import COMMIT_TABLE, RelationName
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
 from cratepy.model.cluster.machines import count_machines
 from cratepy.model.cluster.state import ClusterState
@@ -24,7 +24,7 @@ def count_schema_shards(state: ClusterState) -> Counter[str]:
     machines = count_machines(node for node in state.nodes.values() if node.is_data)
     for table in state.tables.values():
         definition = table.definition
-        if table.routing and (definition.is_staging or not definition.is_hidden):
+        if table.routing and definition.name != COMMIT_TABLE and (definition.is_staging or not definition.is_hidden):
             resize = definition.running_resize
             shards = max(definition.shards, resize.shards if resize else 0)
             copies = shards * (1 + wanted_replicas(definition, machines))

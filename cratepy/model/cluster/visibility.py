@@ -10,6 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.model.catalog.catalog_objects import CatalogObject, Receiver, RuleGroup, UserType, user_types_in
+from cratepy.model.catalog.names import COMMIT_TABLE
 from cratepy.model.catalog.roles import PERMISSIONS, Access
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.rule_states import may_see_definitions
@@ -18,22 +19,24 @@ from cratepy.model.cluster.table_changes import TableFilter
 from cratepy.types.registry import type_oid
 
 #: The entries that even a superuser does not see as they are.
-_PARTLY_HIDDEN: Final = TableFilter(lambda table: table.definition.is_hidden or table.definition.rollup)
+_PARTLY_HIDDEN: Final = TableFilter(
+    lambda table: table.definition.is_hidden or table.definition.rollup or table.definition.name == COMMIT_TABLE
+)
 
 
-def filter_visible(state: ClusterState, access: Access) -> ClusterState:
+def filter_visible(state: ClusterState, access: Access, *, keeps_commit_table: bool = False) -> ClusterState:
     """Return the state without the objects on which the user has no privilege, and without hidden tables and
     columns.
 
     A type stays visible if a visible table, function or composite type uses it. The cost is linear in the number of
-    objects.
+    objects. The commit table is in no catalog, and is kept only for reports of health and allocation.
     """
     if access.is_superuser and not _PARTLY_HIDDEN.select(state.tables):
         return state
     tables = {
         uuid: _hide_columns(table) if table.definition.rollup else table
         for uuid, table in state.tables.items()
-        if _is_visible(table.definition, access)
+        if (keeps_commit_table if table.definition.name == COMMIT_TABLE else _is_visible(table.definition, access))
     }
     return replace(
         state,

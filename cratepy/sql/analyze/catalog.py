@@ -33,6 +33,7 @@ from cratepy.model.catalog.materialized_views import MAINTAINED, RECOMPUTED
 from cratepy.model.catalog.names import (
     BLOB_SCHEMA,
     CATALOG_NAME,
+    COMMIT_TABLE,
     DEFAULT_SCHEMA,
     SUPERUSER,
     SYSTEM_SCHEMAS,
@@ -100,7 +101,8 @@ def _get_index(state: ClusterState) -> _Index:
         return index
     relations: dict[RelationName, TableDefinition | ViewDefinition | ForeignTable] = {}
     for table in skip_partitions(state.tables):
-        if table.definition.is_relation:
+        # No name leads to the commit table, so no statement can read or change the rows of others in it.
+        if table.definition.is_relation and table.definition.name != COMMIT_TABLE:
             relations[table.definition.name] = table.definition
     for view in state.views.values():
         relations[view.name] = view
@@ -374,11 +376,22 @@ class CatalogView:
             if permission is not None and not is_blob_read:
                 self.access.require(permission, found.name.schema, found.name.name)
             return found
+        if self.find_commit_table(parts) is not None:
+            raise OperationOnInaccessibleRelation(
+                f'The relation "{COMMIT_TABLE}" is internal, and allows only ALTER TABLE … REROUTE'
+            )
         if parts == ("only",):
             raise UnsupportedFeature("ONLY in a definition is not supported before a name without a schema or an alias")
         error = self._describe_unknown(parts)
         is_hidden = any(self._find_exact(name) is not None for name in self.candidates(parts))
         raise error.as_refusal() if is_hidden else error
+
+    def find_commit_table(self, parts: tuple[str, ...]) -> TableDefinition | None:
+        """Return the commit table if this is its qualified name, and the user may allocate its copies."""
+        if parts[-2:] != (COMMIT_TABLE.schema, COMMIT_TABLE.name) or not self.access.may("DDL", *parts[-2:]):
+            return None
+        table = self.state.table(COMMIT_TABLE)
+        return None if table is None else table.definition
 
     def is_subcolumn(self, path: Sequence[str]) -> bool:
         """Return True if a table that the text names has this sub-column, such as ``("address", "city")``."""

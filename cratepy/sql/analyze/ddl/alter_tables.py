@@ -80,6 +80,8 @@ AlterPlan = (
 
 def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Command | AlterPlan:
     """Return the command for an ALTER TABLE, or a plan if it has to copy rows, check rows or do nothing."""
+    if node.action == "reroute" and not node.partition and (commits := context.catalog.find_commit_table(node.name)):
+        return _reroute_commit_table(context, node, commits)
     if node.if_table_exists and context.catalog.find(node.name) is None:
         return NoOperationPlan(notice=f'relation "{node.name[-1]}" does not exist, skipping')
     if node.action == "rename":
@@ -200,6 +202,18 @@ def _reroute(
         accepts_data_loss=boolean_value(values.get("accept_data_loss", False)),
         allows_primary=boolean_value(values.get("allow_primary", False)),
     )
+
+
+def _reroute_commit_table(
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition
+) -> RerouteShard:
+    command = _reroute(context, node, table, "")
+    if command.accepts_data_loss and command.action != "allocate_empty_primary":
+        raise UnsupportedFeature(
+            f"An older copy of {table.name} could repeat old commits, and bring deleted rows back. Use ALLOCATE EMPTY "
+            "PRIMARY instead"
+        )
+    return command
 
 
 def _table_block_operation(action: str, settings: Sequence[str]) -> str:
