@@ -69,7 +69,7 @@ nightly: $(COMPILED)  ## every long suite with fresh seeds, in about three hours
 
 nightly-debs:  ## install the Debian packages that make nightly needs (root; Debian starts the servers among them)
 	apt-get install -y --no-install-recommends git curl openssl strace iproute2 iptables chromium \
-		postgresql postgresql-client pgbouncer sqlsmith prometheus prometheus-alertmanager victoria-metrics \
+		postgresql postgresql-client pgbouncer sqlsmith sysbench prometheus prometheus-alertmanager victoria-metrics \
 		default-jdk-headless maven $(if $(shell command -v npm),,npm)
 
 nightly-tools: drivers client-tools postgres-versions .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.26 and micromamba)

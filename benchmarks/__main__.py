@@ -41,6 +41,7 @@ from benchmarks import (
     time_series,
     tpcds,
     tpch,
+    transactions,
     unique,
     unnest_insert,
     watching,
@@ -65,6 +66,7 @@ from benchmarks.traces import report as traces
 
 BENCHMARKS = {
     "shop": shop.run,
+    "transactions": transactions.run,
     "machine_data": machine_data.run,
     "series": series.run,
     "requests": requests.run,

@@ -19,7 +19,7 @@ import psycopg
 from psycopg.pq import ExecStatus
 
 from benchmarks.common import PGBENCH_SECONDS, Claim, cratepy_node, pgbench
-from harness.postgres import postgres_server
+from harness.postgres import Postgres, postgres_server
 
 TURNS: Final = 3
 TURN_SECONDS: Final = max(1, round(PGBENCH_SECONDS / TURNS))
@@ -76,11 +76,14 @@ def both_servers() -> Iterator[tuple[Server, Server]]:
     with cratepy_node() as node, postgres_server() as postgres:
         assert node.process is not None
         ours = Server("cratepy", node.psql_port, "crate", "doc", psutil.Process(node.process.pid))
-        with psycopg.connect(postgres.dsn) as connection:
-            backend = psutil.Process(connection.info.backend_pid)
-            postmaster = backend.parent()
-        assert postmaster is not None
-        yield ours, Server("PostgreSQL", postgres.port, "postgres", "postgres", postmaster)
+        yield ours, describe_postgres(postgres)
+
+
+def describe_postgres(postgres: Postgres) -> Server:
+    with psycopg.connect(postgres.dsn) as connection:
+        postmaster = psutil.Process(connection.info.backend_pid).parent()
+    assert postmaster is not None
+    return Server("PostgreSQL", postgres.port, "postgres", "postgres", postmaster)
 
 
 def check_same(servers: Iterable[Server], query: str) -> None:

@@ -37,6 +37,7 @@ class _Client:
             node.sql(f"CREATE TABLE {table} (id bigint PRIMARY KEY, name text, n bigint)")
         self._insert = Prepared(stack.enter_context(server.connect()), "INSERT INTO single VALUES ($1, $2, 0)")
         self._read = Prepared(stack.enter_context(server.connect()), "SELECT name FROM single WHERE id = $1")
+        self._scan = Prepared(stack.enter_context(server.connect()), "SELECT sum(n) FROM single WHERE id > $1")
         self._cursor = stack.enter_context(server.connect()).cursor()
         self._http = stack.enter_context(contextlib.closing(http.client.HTTPConnection(node.host, node.http_port)))
 
@@ -47,6 +48,10 @@ class _Client:
     def read(self, turn: int) -> None:
         for key in range(turn, turn + 200):
             assert self._read.rows(b"%d" % key) == 1
+
+    def scan(self, turn: int) -> None:
+        for low in range(turn, turn + 20):
+            assert self._scan.rows(b"%d" % low) == 1
 
     def insert_many(self, turn: int) -> None:
         self._cursor.executemany("INSERT INTO many VALUES (%s, %s, 0)", _list_rows(turn, 1000))
@@ -79,6 +84,7 @@ class _Client:
 _KINDS: dict[str, Callable[[_Client, int], None]] = {
     "50 single inserts": _Client.insert,
     "200 reads by key": _Client.read,
+    "20 scans": _Client.scan,
     "executemany of 1,000 inserts": _Client.insert_many,
     "executemany of 200 updates by key": _Client.update_many,
     "executemany of 200 upserts that add": _Client.upsert_many,
