@@ -43,7 +43,7 @@ class ExtendedFastPath:
         session: Session,
         *,
         statements: Mapping[str, PreparedStatement],
-        portals: Mapping[str, Portal],
+        portals: dict[str, Portal],
         is_free: Callable[[], bool],
     ) -> None:
         #: True while a reply is pending, for example until a row is durable. No other message may be handled meanwhile.
@@ -119,7 +119,9 @@ class ExtendedFastPath:
         when the statement completes. Raises CrateError, and then leaves the frames after the Bind in the decoder.
         """
         statement = self._statements.get(bind.statement)
-        if statement is None or bind.portal or self._portals or statement.has_declined(bind):
+        if statement is None or bind.portal or statement.has_declined(bind):
+            return False
+        if self._portals and not self._drop_finished_portal():
             return False
         session, decoder = self._session, self._decoder
         compiled = statement.get_valid_plan(session)
@@ -169,6 +171,17 @@ class ExtendedFastPath:
         # forever.
         decoder.skip(len(frames))
         return True
+
+    def _drop_finished_portal(self) -> bool:
+        """Remove the unnamed portal, which the Bind replaces, and return True if no portal is left.
+
+        In a transaction block, that of BEGIN would otherwise keep every statement off this path.
+        """
+        portal = self._portals.get("")
+        if portal is not None and portal.is_complete:
+            portal.memory.hold(0)
+            del self._portals[""]
+        return not self._portals
 
     def _encode_notices(self, compiled: CompiledStatement, answer: Answer | CrateError) -> bytes:
         """Return the messages with the notices and warnings that accompany a success."""
