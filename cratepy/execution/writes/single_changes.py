@@ -150,6 +150,10 @@ class SingleRowChanges:
         except PartitionUnknown:
             return MUST_WAIT
         copy, term = self._router.local_primary(state, definition, shard)
+        if context.transaction_id and copy is not None and isinstance(plan, UpdatePlan) and derive(plan, is_by_one_key):
+            # The update needs the lock whatever the row holds, so computing it now would be in vain.
+            if queued := self._router.queue_for_row(copy, row_id, context.transaction_id, primary_term=term):
+                return queued
         if copy is None or (rows := copy.get_nowait((row_id,), change.sources)) is None:
             return MUST_WAIT
         (stored,) = rows

@@ -40,9 +40,21 @@ class InDoubt:
     resolve: Resolver
 
 
+@dataclass(frozen=True, slots=True)
+class AwaitsLock(InDoubt):
+    """The outcome of a write that has not begun. Resolving it locks the row, and the write can then begin inline."""
+
+
 Outcome = RowWriteResult | InDoubt
 #: A single-row write in flight. It always completes with an outcome, never with an error.
 PendingWrite = Future[Outcome]
+
+
+def leave_to_task(outcome: InDoubt) -> PendingWrite:
+    """Return a write whose only outcome is that a task has to resolve it."""
+    pending: PendingWrite = Future()
+    pending.complete(outcome)
+    return pending
 
 
 def pending_local_write(
@@ -108,13 +120,17 @@ async def try_single_row_write(begin: Callable[[], PendingWrite | None]) -> RowA
 
     Return None if nothing was written and the statement must run on the general path. Raises CrateError.
     """
-    try:
-        pending = begin()
-    except StaleRouting:
-        return None
-    if pending is None:
-        return None
-    return await resolve_outcome(await pending.wait())
+    for _ in range(2):
+        try:
+            pending = begin()
+        except StaleRouting:
+            return None
+        if pending is None:
+            return None
+        answer = await resolve_outcome(outcome := await pending.wait())
+        if not isinstance(outcome, AwaitsLock):
+            return answer
+    return None
 
 
 async def resolve_outcome(outcome: Outcome) -> RowAnswer | None:

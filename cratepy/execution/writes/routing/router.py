@@ -12,6 +12,7 @@ A local primary is written directly, without encoding or another task. Each othe
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import field, replace
 from functools import partial
 from typing import Final
@@ -27,6 +28,7 @@ from cratepy.errors import (
     OutcomeUnknown,
     PartitionUnknown,
     RelationUnknown,
+    RequestTimeout,
     StaleRouting,
     UnsupportedFeature,
 )
@@ -42,10 +44,12 @@ from cratepy.execution.writes.routing.attempts import (
 from cratepy.execution.writes.routing.first_writer import may_be_dropped_by_another
 from cratepy.execution.writes.routing.node_writes import FirstAttempt, NodeWriter, lacks_first_encoding
 from cratepy.execution.writes.routing.pending import (
+    AwaitsLock,
     InDoubt,
     OutcomeOf,
     PendingWrite,
     RowWriteResult,
+    leave_to_task,
     pending_local_write,
     pending_remote_write,
 )
@@ -65,13 +69,15 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import KeepTable
 from cratepy.model.cluster.partitions import find_resize_successor, resolve_shard_key
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.transactions import LockMode
 from cratepy.runtime.clock import Clock
-from cratepy.runtime.future import Future
 from cratepy.shards.primary.local_primary import may_decide_writes
 from cratepy.shards.primary.write_requests import WRITE, ShardWritten, make_done_reply
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.shards.transactions.handler import get_transaction
+from cratepy.shards.transactions.lock_waits import wait_for_rows
 from cratepy.shards.transactions.primaries import PrimaryTarget
+from cratepy.storage.drafts.locks import Blocker
 from cratepy.storage.operations import KeyRefusal, WriteBatch, WriteResult, has_key_refusal
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
@@ -353,9 +359,7 @@ class WriteRouter:
             return None
         shard_batch = _single_row_batch(definition, shard, kind, id, row, None)
         if get_transaction() is not None:
-            pending: PendingWrite = Future()
-            pending.complete(InDoubt(partial(self._resolve_in_doubt, shard_batch, "", None, outcome_of)))
-            return pending
+            return leave_to_task(InDoubt(partial(self._resolve_in_doubt, shard_batch, "", None, outcome_of)))
         op_id, sent_at = self._clock.new_id(), self._clock.monotonic()
         reply = self._cluster.transport.request_nowait(
             target.node_id, WRITE, self._requests.make(shard_batch, target, op_id), reply_type=ShardWritten
@@ -369,6 +373,25 @@ class WriteRouter:
             outcome_of,
             lambda: self._resolve_in_doubt(shard_batch, op_id, sent_at, outcome_of),
         )
+
+    def queue_for_row(self, copy: Shard, row_id: str, transaction_id: str, *, primary_term: int) -> PendingWrite | None:
+        """Return a write that only waits for the lock of a local row, or None if no other transaction holds that."""
+        mode = LockMode.NO_KEY_UPDATE
+        with copy.drafts_lock:
+            holders = list(copy.drafts.list_holders((row_id,), mode, copy.drafts.by_id.get(transaction_id)))
+        # A row whose insert is not committed does not exist yet.
+        if all(draft.bases.get(row_id, True) is None for _, draft in holders):
+            return None
+        shard, target = (
+            (copy.table_uuid, copy.shard),
+            PrimaryTarget(self._cluster.node_id, copy.allocation_id, primary_term),
+        )
+
+        async def lock() -> None:
+            with suppress(StaleRouting, RequestTimeout):  # The general path finds the next primary.
+                await wait_for_rows(self._cluster, self._clock, shard, target, [row_id], Blocker(mode))
+
+        return leave_to_task(AwaitsLock(lock))
 
     def write_local_row_nowait(
         self,
