@@ -1,8 +1,8 @@
 """Cuts the text of a statement at its literals and comments, so that texts which differ only there are recognized.
 
-Texts with the same *shape* differ only in their comments, and in literals of the same kinds that stand in conditions or
-in the rows of an INSERT. The shape takes microseconds to find, because it comes from regular expressions and not from
-the grammar. It is therefore only a proposal, which :mod:`cratepy.statements.session.plan_templates` checks by
+Texts with the same *shape* differ only in their comments, and in literals of the same kinds that stand in conditions,
+in SET or in the rows of an INSERT. The shape takes microseconds to find, because it comes from regular expressions and
+not from the grammar. It is therefore only a proposal, which :mod:`cratepy.statements.session.plan_templates` checks by
 compiling.
 
 Literals that follow each other with commas are one *list*. The items of IN and ``= ANY`` are a set, which does not
@@ -49,13 +49,13 @@ _UNUSUAL: Final = re.compile(r"[\0\ud800-\udfff]|\$\w*+\$")
 #: A comment that may nest, or that the tokenizer or the analyzer looks into.
 _MEANINGFUL_COMMENT: Final = re.compile(r"/\*(?:[+/]|.*/\*| compatibility=)", re.DOTALL)
 _BEFORE_STATEMENT: Final = re.compile(r"(?>[\s;]++|--[^\r\n]*+|/\*.*?\*/)*+", re.DOTALL)
-_QUERY_OR_INSERT: Final = re.compile(r"[\s(]*+(?:select|with|(?P<insert>insert))\b", re.IGNORECASE)
+_FIRST_WORD: Final = re.compile(r"[\s(]*+(?:select|with|update|delete|(?P<insert>insert))\b", re.IGNORECASE)
 _INSERT_PART: Final = re.compile(r"[][(){}]|\b(?:values|select|on|returning)\b", re.IGNORECASE)
 
 _CLAUSE: Final = re.compile(
     r"(?P<open>(?P<range>time_bucket_gapfill|generate_series)?\(|(?P<search>\bsearch(?:_record)?)\s*+\()"
     r"|\)|(?<![\w.])"
-    r"(?:(?P<condition>where|having|on|qualify)|select|distinct\s++on|by|limit|offset|fetch|using)\b",
+    r"(?:(?P<condition>where|having|on|qualify|set)|select|returning|distinct\s++on|by|limit|offset|fetch|using)\b",
     re.IGNORECASE,
 )
 _TYPE: Final = r"\b(?:date|interval|timestamptz|timestamp(?:\s++with(?:out)?\s++time\s++zone)?)"
@@ -140,7 +140,7 @@ class SplitText:
 def split_text(text: str, *, masks_literals: bool = True) -> SplitText | None:
     """Cut a text at its tokens. Return None if no other text has its shape."""
     has_comments = "/*" in text or "--" in text
-    start = _QUERY_OR_INSERT.match(text, _find_start(text) if has_comments else 0) if masks_literals else None
+    start = _FIRST_WORD.match(text, _find_start(text) if has_comments else 0) if masks_literals else None
     is_insert = bool(start and start["insert"])
     if is_insert and len(text) > INSERT_TEMPLATE_CHARS_MAX:
         start = None

@@ -28,7 +28,16 @@ from cratepy.model.plan.expressions import (
     Parameter,
     conjuncts,
 )
-from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, InsertPlan, KeyedQuery, QueryPlan, SubPlan
+from cratepy.model.plan.plans import (
+    NO_STATEMENT,
+    CompiledStatement,
+    DeletePlan,
+    InsertPlan,
+    KeyedQuery,
+    QueryPlan,
+    SubPlan,
+    UpdatePlan,
+)
 from cratepy.model.plan.relations import Aggregation, Item, KeyRead, Scan, ScanColumn, TextMatch
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.plan_analysis.shard_pruning import prune_phases
@@ -50,7 +59,8 @@ _COMPARISONS: Final = frozenset(
 )
 
 _Step = TypeVar("_Step", bound=msgspec.Struct)
-_Plan = TypeVar("_Plan", bound=QueryPlan | InsertPlan)
+GenericPlan = QueryPlan | InsertPlan | UpdatePlan | DeletePlan
+_Plan = TypeVar("_Plan", bound=GenericPlan)
 
 
 class Unsuitable(Exception):
@@ -114,8 +124,25 @@ def check_inserted_values(plan: InsertPlan) -> None:
                 raise Unsuitable("a value for an object or an inferred column has a type that JSON lacks")
 
 
-def fold_inserted_values(statement: CompiledStatement) -> CompiledStatement:
-    """Return an INSERT with the constants of its rows computed, which its plan leaves to the writer.
+def check_assigned_values(plan: UpdatePlan) -> None:
+    """Raise Unsuitable unless the writer treats the parameters in an UPDATE's SET as it would treat literals."""
+    plain = {
+        column.name
+        for column in plan.table_columns
+        if not column.is_inferred and (column.type.is_integer or column.type == DOUBLE or is_text(column.type))
+    }
+    for item in plan.assignments:
+        parameters = _list_parameters(item.expression)
+        # With PostgreSQL's compatibility, 2.0 is a decimal, which has another text than the double.
+        is_converted = type(item.expression) is not Parameter and any(found.type == DOUBLE for found in parameters)
+        is_widened = any(map(_is_widened_column, subexpressions(item.expression)))
+        if parameters and (item.name not in plain or is_converted or is_widened):
+            indexes = [parameter.index for parameter in parameters]
+            raise Unsuitable("the type of an assigned value may depend on a literal that varies", indexes)
+
+
+def fold_written_values(statement: CompiledStatement) -> CompiledStatement:
+    """Return an INSERT or UPDATE with its constant values computed, which its plan leaves to the writer.
 
     Any other statement is returned as it is. Raises CrateError.
     """
@@ -125,7 +152,9 @@ def fold_inserted_values(statement: CompiledStatement) -> CompiledStatement:
             return Literal(evaluate_expression(node, NO_COLUMNS, NO_STATEMENT), node.type)
         return None
 
-    if not isinstance(plan := statement.plan, InsertPlan):
+    if isinstance(plan := statement.plan, UpdatePlan):
+        return replace(statement, plan=replace(plan, assignments=_Rewriter(before=fold).rewrite(plan.assignments)))
+    if not isinstance(plan, InsertPlan):
         return statement
     return replace(statement, plan=replace(plan, rows=_Rewriter(before=fold).rewrite(plan.rows)))
 
@@ -173,9 +202,7 @@ def _refuse_constant_arguments(expressions: Sequence[Expression], exempt: Set[in
         raise Unsuitable("a literal that varies is an argument of a function of columns", blamed)
 
 
-def fill_in(
-    plan: QueryPlan | InsertPlan, values: Sequence[Any], state: ClusterState, *, first: int = 0
-) -> QueryPlan | InsertPlan:
+def fill_in(plan: GenericPlan, values: Sequence[Any], state: ClusterState, *, first: int = 0) -> GenericPlan:
     """Return the plan with literals for its parameters from the ``first`` on, simplified and with its shards pruned."""
 
     def fill(node: Any) -> Any:

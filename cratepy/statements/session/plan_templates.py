@@ -26,6 +26,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.execution.bound_statement import StatementKind, bind_statement
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Expression
@@ -43,11 +44,13 @@ from cratepy.sql.parse.literal_slots import (
     split_text,
 )
 from cratepy.sql.plan.generic_plans import (
+    GenericPlan,
     Unsuitable,
+    check_assigned_values,
     check_inserted_values,
     extract_constants,
     fill_in,
-    fold_inserted_values,
+    fold_written_values,
     is_equivalent,
 )
 from cratepy.sql.search_words import SearchWords
@@ -307,8 +310,9 @@ def make_template(
     own_count = len(compiled.parameter_types)
     if varied and own_count > len(compiled.search_parameters or view.search_texts):
         return Refusal("it has parameters beside the literals that vary", varied)
-    if not isinstance(compiled.plan, QueryPlan | InsertPlan):
-        return Refusal("it updates or deletes rows", varied)
+    is_by_key = bind_statement(compiled.plan).kind is StatementKind.DIRECT_WRITE
+    if not is_by_key and not isinstance(compiled.plan, QueryPlan | InsertPlan):
+        return Refusal("it searches for rows to update or delete", varied)
     literals = [(index, token_index) for index in sorted(varied) for token_index in split.list_literals(index)]
     try:
         template = PlanTemplate(compiled, (), fixed)
@@ -362,8 +366,10 @@ def _compile_with_words(
 def _set_plan(template: PlanTemplate, generic: CompiledStatement) -> None:
     """Give a template the statement with parameters, of which a client is to see only its own."""
     plan = generic.plan
-    if not isinstance(plan, QueryPlan | InsertPlan):
+    if not isinstance(plan, GenericPlan):
         raise Unsuitable(_NEEDS_VALUES)
+    if isinstance(plan, UpdatePlan):
+        check_assigned_values(plan)
     if template.slots:
         searched = {*template.searched, *(template.words.parameters if template.words else ())}
         plan, template.constants = extract_constants(plan, generic.parameter_types, searched=searched)
@@ -391,10 +397,10 @@ def _compare(
     if bound is None:
         return Refusal("a literal does not convert exactly to the type of its parameter")
     if bound.literals:
-        assert isinstance(bound.plan, QueryPlan | InsertPlan)
+        assert isinstance(bound.plan, GenericPlan)
         plan = fill_in(bound.plan, bound.literals, state, first=len(bound.parameter_types))
         bound = replace(bound, plan=plan, literals=())
-    if is_equivalent(fold_inserted_values(bound), fold_inserted_values(compiled)):
+    if is_equivalent(fold_written_values(bound), fold_written_values(compiled)):
         return None
     if bound.columns != compiled.columns:
         return Refusal("the name or type of a result column depends on a literal that varies")

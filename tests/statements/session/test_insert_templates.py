@@ -1,4 +1,4 @@
-"""Tests that an INSERT whose literals are bound to a template does exactly what its compiled text would."""
+"""Tests that a write whose literals are bound to a template does exactly what its compiled text would."""
 
 import random
 
@@ -88,6 +88,43 @@ def test_rows_errors_and_warnings_are_those_of_the_compiled_text(setting, tmp_pa
             if no_hits or (has_template and setting.endswith("cratedb") and hits < 2):
                 problems.append((kind, form, hits, no_hits))
         assert not problems, "\n".join(map(str, problems))
+
+    run_local_script(script, tmp_path)
+
+
+#: The type of a column, its first value, what is assigned to it, the literals, and whether it must get a template.
+ASSIGNMENTS = [
+    *((kind, "1", form, INTEGERS, True) for kind in ("integer", "bigint", "double") for form in ("%s", "v + %s")),
+    *((kind, "3", form, INTEGERS, False) for kind in ("smallint", "integer") for form in ("v * %s", "v / %s", "v- %s")),
+    *((kind, "1", "%s", DECIMALS + INTEGERS, False) for kind in ("integer", "double", "real", "numeric(5, 2)", "text")),
+    *((kind, "'x'", "%s", WORDS, kind == "text") for kind in ("text", "varchar(3)", "character(3)", "text NOT NULL")),
+    ("text", "'x'", "v || %s", WORDS, False),
+    ("integer", "1", "%s", ["'1'", "'2'", *WORDS], False),
+    ("timestamptz", "0", "%s", TIMES, False),
+    ("object", "{}", "%s", OBJECTS, False),
+]
+
+
+@pytest.mark.parametrize("setting", ["compatibility = cratedb", "compatibility = postgres"])
+def test_changes_by_key_are_those_of_the_compiled_text(setting, tmp_path):
+    async def script(node):
+        ours, plain = open_session(node), open_session(node)
+        for session, text in ((ours, setting), (plain, setting), (plain, "closed_access_paths = 'plan_templates'")):
+            await session.execute(await session.compile(f"SET {text}"))
+        for number, (kind, first, form, literals, has_template) in enumerate(ASSIGNMENTS):
+            table, values = f"t{number}", [form % literal for literal in literals[:2] * 2 + literals]
+            texts = [
+                f"CREATE TABLE {table} (n integer PRIMARY KEY, v {kind}) CLUSTERED INTO 1 SHARDS",
+                f"INSERT INTO {table} SELECT n, {first} FROM generate_series(0, 30) n",
+                *(f"UPDATE {table} SET v = {value} WHERE n = {key}" for key, value in enumerate(values)),
+                *(f"DELETE FROM {table} WHERE n = {key} RETURNING v" for key in (0, 1, 2, 99)),
+                f"SELECT * FROM {table} ORDER BY n",
+                f"DROP TABLE {table}",
+            ]
+            found = [(text, *await run(ours, text)) for text in texts]
+            assert [outcome[:2] for outcome in found] == [(text, (await run(plain, text))[0]) for text in texts], kind
+            served = {text.split()[0] for text, _, is_hit in found if is_hit}
+            assert served >= ({"UPDATE", "DELETE"} if has_template else {"DELETE"}), (kind, form)
 
     run_local_script(script, tmp_path)
 

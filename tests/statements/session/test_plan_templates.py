@@ -262,7 +262,7 @@ def test_a_reused_plan_reads_by_key_and_prunes_partitions() -> None:
         ("SELECT a FROM big WHERE b = $$/* {} */$$", NUMBERS),
         ("SELECT a FROM big WHERE a > 1 LIMIT {}", (1, 2, 0)),
         ("SELECT a FROM big WHERE a > $1 AND b = {}", WORDS),
-        ("DELETE FROM big WHERE id = {}", NUMBERS),
+        ("DELETE FROM big WHERE a = {}", NUMBERS),
     ],
 )
 def test_anything_else_is_compiled(form: str, literals: tuple[object, ...]) -> None:
