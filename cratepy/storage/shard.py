@@ -107,6 +107,7 @@ class _PinnedRows:
 
     state: ShardState | None = None
     seq_no: int = -1
+    has_drafts: bool = False
 
 
 class Shard:
@@ -409,7 +410,12 @@ class Shard:
             if draft.applied_seq_no is None or draft.applied_seq_no > self._pinned.seq_no:
                 state = add_committed(state, draft, self.layout)
         self._pinned.state = state if uncommitted is None else add_uncommitted(state, uncommitted, self.layout)
+        self._pinned.has_drafts = True
         return self
+
+    def cover_drafts(self, source: str) -> Spans:
+        """Return spans of a timestamp column with all rows that drafts add to a pinned view or hide in it."""
+        return cover_bounds(self.bounds(source)) if self._pinned is not None and self._pinned.has_drafts else ()
 
     def without_view(self) -> Shard:
         """Return the object that the store has for this copy."""
@@ -734,7 +740,9 @@ class Shard:
             segments = (state := self._get_searched_state()).segments
             try:
                 if includes_ranges and state.ranges:
-                    text, extended = core.text.include_ranges(segments, state.ranges, core.layout, core.cache)
+                    text, extended = core.text.include_ranges(
+                        segments, state.ranges, core.layout, core.cache, scores_together=self._pinned is not None
+                    )
                     return ask(text, extended, question, core.layout), ()
                 return ask(core.text, segments, question, core.layout), state.ranges
             except SegmentDamaged as error:
@@ -804,6 +812,7 @@ class Shard:
     def release_expired_snapshots(self) -> None:
         """Let go of the snapshots whose time is over. A copy that is not written has no refresh that would."""
         self._core.change_tracker.release_expired_snapshots()
+        self._core.text.release_ranges()
 
     def as_of(self, seq_no: int) -> Shard | None:
         """Return this copy with :meth:`scan`, :meth:`blocks` and :meth:`bounds` fixed to a pinned snapshot.

@@ -16,7 +16,7 @@ def build_page() -> str:
     paths = [
         (
             f"`{path}`",
-            ", ".join(path.serves),
+            ", ".join(path.serves) + ("" if path.supports_transactions else ", without transactions"),
             path.description,
             re.sub(r"[\w.]+", r"`\g<0>`", path.modules),
             path.when_closed,

@@ -98,6 +98,8 @@ class FindChanges(msgspec.Struct, frozen=True):
     shards: list[AskedShard] = []
     generations: dict[str, int] = {}
     skipped: dict[str, Boundary] = {}
+    #: The job of a transaction, which reads the base tables as it has pinned them.
+    pinned_job: str = ""
 
 
 class FoundChanges(msgspec.Struct, frozen=True):
@@ -130,7 +132,7 @@ class RollupReads:
     async def bind(self, plan: QueryPlan, context: StatementContext, state_version: int) -> QueryPlan:
         """Return the plan with conditions in place of its placeholders. Raises StaleRouting."""
         plan = self.prune(plan, context)
-        changes = await self.find_changes(plan, state_version)
+        changes = await self.find_changes(plan, state_version, context.job_id if context.transaction_id else "")
         context.warnings.update(dict.fromkeys(_list_warnings(plan, changes)))
         return self.prune(bind_plan(plan, changes, context))
 
@@ -148,7 +150,7 @@ class RollupReads:
                 raise StaleRouting("a table or partition was dropped or closed since the statement was planned")
         return replace(plan, phases=prune_phases(plan.phases, state, context))
 
-    async def find_changes(self, plan: QueryPlan, state_version: int) -> Changes:
+    async def find_changes(self, plan: QueryPlan, state_version: int, pinned_job: str = "") -> Changes:
         """Pin the shards that the plan reads for its rollups, and find the changed buckets. Raises StaleRouting."""
         bucketings = {read.slot: list_bucketings(read) for read in plan.rollups}
         asked: dict[str, dict[str, AskedShard]] = {}
@@ -165,7 +167,10 @@ class RollupReads:
         generations = {read.view_uuid: read.generation for read in plan.rollups}
         skipped = {read.view_uuid: read.skipped for read in plan.rollups if read.skipped is not None}
         replies = await self._ask(
-            {node: FindChanges(state_version, [*found.values()], generations, skipped) for node, found in asked.items()}
+            {
+                node: FindChanges(state_version, [*found.values()], generations, skipped, pinned_job)
+                for node, found in asked.items()
+            }
         )
         marks: dict[int, dict[str, ShardMark]] = {read.slot: {} for read in plan.rollups}
         times = {read.slot: list(read.changed) for read in plan.rollups}
@@ -232,11 +237,17 @@ class RollupReads:
             await self._copies.wait_until_replicated((copy,))
             await prepare_for_search(copy)
             snapshot = copy.pin([question.source for question in asked.questions])
-            found.snapshots[key] = snapshot.seq_no
+            # The view is older than the snapshot, so the changes up to that include those up to the view.
+            pinned = self._copies.find_view(request.pinned_job, (asked.table_uuid, asked.shard))
+            if pinned is None or not asked.questions:
+                found.snapshots[key] = snapshot.seq_no
             for question in asked.questions:
                 arguments = snapshot, question.source, question.mark, question.gap
                 answer = copy.find_changes_nowait(*arguments)
                 answer = answer or await self._services.workers.compute(copy.find_changes, *arguments)
+                if pinned is not None:
+                    drafted = await self._services.workers.compute(pinned.cover_drafts, question.source)
+                    answer = answer[0], cover([*answer[1], *drafted])
                 found.answers.append((question.slot, key, *answer))
         # This comes after the pins: a refresh deletes rows only once every node with a copy knows that it may.
         for uuid, generation in request.generations.items():

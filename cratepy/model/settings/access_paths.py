@@ -38,6 +38,7 @@ TAKEN: Final = ""
 CLOSED: Final = "it is closed"
 
 _READS, _WRITES, _BOTH = ("reads",), ("writes",), ("reads", "writes")
+_ANY_SESSION, _NO_TRANSACTIONS = True, False
 
 
 class AccessPath(StrEnum):
@@ -45,6 +46,9 @@ class AccessPath(StrEnum):
 
     #: The statements that it speeds up: "reads", "writes" or both.
     serves: tuple[str, ...]
+    #: False if it would read around the views of a transaction or write around its drafts, and so is closed for it.
+    #: Otherwise it takes its shards from ``resolve_shards`` or ``RowReader``, or declines what it cannot do.
+    supports_transactions: bool
     #: The modules that implement it, separated by commas.
     modules: str
     #: What it applies to, and what happens instead if it is closed. Both are Markdown.
@@ -55,142 +59,154 @@ class AccessPath(StrEnum):
     #: This path, followed by its group if it has one.
     with_group: tuple[AccessPath, ...]
 
-    def __new__(cls, name: str, serves: tuple[str, ...], modules: str, description: str, when_closed: str) -> Self:
+    def __new__(
+        cls,
+        name: str,
+        serves: tuple[str, ...],
+        supports_transactions: bool,
+        modules: str,
+        description: str,
+        when_closed: str,
+    ) -> Self:
         path = str.__new__(cls, name)
         path._value_ = name
         path.serves, path.modules, path.description, path.when_closed = serves, modules, description, when_closed
+        path.supports_transactions = supports_transactions
         return path
 
     # fmt: off
     EVENT_LOOP = (
-        "event_loop", _BOTH, "execution.fast_path, execution.short_fragments",
+        "event_loop", _BOTH, _ANY_SESSION, "execution.fast_path, execution.short_fragments",
         "Key lookups, constants, short full-text searches, scans and PromQL queries whose last execution was short, "
         "and small writes. They finish, or start on the row's node, in the socket's read callback.",
         "The statement runs in a task, and its scans on a thread.",
     )
     KEY_READS = (
-        "key_reads", _READS, "sql.plan.direct_reads, sql.plan.key_leaves, execution.scan.key_reads",
+        "key_reads", _READS, _ANY_SESSION, "sql.plan.direct_reads, sql.plan.key_leaves, execution.scan.key_reads",
         "Rows by primary key, alone or within any query",
         "The table is scanned, and **a scan sees only the last refresh**.",
     )
     PLAN_TEMPLATES = (
-        "plan_templates", _BOTH,
+        "plan_templates", _BOTH, _ANY_SESSION,
         "statements.session.plan_templates, sql.parse.literal_slots, sql.plan.generic_plans",
         "A query that differs from known ones only in the literals of its conditions, an INSERT of a few rows that "
         "differs only in their values, or a statement that differs only in its comments",
         "Each text is compiled.",
     )
     ROW_COUNTS = (
-        "row_counts", _READS, "sql.plan.direct_reads, execution.scan.table_counts",
+        "row_counts", _READS, _NO_TRANSACTIONS, "sql.plan.direct_reads, execution.scan.table_counts",
         "`SELECT count(*) FROM t`",
         "A scan counts the rows.",
     )
     UNNESTED_ARRAYS = (
-        "unnested_arrays", _BOTH, "execution.rows.unnested_arrays",
+        "unnested_arrays", _BOTH, _ANY_SESSION, "execution.rows.unnested_arrays",
         "Arrays that come with the statement, as in `SELECT * FROM unnest($1, $2)` or `SELECT unnest($1), "
         "unnest($2)`, alone or in an INSERT",
         "The engine unnests them.",
     )
     FEW_ROWS = (
-        "few_rows", _READS, "execution.rows.executor",
+        "few_rows", _READS, _ANY_SESSION, "execution.rows.executor",
         "A SELECT without FROM, and filters, projections, sorts and counts over a few rows, computed in Python",
         "The engine runs them.",
     )
     SMALL_BATCHES = (
-        "small_batches", _BOTH, "execution.rows.array_executor, execution.rows.batch_expressions",
+        "small_batches", _BOTH, _ANY_SESSION, "execution.rows.array_executor, execution.rows.batch_expressions",
         "Filters, aggregations, windows, equi-joins, sorts, limits and unions over up to 65,536 rows, or twice as many "
         "that are only grouped, and the expressions of a write, such as `date_trunc('day', ts)`. NumPy and Arrow "
         "compute them.",
         "The engine runs them.",
     )
     SHORT_FRAGMENTS = (
-        "short_fragments", _READS, "execution.distributed.short_queries, execution.local_operators",
+        "short_fragments", _READS, _ANY_SESSION, "execution.distributed.short_queries, execution.local_operators",
         "Phases over few rows, which run in one call. A query of such phases needs no task of its own, and each other "
         "node replies to one request with its rows.",
         "The engine streams its results, and rows travel between nodes in streams.",
     )
     TEXT_INDEX = (
-        "text_index", _READS, "sql.plan.optimizer, execution.scan.indexes.text_index, execution.scan.index_scans",
+        "text_index", _READS, _ANY_SESSION,
+        "sql.plan.optimizer, execution.scan.indexes.text_index, execution.scan.index_scans",
         "MATCH, and selective `=`, IN and LIKE on columns with a text index",
         "Every row is tested.",
     )
     VECTOR_INDEX = (
-        "vector_index", _READS, "storage.read.vectors",
+        "vector_index", _READS, _ANY_SESSION, "storage.read.vectors",
         "`knn_match` in large segments. **The index may miss a neighbour.**",
         "All vectors are compared.",
     )
     OBJECT_PARTS = (
-        "object_parts", _READS, "sql.plan.optimizer",
+        "object_parts", _READS, _ANY_SESSION, "sql.plan.optimizer",
         "Sub-columns of objects, read from their own stored columns",
         "They are extracted from the whole objects. A primary key inside an object is read as without `key_reads`.",
     )
     BLOCK_STATISTICS = (
-        "block_statistics", _READS, "execution.scan.pruning",
+        "block_statistics", _READS, _ANY_SESSION, "execution.scan.pruning",
         "The group of the next three paths, which skip blocks by the ranges of values that the filter allows",
         "All blocks are read, and no other [index](indexes.md) is told those ranges.",
     )
     BLOCK_BOUNDS = (
-        "block_bounds", _READS, "execution.scan.indexes.block_bounds",
+        "block_bounds", _READS, _ANY_SESSION, "execution.scan.indexes.block_bounds",
         "Skipping blocks by their minimum, maximum and count of NULLs, and the row groups of Parquet files",
         "Those blocks are read.",
     )
     BLOCK_FILTERS = (
-        "block_filters", _READS, "execution.scan.indexes.block_filters, storage.segment.block_filters",
+        "block_filters", _READS, _ANY_SESSION, "execution.scan.indexes.block_filters, storage.segment.block_filters",
         "Skipping blocks whose stored filter has none of the values of `=` or IN",
         "Those blocks are read.",
     )
     WORD_FILTERS = (
-        "word_filters", _READS, "execution.scan.indexes.word_filters, storage.segment.word_filters",
+        "word_filters", _READS, _ANY_SESSION, "execution.scan.indexes.word_filters, storage.segment.word_filters",
         "Skipping the rows and columns of logs whose stored filter lacks a word of a search",
         "Those rows and columns are read.",
     )
     TERM_TESTS = (
-        "term_tests", _READS, "execution.scan.indexes.term_tests, storage.read.term_search",
+        "term_tests", _READS, _ANY_SESSION, "execution.scan.indexes.term_tests, storage.read.term_search",
         "Testing the terms of a search in dictionaries and in the stored parts of objects",
         "The engine tests them in whole values.",
     )
     BOUNDING_BOXES = (
-        "bounding_boxes", _READS, "execution.scan.indexes.bounding_boxes, execution.scan.nearest_points",
+        "bounding_boxes", _READS, _ANY_SESSION, "execution.scan.indexes.bounding_boxes, execution.scan.nearest_points",
         "A radius, `within` and `intersects` with a constant, and ORDER BY `distance` with LIMIT",
         "The function is computed for every row.",
     )
     TIME_SLICES = (
-        "time_slices", _READS, "execution.scan.indexes.time_slices, storage.read.time_slices",
+        "time_slices", _READS, _ANY_SESSION, "execution.scan.indexes.time_slices, storage.read.time_slices",
         "Aggregations of all series over a part of the time of a sorted run",
         "All blocks of the run are read.",
     )
     ROW_SELECTION = (
-        "row_selection", _READS, "execution.scan.indexes.order",
+        "row_selection", _READS, _ANY_SESSION, "execution.scan.indexes.order",
         "The group of the next five paths, by which a scan applies conditions itself if few rows pass",
         "The engine tests every row of the blocks.",
     )
     SERIES_DIRECTORIES = (
-        "series_directories", _READS, "execution.scan.indexes.series_directories, storage.series.series_selection",
+        "series_directories", _READS, _ANY_SESSION,
+        "execution.scan.indexes.series_directories, storage.series.series_selection",
         "Conditions on columns that are constant in a series, and PromQL's matchers, in sorted segments",
         "The later indexes or the engine test the rows of all series.",
     )
     STORED_INDEXES = (
-        "stored_indexes", _READS, "execution.scan.lookups.few_rows, execution.scan.indexes.sorted_indexes",
+        "stored_indexes", _READS, _ANY_SESSION,
+        "execution.scan.lookups.few_rows, execution.scan.indexes.sorted_indexes",
         "Selective conditions, and ORDER BY with LIMIT, by the indexes of CREATE INDEX",
         "The blocks are scanned.",
     )
     ADAPTIVE_INDEXES = (
-        "adaptive_indexes", _READS, "execution.scan.indexes.sorted_indexes, storage.read.segment_indexes",
+        "adaptive_indexes", _READS, _ANY_SESSION, "execution.scan.indexes.sorted_indexes, storage.read.segment_indexes",
         "The same, by the indexes that a node builds in memory for the columns that scans keep asking about",
         "All rows of the blocks are compared.",
     )
     COMPARISONS = (
-        "comparisons", _READS, "execution.scan.indexes.comparisons",
+        "comparisons", _READS, _ANY_SESSION, "execution.scan.indexes.comparisons",
         "`=`, IN and ranges with constants, tested with NumPy on numbers, dictionary codes and strings",
         "They stay in the filter.",
     )
     DICTIONARY_FILTERS = (
-        "dictionary_filters", _READS, "execution.scan.indexes.dictionary_filters",
+        "dictionary_filters", _READS, _ANY_SESSION, "execution.scan.indexes.dictionary_filters",
         "Any condition on one column, evaluated once for each value of a dictionary",
         "It is evaluated for each row.",
     )
     LEADING_ROWS = (
-        "leading_rows", _READS,
+        "leading_rows", _READS, _ANY_SESSION,
         "execution.scan.leading_rows, storage.series.series_groups, execution.scan.late_materialization, "
         "execution.scan.top_k, execution.distributed.partition_rounds",
         "The first rows in an order, overall or in each group: ORDER BY with LIMIT, also by `_score` or by time "
@@ -199,145 +215,145 @@ class AccessPath(StrEnum):
         "All selected columns of all rows are read and sorted.",
     )
     CODE_GROUPS = (
-        "code_groups", _READS, "execution.scan.block_groups",
+        "code_groups", _READS, _ANY_SESSION, "execution.scan.block_groups",
         "Simple aggregates by time buckets and tags, computed from dictionary codes and cached for each block",
         "The engine groups the values.",
     )
     LOOKUP_JOINS = (
-        "lookup_joins", _READS, "sql.plan.lookups.joins, execution.distributed.key_inputs",
+        "lookup_joins", _READS, _ANY_SESSION, "sql.plan.lookups.joins, execution.distributed.key_inputs",
         "Joins and subqueries with a small input. It runs first, and its keys become a condition of the other scans.",
         "Those tables are read without that condition, and `early_limits` is closed too.",
     )
     EARLY_LIMITS = (
-        "early_limits", _READS, "sql.plan.lookups.pages",
+        "early_limits", _READS, _ANY_SESSION, "sql.plan.lookups.pages",
         "A LIMIT above left joins and subqueries, and an ordered page of an inner join, which is read in rounds",
         "All rows are joined first.",
     )
     JOIN_RULES = (
-        "join_rules", _READS, "sql.plan.join_rules.rewriting",
+        "join_rules", _READS, _ANY_SESSION, "sql.plan.join_rules.rewriting",
         "[Joins that would test many pairs](join-rules.md): EXISTS on keys that repeat, joins on OR and on arrays, "
         "and long lists of row values",
         "All pairs with equal keys are tested.",
     )
     JOIN_FILTERS = (
-        "join_filters", _READS, "execution.scan.runtime_filters, sql.plan.distribute.key_filters",
+        "join_filters", _READS, _ANY_SESSION, "execution.scan.runtime_filters, sql.plan.distribute.key_filters",
         "The keys of a join's smaller side filter the scans of its other side, on whichever nodes those run",
         "The join drops the rows.",
     )
     UNDECLARED_KEYS = (
-        "undeclared_keys", _READS, "execution.scan.undeclared_keys",
+        "undeclared_keys", _READS, _ANY_SESSION, "execution.scan.undeclared_keys",
         "A join runs like one on a primary key if the values of an input prove that its key is unique",
         "The join checks for cancellation.",
     )
     RANGE_JOINS = (
-        "range_joins", _READS, "execution.engine.rewrite.range_joins",
+        "range_joins", _READS, _ANY_SESSION, "execution.engine.rewrite.range_joins",
         "Joins and subqueries on inequalities, ranges and overlaps, which [search a sorted side](range-joins.md)",
         "All pairs with equal keys are tested.",
     )
     SHARED_GROUPS = (
-        "shared_groups", _READS, "sql.plan.distribute.common_subplans, execution.scan.reduction",
+        "shared_groups", _READS, _ANY_SESSION, "sql.plan.distribute.common_subplans, execution.scan.reduction",
         "The same aggregation of the same tables twice in a statement or its subqueries",
         "Each one is computed.",
     )
     SUBTOTALS = (
-        "subtotals", _READS, "sql.analyze.query.grouping_sets",
+        "subtotals", _READS, _ANY_SESSION, "sql.analyze.query.grouping_sets",
         "ROLLUP, CUBE and GROUPING SETS whose aggregates can be split",
         "Every row is aggregated once for each set.",
     )
     ROLLUPS = (
-        "rollups", _READS, "sql.plan.rollups.matching",
+        "rollups", _READS, _NO_TRANSACTIONS, "sql.plan.rollups.matching",
         "Aggregations of a table that can be computed from one of its [incremental materialized views](rollups.md)",
         "The table's rows are aggregated.",
     )
     WHOLE_SCANS = (
-        "whole_scans", _READS, "execution.engine.input_tables",
+        "whole_scans", _READS, _ANY_SESSION, "execution.engine.input_tables",
         "Scans that fit in memory, read before the engine starts",
         "They are streamed block by block.",
     )
     IN_MEMORY = (
-        "in_memory", _READS, "execution.engine.engine, execution.distributed.phases",
+        "in_memory", _READS, _ANY_SESSION, "execution.engine.engine, execution.distributed.phases",
         "Aggregations and joins that fit in the memory pool",
         "They spill whatever their size: groups go through files, and joins use sort-merge.",
     )
     FILES_IN_ENGINE = (
-        "files_in_engine", _READS, "execution.engine.parquet, execution.engine.streamed_inputs",
+        "files_in_engine", _READS, _ANY_SESSION, "execution.engine.parquet, execution.engine.streamed_inputs",
         "Local files whose rows are grouped or sorted. The engine decodes Parquet itself, and consumes the chunks of "
         "a query's only file as they are read.",
         "All rows are read first, into memory and then into a file.",
     )
     TABLE_SIZES = (
-        "table_sizes", _READS, "sql.compiler",
+        "table_sizes", _READS, _ANY_SESSION, "sql.compiler",
         "Join order by estimated size, and broadcasts of small join inputs",
         "Joins run in the written order, partitioned by their keys.",
     )
     REPLICA_READS = (
-        "replica_reads", _READS, "sql.plan.distribute.placement",
+        "replica_reads", _READS, _NO_TRANSACTIONS, "sql.plan.distribute.placement",
         "Scans of tables with replicas, which read the nearest copies or those that spread the load, and joins with "
         "a table that has a copy on every node",
         "The primaries are read.",
     )
     SHARD_PRUNING = (
-        "shard_pruning", _READS, "plan_analysis.shard_pruning",
+        "shard_pruning", _READS, _ANY_SESSION, "plan_analysis.shard_pruning",
         "`=`, IN and `= ANY` on the routing column, with literals or parameters",
         "All shards are read.",
     )
     COLOCATION = (
-        "colocation", _READS, "sql.plan.distribute.locality",
+        "colocation", _READS, _ANY_SESSION, "sql.plan.distribute.locality",
         "GROUP BY, DISTINCT, windows, set operations and joins on the routing columns, which run on the nodes that "
         "hold the rows",
         "Rows or partial groups are exchanged.",
     )
     SKEWED_KEYS = (
-        "skewed_keys", _READS, "execution.distributed.key_summaries",
+        "skewed_keys", _READS, _ANY_SESSION, "execution.distributed.key_summaries",
         "Joins of two partitioned sides. The rows of a very frequent key are spread over all nodes.",
         "One node joins all rows of a key.",
     )
     TOP_GROUPS = (
-        "top_groups", _READS, "execution.distributed.key_summaries",
+        "top_groups", _READS, _ANY_SESSION, "execution.distributed.key_summaries",
         "`ORDER BY count(…) DESC LIMIT k` above groups that are merged on several nodes",
         "All partial groups are exchanged.",
     )
     SINGLE_WRITES = (
-        "single_writes", _WRITES, "execution.writes.rows.program",
+        "single_writes", _WRITES, _ANY_SESSION, "execution.writes.rows.program",
         "INSERT of a few rows, and UPDATE and DELETE of one row by its key",
         "The rows are processed in Arrow columns.",
     )
     KEY_CHANGES = (
-        "key_changes", _WRITES, "execution.writes.single_changes, execution.writes.batched_changes",
+        "key_changes", _WRITES, _ANY_SESSION, "execution.writes.single_changes, execution.writes.batched_changes",
         "An UPDATE by key or an upsert of one row, which its primary gets as a request, and a batch of UPDATEs "
         "by key, whose items share their round trips",
         "The handler node fetches each row, and sends it back.",
     )
     PLACED_WRITES = (
-        "placed_writes", _WRITES, "execution.distributed.placed_writes",
+        "placed_writes", _WRITES, _NO_TRANSACTIONS, "execution.distributed.placed_writes",
         "A large UPDATE, DELETE, INSERT from a query or CREATE TABLE AS, for which each node writes the rows that it "
         "has found",
         "All rows pass through the handler node.",
     )
     KNOWN_OBJECTS = (
-        "known_objects", _WRITES, "execution.writes.rows.known_objects",
+        "known_objects", _WRITES, _ANY_SESSION, "execution.writes.rows.known_objects",
         "Written objects that have no new key and whose values already have the right types",
         "Every key is cast and fitted.",
     )
     SERIES_ROWS = (
-        "series_rows", _WRITES, "execution.writes.batches.series_columns",
+        "series_rows", _WRITES, _NO_TRANSACTIONS, "execution.writes.batches.series_columns",
         "The samples and points of agents, in a table with the layout that their protocol creates. A series that the "
         "shard knows needs no ids, and its labels are neither read nor logged.",
         "Every row has its labels and an id. An agent has no SET, so close it for its user with ALTER USER.",
     )
     ID_POOLS = (
-        "id_pools", _WRITES, "execution.writes.rows.id_pools",
+        "id_pools", _WRITES, _ANY_SESSION, "execution.writes.rows.id_pools",
         "Small batches and consecutive single rows for a table without a primary key, whose generated ids all route "
         "to one shard",
         "The rows are spread over all shards.",
     )
     COMBINED_INSERTS = (
-        "combined_inserts", _WRITES, "execution.writes.combining",
+        "combined_inserts", _WRITES, _NO_TRANSACTIONS, "execution.writes.combining",
         "Small HTTP bulk inserts of one statement that arrive together",
         "Each request is written on its own.",
     )
     LITERAL_ROWS = (
-        "literal_rows", _WRITES, "sql.parse.parser",
+        "literal_rows", _WRITES, _ANY_SESSION, "sql.parse.parser",
         "Long VALUES lists of literals",
         "The grammar parses them.",
     )
@@ -345,6 +361,7 @@ class AccessPath(StrEnum):
 
 
 _BY_NAME: Final = {path.value: path for path in AccessPath}
+PATHS_WITHOUT_TRANSACTIONS: Final = tuple(path for path in AccessPath if not path.supports_transactions)
 #: Closing a group closes its members. A statement that takes a member is also noted to have taken the group.
 GROUPS: Final[Mapping[AccessPath, tuple[AccessPath, ...]]] = {
     AccessPath.BLOCK_STATISTICS: (

@@ -6,28 +6,17 @@ written nor locked a row is simply kept for the next statements, so that reads n
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from cratepy.errors import upgrade_needed
 from cratepy.execution.bound_statement import BoundStatement, StatementKind
 from cratepy.execution.statement_views import needs_pin
 from cratepy.model.plan import plans
-from cratepy.model.settings.access_paths import AccessPath
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.transactions.handler import Transaction
 
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
-
-#: The shortcuts that would read around a transaction's views, or write around its drafts.
-PATHS_WITHOUT_TRANSACTIONS: Final = (
-    AccessPath.ROW_COUNTS,
-    AccessPath.ROLLUPS,
-    AccessPath.REPLICA_READS,
-    AccessPath.PLACED_WRITES,
-    AccessPath.SERIES_ROWS,
-    AccessPath.COMBINED_INSERTS,
-)
 
 
 class OpenTransaction:

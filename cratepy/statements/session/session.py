@@ -88,7 +88,13 @@ from cratepy.model.plan.plans import (
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.plan.routines import Routine
 from cratepy.model.plan.statement_tally import Tally
-from cratepy.model.settings.access_paths import CLOSED_PATHS, FORCE_OPTIMIZATIONS, close_inline_paths, close_paths
+from cratepy.model.settings.access_paths import (
+    CLOSED_PATHS,
+    FORCE_OPTIMIZATIONS,
+    PATHS_WITHOUT_TRANSACTIONS,
+    close_inline_paths,
+    close_paths,
+)
 from cratepy.model.settings.session_settings import (
     CATALOG_SPELLING,
     CATALOG_TYPES,
@@ -133,7 +139,6 @@ from cratepy.statements.session.dump_holds import DumpHolds
 from cratepy.statements.session.dumps import warn_of_losses
 from cratepy.statements.session.nested_statements import describe_execute
 from cratepy.statements.session.open_transaction import (
-    PATHS_WITHOUT_TRANSACTIONS,
     OpenTransaction,
     is_atomic_alone,
     is_transactional,

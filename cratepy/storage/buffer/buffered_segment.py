@@ -22,7 +22,7 @@ from pyroaring import BitMap
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.buffer.write_buffer import WriteBuffer
-from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.chunks.column_cache import ColumnCache, SegmentKey
 from cratepy.storage.chunks.dictionary_arrays import concatenate
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk
@@ -92,7 +92,7 @@ class BufferedBlock:
     ) -> None:
         self.first, self.end, self.row_count = first, end, end - first
         #: Identifies these rows in the node's cache.
-        self.key = object()
+        self.key = SegmentKey()
         self.encoded_bytes = 0
         #: True once the node's cache may have a sorted index of these rows.
         self.has_index = False

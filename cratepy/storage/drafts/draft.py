@@ -1,16 +1,18 @@
 """Defines the *draft*: what one transaction has written and locked on one shard. It is neither logged nor replicated.
 
 Its rows are in a private write buffer, which lookups ask before the shard's own. The draft also lists its writes and
-locks in their order, so that ROLLBACK TO can build it again without the later ones.
+locks in their order, so that ROLLBACK TO can take back the later ones. Caches and unique indexes count on a dead row
+staying dead, so it appends the earlier version of a row again. The buffer is built anew once most of it is undone.
 """
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
+import numpy as np
 import pyarrow as pa
 from pyroaring import BitMap
 
@@ -18,10 +20,11 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking, TransactionAborted, TransactionTooLarge
 from cratepy.model.plan.transactions import LockMode
 from cratepy.resources.memory import LEDGER, Use
-from cratepy.storage.buffer.buffered_segment import LiveRange
+from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
 from cratepy.storage.buffer.publishing import BufferPublisher
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.head.head_rows import HeadRows
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment.blocks import Layout
 from cratepy.types.value_sizes import value_bytes
@@ -93,6 +96,22 @@ class _Entry:
     mode: LockMode
     write: DraftWrite | None
     size_bytes: int
+    #: What the draft had for these ids before, and the unique keys that it did not have.
+    earlier_locks: Mapping[str, int] = field(init=False)
+    earlier_rows: Mapping[str, int] = field(init=False)
+    new_claims: Sequence[KeyClaim] = ()
+
+
+@dataclass(slots=True)
+class HiddenRows:
+    """The rows of one segment that a draft has replaced or deleted."""
+
+    #: How many of the draft's ``replaced_ids`` have been looked up in the segment.
+    searched_count: int = 0
+    by_id: dict[str, int] = field(default_factory=dict)
+    positions: BitMap = field(default_factory=BitMap)
+    #: The segment of the last view, with these rows and without them. The next view reuses that, and so its caches.
+    last_view: tuple[SearchableSegment, SearchableSegment] | None = None
 
 
 class Draft:
@@ -115,10 +134,13 @@ class Draft:
         self.view_lock = threading.Lock()
         self._budget = budget
         self._cache = cache
+        self._ranges: tuple[LiveRange, ...] = ()
         self._clear()
 
     def _clear(self) -> None:
         self._entries: list[_Entry] = []
+        #: The size of the entries, and that of the undone ones whose rows are still in the buffer.
+        self._size_bytes = self._undone_bytes = 0
         self.locks: dict[str, int] = {}
         self.buffer = WriteBuffer()
         #: The committed version of each id that the draft has written or deleted.
@@ -127,10 +149,10 @@ class Draft:
         self.replaced_ids: list[str] = []
         #: Every unique key that a row has had. A rollback to a savepoint may bring back an earlier one.
         self.claims: set[KeyClaim] = set()
-        #: For each segment's key: how many of ``replaced_ids`` were looked up in it, and their positions.
-        self.hidden_rows: dict[object, tuple[int, BitMap]] = {}
+        #: What the last view has hidden, by the key of each segment. Use it under ``view_lock``.
+        self.hidden_rows: dict[object, HiddenRows] = {}
         self._publisher: BufferPublisher | None = None
-        self._ranges: tuple[LiveRange, ...] = ()
+        self._set_ranges(())
 
     def check_open(self, step: int) -> None:
         """Raise TransactionAborted unless the draft takes requests of this step."""
@@ -149,14 +171,19 @@ class Draft:
     def _apply(self, entry: _Entry) -> None:
         self._entries.append(entry)
         ids, write, buffer = entry.ids, entry.write, self.buffer
-        stronger = {row_id: mode for row_id in self.locks.keys() & ids if (mode := self.locks[row_id]) > entry.mode}
+        self._size_bytes += entry.size_bytes
+        entry.earlier_locks = {row_id: self.locks[row_id] for row_id in self.locks.keys() & ids}
+        stronger = {row_id: mode for row_id, mode in entry.earlier_locks.items() if mode > entry.mode}
         self.locks.update(dict.fromkeys(ids, entry.mode) | stronger)
         if write is None:
             return
         self.bases.update(write.bases)
         self.replaced_ids += [row_id for row_id, base in write.bases.items() if base is not None]
-        self.claims.update(write.claims)
-        earlier = [row for row in map(buffer.rows_by_id.get, ids) if row is not None and row >= 0]
+        if write.claims:
+            entry.new_claims = [claim for claim in write.claims if claim not in self.claims]
+            self.claims.update(entry.new_claims)
+        entry.earlier_rows = {row_id: buffer.rows_by_id[row_id] for row_id in buffer.rows_by_id.keys() & ids}
+        earlier = [row for row in entry.earlier_rows.values() if row >= 0]
         first = buffer.row_count
         if write.rows is None:
             buffer.delete(ids, write.first_seq_no)
@@ -178,15 +205,60 @@ class Draft:
         if end_step <= self.first_step:
             return  # A later rollback has overtaken this one.
         self.first_step = end_step
-        entries = self._entries
-        if not entries or entries[-1].step < first_step:
+        kept, undone = self._entries, []
+        while kept and kept[-1].step >= first_step:
+            undone.append(kept.pop())
+        if not undone:
             return
-        self._refund(entry for entry in entries if entry.step >= first_step)
-        self._clear()
+        self._refund(undone)
         self.revision += 1
-        for entry in entries:
-            if entry.step < first_step:
-                self._apply(entry)
+        size_bytes = sum(entry.size_bytes for entry in undone)
+        self._size_bytes -= size_bytes
+        self._undone_bytes += size_bytes
+        with self.view_lock:
+            if self._undone_bytes < self._size_bytes:
+                for entry in undone:
+                    self._take_back(entry)
+            else:
+                self._clear()
+                for entry in kept:
+                    self._apply(entry)
+
+    def _take_back(self, entry: _Entry) -> None:
+        """Undo the last entry that is in effect."""
+        for row_id in entry.ids:
+            self.locks.pop(row_id, None)
+        self.locks.update(entry.earlier_locks)
+        if (write := entry.write) is None:
+            return
+        buffer = self.buffer
+        self.claims.difference_update(entry.new_claims)
+        buffer.dead.update([row for row_id in entry.ids if (row := buffer.rows_by_id.pop(row_id, -1)) >= 0])
+        buffer.rows_by_id.update(entry.earlier_rows)
+        if id_of := {row: row_id for row_id, row in entry.earlier_rows.items() if row >= 0}:
+            self._append_again(id_of, write)
+        restored = [row_id for row_id in write.bases if self.bases.pop(row_id) is not None]
+        del self.replaced_ids[len(self.replaced_ids) - len(restored) :]
+        for hidden in self.hidden_rows.values() if restored else ():
+            hidden.searched_count, hidden.last_view = min(hidden.searched_count, len(self.replaced_ids)), None
+            hidden.positions -= BitMap([hidden.by_id.pop(row_id) for row_id in hidden.by_id.keys() & restored])
+
+    def _append_again(self, id_of: Mapping[int, str], undone: DraftWrite) -> None:
+        """Append copies of dead rows of the buffer. They take the sequence numbers of the undone write."""
+        buffer, rows, first = self.buffer, np.array(sorted(id_of)), 0
+        for block, positions in list(buffer.group_by_block(rows)):
+            assert not isinstance(block, HeadRows)
+            copied, batch = rows[first : first + len(positions)], block.take(positions)
+            buffer.add(
+                [id_of[row] for row in copied.tolist()],
+                batch,
+                first_seq_no=undone.first_seq_no + first,
+                primary_term=undone.primary_term,
+                versions=[buffer.version_info(row)[2] for row in copied.tolist()],
+                payload_bytes=batch.nbytes,
+            )
+            self._undone_bytes += batch.nbytes
+            first += len(positions)
 
     def drop(self) -> None:
         """Give back the budget. A reader that includes the committed rows can still read them."""
@@ -194,6 +266,7 @@ class Draft:
         self.revision += 1
         self._refund(self._entries)
         self._entries = []
+        _retire(self._ranges)
 
     def _refund(self, entries: Iterable[_Entry]) -> None:
         size_bytes = rows = 0
@@ -207,7 +280,20 @@ class Draft:
         buffer = self.buffer
         self._publisher = self._publisher or BufferPublisher(self._cache)
         self._publisher.reads.read_at.clear()  # No column is encoded in advance, because this may be the event loop.
-        self._ranges = self._publisher.extend(
+        ranges = self._publisher.extend(
             self._ranges, buffer, end=buffer.row_count, head_end=0, dead=buffer.dead, layout=layout
         )
-        return self._ranges
+        self._set_ranges(ranges)
+        return ranges
+
+    def _set_ranges(self, ranges: tuple[LiveRange, ...]) -> None:
+        before, self._ranges = self._ranges, ranges
+        if before or ranges:
+            kept = set() if self.is_dropped else {live.segment.key for live in ranges}
+            _retire(live for live in (*before, *ranges) if live.segment.key not in kept)
+
+
+def _retire(ranges: Iterable[LiveRange]) -> None:
+    """Let the next sweep of the node's caches remove what scans have derived from these ranges."""
+    for live in ranges:
+        live.segment.key.is_retired = True

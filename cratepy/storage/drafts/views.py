@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 import numpy as np
 import pyarrow as pa
@@ -18,7 +18,7 @@ from pyroaring import BitMap
 from cratepy.resources.work_budget import leave_event_loop, spend_work
 from cratepy.storage.buffer.buffered_segment import BufferedSegment, LiveRange, SearchableSegment
 from cratepy.storage.buffer.write_buffer import FIRST_HEAD_ROW
-from cratepy.storage.drafts.draft import Draft
+from cratepy.storage.drafts.draft import Draft, HiddenRows
 from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.read.lookup import RowLocation, ShardState, find_in_segments
 from cratepy.storage.rows.ids import IdArray
@@ -28,8 +28,8 @@ from cratepy.storage.segment.wanted_keys import WantedIds
 from cratepy.types import lazy_compute as pc
 
 #: Caches identify a segment's deletes by their generation. Private deletes count downwards, and never share a number
-#: with each other, with those of a refresh, or with the -1 that stands for none.
-_PRIVATE_GENERATIONS: Final = itertools.count(-2, -1)
+#: with each other, with those of a refresh, or with those of a rollup's snapshot, which are negated counts of rows.
+_PRIVATE_GENERATIONS: Final = itertools.count(-(2**40), -1)
 #: Up to this many ids are looked up one by one, which takes about so long for each.
 _FEW_IDS: Final = 64
 _LOOKUP_NS: Final = 3_000
@@ -43,36 +43,48 @@ def add_committed(state: ShardState, draft: Draft, layout: Layout) -> ShardState
     """Return a view with the rows of a committed draft, some or all of which the state may have already."""
     spend_work(_LOOKUP_NS * len(draft.bases))
     ids = list(draft.bases)
-    hidden = {live.segment.key: BitMap(_find_positions(live, ids).values()) for live in state.searchable}
-    return _add_rows(state, draft, hidden, layout)
+    hidden: dict[object, HiddenRows] = {
+        live.segment.key: HiddenRows(positions=BitMap(_find_positions(live, ids).values())) for live in state.searchable
+    }
+    with draft.view_lock:
+        return _add_rows(state, draft, hidden, layout)
 
 
 def add_uncommitted(state: ShardState, draft: Draft, layout: Layout) -> ShardState:
     """Return a view with the reader's own draft. The state must have been refreshed since the draft's last write."""
     # A block that alternates between writes and scans would otherwise look up all its ids for each scan.
-    known = {}
-    for live in state.searchable:
-        count, positions = draft.hidden_rows.get(live.segment.key) or (0, BitMap())
-        found = _find_positions(live, draft.replaced_ids[count:])
-        known[live.segment.key] = len(draft.replaced_ids), positions | BitMap(found.values())
-    draft.hidden_rows = known
-    return _add_rows(state, draft, {key: positions for key, (_, positions) in known.items()}, layout)
-
-
-def _add_rows(state: ShardState, draft: Draft, hidden: dict[object, BitMap], layout: Layout) -> ShardState:
     with draft.view_lock:
-        added = draft.list_ranges(layout)
-    return replace(state, segments=_hide(state.segments, hidden), ranges=_hide(state.ranges, hidden) + added)
+        known: dict[object, HiddenRows] = {}
+        for live in state.searchable:
+            hidden = known[live.segment.key] = draft.hidden_rows.get(live.segment.key) or HiddenRows()
+            ids = draft.replaced_ids[hidden.searched_count :]
+            if found := _find_positions(live, ids):
+                hidden.by_id.update(found)
+                hidden.positions.update(found.values())
+                hidden.last_view = None
+            hidden.searched_count += len(ids)
+        draft.hidden_rows = known
+        return _add_rows(state, draft, known, layout)
 
 
-def _hide(segments: tuple[_Live, ...], hidden: dict[object, BitMap]) -> tuple[_Live, ...]:
+def _add_rows(state: ShardState, draft: Draft, hidden: dict[object, HiddenRows], layout: Layout) -> ShardState:
+    ranges = _hide(state.ranges, hidden) + draft.list_ranges(layout)
+    return replace(state, segments=_hide(state.segments, hidden), ranges=ranges)
+
+
+def _hide(segments: tuple[_Live, ...], hidden: dict[object, HiddenRows]) -> tuple[_Live, ...]:
     """Return the segments without some rows. An unchanged tuple is not copied, so that it keeps its text searcher."""
-    if not any(hidden[live.segment.key] for live in segments):
+    if not any(hidden[live.segment.key].positions for live in segments):
         return segments
-    return tuple(
-        live.without(rows, next(_PRIVATE_GENERATIONS)) if (rows := hidden[live.segment.key]) else live
-        for live in segments
-    )
+    return tuple(cast(_Live, _hide_in_segment(live, hidden[live.segment.key])) for live in segments)
+
+
+def _hide_in_segment(live: SearchableSegment, hidden: HiddenRows) -> SearchableSegment:
+    if not hidden.positions:
+        return live
+    if hidden.last_view is None or hidden.last_view[0] is not live:
+        hidden.last_view = live, live.without(hidden.positions.copy(), next(_PRIVATE_GENERATIONS))
+    return hidden.last_view[1]
 
 
 def locate_rows(state: ShardState, ids: Sequence[str]) -> list[RowLocation | None]:

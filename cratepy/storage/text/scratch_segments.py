@@ -1,4 +1,4 @@
-"""Indexes the refreshed rows of a write buffer in memory, for searches at a time when no segment can be written."""
+"""Indexes buffered rows in memory, for the searches of transactions and for those when no segment can be written."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
-from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment, LiveRange
+from cratepy.storage.buffer.buffered_segment import BufferedSegment, LiveRange
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.io.filesystem import RealFileSystem
 from cratepy.storage.segment.blocks import Layout
@@ -19,9 +19,12 @@ from cratepy.storage.segment.segment import LiveSegment, Segment, open_segment
 from cratepy.storage.segment.segment_writing import write_segment
 from cratepy.storage.segment.shredding import shred_batches, with_subcolumn_fields
 from cratepy.storage.text.building import build_text_index
+from cratepy.storage.text.formats import FieldMeta
 from cratepy.storage.text.view import TextView, ViewMaker
 
 _FILES: Final = RealFileSystem()
+#: The first number of these segments, which no stored one has.
+_FIRST_NUMBER: Final = 2**48
 
 
 def extend_view(
@@ -38,11 +41,11 @@ def extend_view(
     The new segments have their files mapped, so the caller removes ``scratch`` at once. They have a searcher of their
     own, whose scores rest on their rows alone.
     """
-    added = []
-    for number, live in enumerate(ranges, 1 + max((stored.segment.number for stored in view.segments), default=0)):
-        assert isinstance(live.segment, BufferedSegment)
-        segment = _write_block(live.segment.block, scratch, number, layout, cache)
-        added.append(LiveSegment(segment, live.deletes, live.generation))
+    known = max((tuple(group.fields.values()) for group in view.groups), key=len, default=())
+    added = [
+        LiveSegment(_write_range(live, scratch, number, layout, cache, known), live.deletes, live.generation)
+        for number, live in enumerate(ranges, _FIRST_NUMBER)
+    ]
     maker = ViewMaker(_FILES, scratch, on_evicted=on_evicted)
     try:
         new = maker.make(tuple(added))
@@ -53,13 +56,20 @@ def extend_view(
     return TextView((*view.segments, *added), (*view.groups, *moved), without_index)
 
 
-def _write_block(block: BufferedBlock, scratch: Path, number: int, layout: Layout, cache: ColumnCache) -> Segment:
-    stored = layout.stored_schema(block.buffer.schemas(block.first, block.end))
-    rows = pa.record_batch([block.buffer.column(column, block.first, block.end) for column in stored], schema=stored)
+def _write_range(
+    live: LiveRange, scratch: Path, number: int, layout: Layout, cache: ColumnCache, known: tuple[FieldMeta, ...]
+) -> Segment:
+    if isinstance(live.segment, BufferedSegment):
+        first, end = live.segment.block.first, live.segment.block.end
+        stored = layout.stored_schema(live.buffer.schemas(first, end))
+        rows = iter([pa.record_batch([live.buffer.column(column, first, end) for column in stored], schema=stored)])
+    else:
+        stored = layout.stored_schema([live.segment.schema])
+        rows = (block.batch_of(stored) for block in live.segment.blocks)
     schema = with_subcolumn_fields(stored, layout.segment_subcolumns)
-    batches = shred_batches(iter([rows]), schema, layout.segment_subcolumns)
+    batches = shred_batches(rows, schema, layout.segment_subcolumns)
     entry = write_segment(_FILES, scratch, number=number, schema=schema, batches=batches, layout=layout)
     segment = open_segment(MappedSegments(_FILES, scratch), entry, cache)
-    index = build_text_index(_FILES, scratch, segment, layout.definition, known=(), sources=(), check=lambda: None)
+    index = build_text_index(_FILES, scratch, segment, layout.definition, known=known, sources=(), check=lambda: None)
     segment.entry = msgspec.structs.replace(entry, files=(*entry.files, *index))
     return segment

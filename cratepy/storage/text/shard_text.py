@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import operator
 import threading
 import weakref
 from collections.abc import Callable, Sequence
@@ -92,7 +91,7 @@ class ShardText:
         self._cached_builders: tuple[TextView, Layout, QueryBuilders] | None = None
         #: True if the view links a file that has been evicted from the node's disk.
         self._has_evicted_files = False
-        #: The last result of :meth:`include_ranges`, after the view, the ranges and the layout that it was made of.
+        #: The last result of :meth:`include_ranges`, after the layout and the other things that it was made of.
         self._extended: tuple[tuple[object, ...], ShardText, tuple[LiveSegment, ...]] | None = None
         self._extending_lock = threading.Lock()
         remove_left_overs(files, directory)
@@ -145,25 +144,47 @@ class ShardText:
         self._extended = None
 
     def include_ranges(
-        self, segments: tuple[LiveSegment, ...], ranges: Sequence[LiveRange], layout: Layout, cache: ColumnCache
+        self,
+        segments: tuple[LiveSegment, ...],
+        ranges: Sequence[LiveRange],
+        layout: Layout,
+        cache: ColumnCache,
+        *,
+        scores_together: bool,
     ) -> tuple[ShardText, tuple[LiveSegment, ...]]:
         """Index ranges of the buffer in memory. Return indexes and segments that have their rows after the others.
 
+        With ``scores_together``, one searcher covers all rows if the disk allows, so that their scores are comparable.
         Raises the same errors as ``search``.
         """
-        sources = (view := self._view_of(segments), ranges, layout)
+        view = self._view_of(segments)
+        sources = (layout, scores_together, [(live.segment.key, live.generation) for live in (*segments, *ranges)])
         with self._extending_lock:
-            if (known := self._extended) is None or not all(map(operator.is_, known[0], sources)):
+            if (known := self._extended) is None or known[0][0] is not layout or known[0][1:] != sources[1:]:
                 size_bytes = sum(buffer.ordinary_bytes for buffer in {live.buffer for live in ranges})
                 try:
                     with build_directory(self._files, self._directory, bytes_expected=size_bytes) as scratch:
                         text = ShardText(self._files, scratch)
                         view = extend_view(view, ranges, scratch, layout=layout, cache=cache, on_evicted=text.close)
+                        view = self._join_searchers(view) if scores_together else view
                 except OSError as error:
                     raise TextIndexFailed(f"the newest rows of {self._directory} cannot be indexed: {error}") from error
                 text._view = view
                 known = self._extended = (sources, text, view.segments)
         return known[1:]
+
+    def _join_searchers(self, view: TextView) -> TextView:
+        """Return the view with one searcher, or as it is if the disk is full or a merge has removed a segment."""
+        with self._lock, contextlib.closing(self._maker.make_sibling()) as maker:
+            try:
+                return maker.make(view.segments)
+            except OSError:
+                return view
+
+    def release_ranges(self) -> None:
+        """Drop the last result of :meth:`include_ranges` if it was for a transaction, which may have ended."""
+        if (known := self._extended) is not None and known[0][1]:
+            self._extended = None
 
     def _widest_fields(self, segments: Sequence[LiveSegment]) -> tuple[FieldMeta, ...]:
         """Return the index fields of the segment that has the most."""

@@ -19,6 +19,7 @@ Each open index has a thread that polls ``meta.json``; normally a shard has one 
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 import itertools
 import os
@@ -143,6 +144,12 @@ class ViewMaker:
             self.view_failure = "its segments number their fields differently"
         groups = tuple(self._open_single_segment(segments[ordinal], ordinal, meta) for ordinal, meta in metas.items())
         return TextView(segments, groups, without)
+
+    def make_sibling(self) -> ViewMaker:
+        """Return a maker with directories of its own, which does not verify the same files again."""
+        sibling = copy.copy(self)
+        sibling._checked, sibling._directories = dict(self._checked), {}
+        return sibling
 
     def forget(self, numbers: set[int]) -> None:
         """Drop the cached metadata of the verified text indexes of the segments with these numbers."""
