@@ -1,7 +1,7 @@
 """Runs pgbench's TPC-B and sysbench's ``oltp_read_write`` with transactions, on one node and on three.
 
 The peers are PostgreSQL, and one node of the last release without transactions. The programs create their own tables,
-and use their default options. The servers take turns, so that the other work of the machine affects them alike.
+and use their default sizes. The servers take turns, so that the other work of the machine affects them alike.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import re
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 from unittest.mock import patch
@@ -122,8 +123,10 @@ def _call_pgbench(server: Server, *options: str) -> str:
     return _run_program("pgbench", *options, "-h127.0.0.1", f"-p{server.port}", f"-U{server.user}", server.database)
 
 
-def _run_pgbench(server: Server, clients: int, seconds: int) -> float:
-    return float(re.findall(r"tps = ([\d.]+)", _call_pgbench(server, "-n", f"-c{clients}", f"-T{seconds}"))[0])
+def _run_pgbench(server: Server, clients: int, seconds: int, mode: str = "simple") -> float:
+    return float(
+        re.findall(r"tps = ([\d.]+)", _call_pgbench(server, "-n", f"-M{mode}", f"-c{clients}", f"-T{seconds}"))[0]
+    )
 
 
 def _call_sysbench(server: Server, *options: str) -> str:
@@ -139,5 +142,6 @@ def _run_sysbench(server: Server, clients: int, seconds: int) -> float:
 
 WORKLOADS = (
     Workload("pgbench", lambda server: _call_pgbench(server, "-i"), _run_pgbench),
+    Workload("pgbench -M prepared", lambda _: None, partial(_run_pgbench, mode="prepared")),
     Workload("sysbench", lambda server: _call_sysbench(server, "prepare"), _run_sysbench),
 )
