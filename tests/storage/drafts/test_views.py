@@ -34,7 +34,7 @@ def test_repeated_scans_of_a_block_share_their_cache_entries(tmp_path):
     block.end()
 
 
-def test_uncommitted_and_buffered_rows_are_scored_together_with_stored_ones(tmp_path):
+def test_uncommitted_rows_are_scored_together_with_stored_ones(tmp_path):
     shard = open_shard(tmp_path / "shard", definition=fulltext())
     texts = {"a": "a fox and a dog", "b": "dog", "c": "cat", "d": "red fox", "e": "fox fox"}
     shard.write(insert({key: (0, texts[key]) for key in "abc"}))
@@ -54,7 +54,7 @@ def test_uncommitted_and_buffered_rows_are_scored_together_with_stored_ones(tmp_
 def test_a_draft_hides_rows_of_a_head_from_scans_and_searches(tmp_path):
     columns = list(samples_table().columns)
     columns[1] = replace(fulltext().columns[1], name="metric")
-    definition = replace(samples_table(), columns=tuple(columns))
+    definition = samples_table()
     shard = open_shard(tmp_path / "shard", definition=definition)
     for time in (1, 2):
         shard.write(scrape([3, 1, 2], time, definition))
@@ -68,6 +68,7 @@ def test_a_draft_hides_rows_of_a_head_from_scans_and_searches(tmp_path):
     view = block.open_view()
     assert dict(scanned(view, ("_id", "c2"))) == left
     assert view.get([gone, *left], ("_id",)) == [None, *zip(left)]
+    shard.update_definition(replace(definition, columns=tuple(columns), version=2))
     assert set(found(view, match(before[gone]))) == {row_id for row_id in left if left[row_id] == before[gone]}
     assert dict(scanned(shard, ("_id", "c2"))) == before
     block.end()
