@@ -111,6 +111,11 @@ class CrateError(Exception):
         """Return an error of the same class, fault, subject and detail, for adding context to the message."""
         return type(self)(message, fault=self.fault, subject=self.subject, detail=self.detail)
 
+    @property
+    def is_fault_of_data(self) -> bool:
+        """False if a valid row can get this error, because of a lock, a limit or a failure."""
+        return self.http_status < 500 and not self.sqlstate.startswith(("40", "5"))
+
     def copy(self) -> Self:
         """Return an equal error without a traceback or causes, which can be kept while this one is still raised."""
         copied = type(self).__new__(type(self), *self.args)
@@ -907,6 +912,14 @@ class GeneratedAlways(SQLParseError):
     """A statement supplies a value for a column that is GENERATED ALWAYS AS IDENTITY."""
 
     sqlstate = "428C9"
+
+
+class NoActiveTransaction(CrateError):
+    code, sqlstate, label = 4000, "25P01", "NoActiveTransaction"
+
+
+class IdleTransactionTimeout(CrateError):
+    code, sqlstate, label = 4000, "25P03", "IdleTransactionTimeout"
 
 
 class InFailedTransaction(CrateError):

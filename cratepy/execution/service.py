@@ -523,7 +523,7 @@ class ExecutionService:
                 try:
                     items.append(await run_item(parameters))
                 except CrateError as error:
-                    if job.is_stopped or isinstance(error, JobKilled):
+                    if job.is_stopped or isinstance(error, JobKilled) or context.transaction_id:
                         raise
                     items.append(BulkItem(0, error.without_frames()))
             return items

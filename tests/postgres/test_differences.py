@@ -33,7 +33,9 @@ def test_a_rollback_warns_only_of_writes_that_it_would_undo(connect):
     session.execute("CREATE TEMP TABLE t (id INT); BEGIN; INSERT INTO t VALUES (1); SAVEPOINT a; ROLLBACK TO a")
     assert session.told == []
     session.execute("ROLLBACK")
-    assert session.told == ["there are no transactions: what was written since BEGIN stays written"]
+    assert session.told == [
+        "there are no transactions without profile = 'postgres': what was written since BEGIN stays written"
+    ]
 
 
 def test_committed_writes_are_visible_to_other_sessions_on_the_node(connect):

@@ -20,7 +20,7 @@ def test_the_writes_before_a_caught_error_stay_and_are_reported(session):
     session.execute("DO $$ BEGIN DELETE FROM missing; EXCEPTION WHEN others THEN RAISE NOTICE 'caught'; END $$")
     assert session.told == ["caught"]
     session.execute(HALF_DONE)
-    assert session.told[1].startswith("An error was caught, but there are no transactions: the changes to")
+    assert session.told[1].startswith("An error was caught, but transactions are off: the changes to")
     session.execute("SET rollback_after_writes = error")
     with pytest.raises(errors.UndefinedTable, match=r"\.t stay"):
         session.execute(HALF_DONE)

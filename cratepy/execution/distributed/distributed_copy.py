@@ -17,7 +17,7 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.errors import OutcomeUnknown, PeerUnavailable, RequestTimeout
+from cratepy.errors import OutcomeUnknown, PeerUnavailable, RequestTimeout, UnsupportedFeature
 from cratepy.execution.column_values import evaluate_constants
 from cratepy.execution.distributed.messages import KILL, Killed, KillJobs
 from cratepy.execution.results import Result
@@ -68,7 +68,7 @@ class DistributedCopy:
         """Run a COPY FROM on each of its reader nodes, and combine their row counts, summaries and warnings.
 
         The readers are the nodes that the plan names, or all data nodes if every URI is in S3 or Azure storage.
-        Otherwise, or if the plan is already one node's share, it runs on this node alone.
+        Otherwise, in a transaction, or if the plan is already one node's share, it runs on this node alone.
         """
         from cratepy.execution.external.files.options import parse_copy_options
 
@@ -76,7 +76,9 @@ class DistributedCopy:
         is_in_buckets = all(
             str(uri).startswith(("s3://", "az://")) for uri in (uris if isinstance(uris, list) else [uris])
         )
-        if plan.share is not None or not (plan.nodes or is_in_buckets):
+        if context.transaction_id and set(plan.nodes or ()) - {self._cluster.node_id}:
+            raise UnsupportedFeature("COPY FROM the files of other nodes needs SET transactions = off")
+        if context.transaction_id or plan.share is not None or not (plan.nodes or is_in_buckets):
             return await self._copy(plan, context)
         nodes = (plan.nodes or [node.id for node in self._cluster.state.nodes.values() if node.is_data])[
             : options.readers_max

@@ -93,6 +93,8 @@ def _evaluate_returning(
     arrays = evaluate(engine, items, columns, len(piece.ids), context, errors)
     if errors:
         error = errors[min(errors)]
+        if context.transaction_id:
+            raise error
         raise error.with_message(f"{error.message} (RETURNING failed after the rows were written)")
     return pa.RecordBatch.from_arrays(arrays, names=[f"c{item.id}" for item in items])
 

@@ -767,6 +767,7 @@ class TransactionPlan(msgspec.Struct, frozen=True, tag_field="$", tag="transacti
     is_read_only: bool | None = None
     #: True for AND CHAIN, which begins the next block at once.
     is_chained: bool = False
+    isolation: str | None = None
 
 
 class ReceiverTestPlan(msgspec.Struct, frozen=True, tag_field="$", tag="receiver_test", kw_only=True):
@@ -1110,6 +1111,8 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     changes_audit_log: bool = False
     #: Is set if the statement runs in a transaction. Its scans then read the views that its job has pinned.
     transaction_id: str = ""
+    #: The start of the transaction, which ``now()`` returns, or 0 if that is ``now_ms``.
+    transaction_start_ms: int = 0
     lock_timeout_s: float | None = None
     #: The access paths that the statement took or declined. All copies of the context on one node share them.
     path_notes: PathNotes = {}

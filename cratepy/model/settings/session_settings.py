@@ -261,7 +261,7 @@ _SILENT: Final = (
     ),
     _declare(
         ROLLBACK_AFTER_WRITES, ("warning", "error"), "warning",
-        "Whether a ROLLBACK that leaves changes behind gives a warning or fails. Use error for migrations.",
+        "Whether a ROLLBACK that leaves changes behind gives a warning or fails. Transactions make it error.",
     ),
     _declare(
         "server_encoding", "text", "UTF8",

@@ -147,6 +147,8 @@ class HttpConnection:
 
     def _may_repeat(self) -> bool:
         """Return True if the head of the last request would lead to the same user and session again."""
+        if self._sql_sessions.idle_timeout_s is not None:  # The task times the pauses between requests.
+            return False
         return self._sql_sessions.may_repeat and self._login.is_current and not self._open_connections.is_stopping
 
     async def run(self) -> None:
@@ -178,6 +180,12 @@ class HttpConnection:
             if head_bytes := parser.long_head_bytes:
                 wanted_bytes = limits.HTTP_HEADER_BYTES_MAX + limits.HTTP_LONG_QUERY_BYTES_MAX
                 data = await client.receive_rest(present_bytes=head_bytes, wanted_bytes=wanted_bytes)
+            elif (timeout_s := self._sql_sessions.idle_timeout_s) is not None and parser.large_request is None:
+                with trio.move_on_after(timeout_s) as scope:
+                    data = await client.receive()
+                if scope.cancelled_caught:
+                    await self._sql_sessions.aclose()
+                    return False
             else:
                 data = await (client.receive() if parser.large_request is None else self._receive_body())
         except TooManyRequests as error:

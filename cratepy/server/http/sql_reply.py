@@ -16,7 +16,7 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, ParsingError, UnsupportedFeature
+from cratepy.errors import CrateError, DocumentMissing, ParsingError, UnsupportedFeature
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.bound_statement import StatementKind, bind_statement
 from cratepy.execution.commands.key_updates import refuse_bulk_key_update
@@ -41,7 +41,7 @@ from cratepy.server.http.closed_clients import run_while_client_listens
 from cratepy.server.http.result_formats import ArrowEncoder, CsvEncoder, JsonEncoder, JsonLinesEncoder, ResultEncoder
 from cratepy.server.net.slices import admit_rows, count_result_bytes, is_quick, rows_per_slice
 from cratepy.server.net.sockets import ClientSocket
-from cratepy.statements.session.session import Session, SessionServices
+from cratepy.statements.session.session import Session, SessionServices, can_combine
 from cratepy.support.records import dataclass
 from cratepy.types.time_zones import UTC
 
@@ -130,6 +130,7 @@ class SqlReply:
             result.warnings += find_cut_keys(compiled, [(value,) for value in request.arguments])
         self.client.may_refuse_reply = result.is_repeatable
         try:
+            await session.transaction.commit_implicit()
             is_kept = await self.write_result(result)
         finally:
             if result.rows is None:
@@ -167,8 +168,18 @@ class SqlReply:
         else:
             values = await trio.to_thread.run_sync(arguments.convert, inferred)
         warnings = [*find_cut_keys(compiled, arguments.columns), *await _find_losses(compiled, request)]
-        items = await session.execute_bulk(compiled, values, is_refreshed=self.is_refreshed, warnings=warnings)
+        is_atomic = session.transaction.is_enabled
+        items = await session.execute_bulk(
+            compiled,
+            values,
+            stops_at_error=is_atomic and can_combine(compiled),
+            is_refreshed=self.is_refreshed,
+            warnings=warnings,
+        )
         runs = [(item.rowcount, item.error, times) for item, times in run_length_encode(items)]
+        if is_atomic:
+            _raise_first_error(runs)
+            await session.transaction.commit_implicit()
         if refusal := next((error for _, error, _ in runs if error is not None and error.is_refusal), None):
             session.audit_refusal(text, refusal)
         self._reply(replies.bulk_body(runs, self._duration_ms(), (*compiled.notices, *warnings)))
@@ -282,6 +293,17 @@ class SqlReply:
         """Write a part of a streamed body. An empty part is left out, because an empty chunk ends the body."""
         if data and not self.is_head:
             self.client.write(replies.chunk(data) if self.is_chunked else data)
+
+
+def _raise_first_error(runs: Sequence[tuple[int, CrateError | None, int]]) -> None:
+    """Raise the error of the first item of a bulk request that has failed. A key that matches no row is no failure."""
+    number = 1
+    for _, error, times in runs:
+        if error is not None and not isinstance(error, DocumentMissing):
+            explained = error.copy()
+            explained.message = f"{error.message} (item {number} of bulk_args)"
+            raise explained
+        number += times
 
 
 def state_header(services: SessionServices) -> str:

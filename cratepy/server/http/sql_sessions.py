@@ -34,6 +34,10 @@ _SHARED_SETTINGS: Final = (
     "Let the proxy add X-Forwarded-For, or start the node with http.sessions=connection if there is none"
 )
 _LOST_ROLE: Final = f"The role has no effect, because the connection closes after this request. {_ROLE_ADVICE}"
+_NO_BLOCKS: Final = (
+    "Over HTTP, a transaction block needs the header X-Cratepy-Session and no proxy, because another connection would "
+    "run its statements outside it. Each request is atomic by itself. Clients for PostgreSQL can always use BEGIN"
+)
 
 
 class _RequestSession:
@@ -41,6 +45,7 @@ class _RequestSession:
 
     def __init__(self, session: Session, origin: Hashable) -> None:
         session.role_refusal = _ROLE_OF_REQUEST
+        session.transaction.block_refusal = _NO_BLOCKS
         self.session = session
         self.origin = origin
         self._settings = session.settings.save()
@@ -86,6 +91,11 @@ class SqlSessions:
         """True if the head of the last request would lead to the same session again."""
         return self._saved_state == self._given_state if self._own is None else self._own.is_like_new
 
+    @property
+    def idle_timeout_s(self) -> float | None:
+        """How long the connection may stay silent because of its transaction, or None if it has no limit now."""
+        return None if self._lasting is None else self._lasting.transaction.idle_timeout_s
+
     async def choose(self, request: Request, user: str) -> Session:
         """Return the session for a request. Raises SessionLost, or a CrateError for a header that is refused."""
         state = request.headers.get("x-cratepy-session")
@@ -97,6 +107,7 @@ class SqlSessions:
             return await self._choose_own(request, user)
         await self._close_own()
         session = await self._choose_lasting(request, user, state)
+        session.transaction.block_refusal = _NO_BLOCKS if state is None or self._sharing is Sharing.FORWARDED else ""
         may_be_shared = state is None and self._sharing is Sharing.UNCERTAIN
         session.role_refusal = _ROLE_OF_CONNECTION if may_be_shared else ""
         self._shared_settings_version = session.settings.version if may_be_shared else None

@@ -126,8 +126,10 @@ async def _load(session: Session, request: Request, parts: tuple[str, ...], warn
             await session.compile(f"{head} {dummy_source}")
             result = await run_text(session, f"{query} LIMIT {UPLOAD_PREVIEW_ROWS}")
             rows = await collect_rows(result)
+            await session.transaction.commit_implicit()
             return Result(columns=result.columns, rows=rows, warnings=(*warnings, *result.notices, *result.warnings))
         result = await run_text(session, f"{head} {query}")
+        await session.transaction.commit_implicit()
         if table is not None:
             await services.execution.freshness.refresh([table.uuid])
     return Result(rowcount=result.rowcount, warnings=(*warnings, *result.notices, *result.warnings))

@@ -6,7 +6,7 @@ replies are those of single executions. A statement that runs a query is not col
 has to see the earlier ones.
 
 The first error is reported at its item. Later items are skipped, like everything else up to the Sync, and earlier ones
-stay written because there are no transactions. A key that matches no row is an error in an HTTP bulk request, as in
+stay written unless transactions are on. A key that matches no row is an error in an HTTP bulk request, as in
 CrateDB. Here it affects zero rows, as it does for a single statement.
 """
 

@@ -11,6 +11,7 @@ without waking the connection's task (:mod:`cratepy.server.postgres.fast_path`).
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from typing import Final, assert_never
 
@@ -23,6 +24,8 @@ from cratepy.errors import (
     CursorExists,
     CursorIsForwardOnly,
     DuplicateStatement,
+    IdleTransactionTimeout,
+    InFailedTransaction,
     InvalidCursorName,
     InvalidStatementName,
     NodeStopping,
@@ -124,7 +127,10 @@ class PostgresConnection:
             session,
             statements=self._statements,
             portals=self._portals,
-            is_free=lambda: not (self._skips_until_sync or self._is_copying or self._batch is not None or self.is_gone),
+            is_free=lambda: (
+                not (self._skips_until_sync or self._is_copying or self._batch is not None or self.is_gone)
+                and not (session.settings.idle_block_timeout_s and session.settings.uses_transactions)
+            ),  # The task times it.
         )
         session.deallocate = self._deallocate
         session.list_parsed = self._list_parsed
@@ -149,7 +155,10 @@ class PostgresConnection:
                     if self._open_connections.is_stopping:
                         await self._fast_path.wait_for_answer()
                         return
-                    message = await self._receive(
+                    receive = (
+                        self._receive if self.session.transaction.idle_timeout_s is None else self._receive_in_time
+                    )
+                    message = await receive(
                         flushable_bytes=0 if self._batch is None else self._batch.size_bytes,
                         kept_bytes=sum(portal.parameter_bytes for portal in self._portals.values())
                         if self._portals
@@ -170,13 +179,22 @@ class PostgresConnection:
                 await self._handle(message)
                 if self._client.pending_bytes >= limits.RESULT_CHUNK_BYTES:
                     await self._client.flush()
-        except (ProtocolViolation, TemporaryRelationLost, TooManyRequests) as error:
+        except (ProtocolViolation, TemporaryRelationLost, TooManyRequests, IdleTransactionTimeout) as error:
             # The stream, or the meaning of the session's table names, can no longer be trusted, or its portals have to
-            # give up their memory. Report that and disconnect.
+            # give up their memory. Report that and disconnect. The locks do not wait for the client to read it.
+            self.session.transaction.abort()
             self._client.write(encoder.error_response(error, severity="FATAL", encoding=self.session.settings.encoding))
             await self._client.flush()
             self._is_handling = False
             await self._client.linger()
+
+    async def _receive_in_time(self, *, flushable_bytes: int, kept_bytes: int) -> FrontendMessage | None:
+        """Do what :meth:`_receive` does, and raise IdleTransactionTimeout if the client stays silent in a block."""
+        await self._fast_path.wait_for_answer()
+        await self._client.flush()
+        with trio.move_on_after(self.session.transaction.idle_timeout_s or math.inf):
+            return await self._receive(flushable_bytes=flushable_bytes, kept_bytes=kept_bytes)
+        raise IdleTransactionTimeout("terminating connection due to idle-in-transaction timeout")
 
     async def _receive(self, *, flushable_bytes: int, kept_bytes: int) -> FrontendMessage | None:
         """Wait for more bytes and feed them to the decoder, or return a message that makes room if memory is short.
@@ -322,13 +340,13 @@ class PostgresConnection:
         if not pieces:
             self._client.write(encoder.EMPTY_QUERY_RESPONSE)
         session.is_in_script = len(pieces) > 1
-        for offset, text in pieces:
+        for number, (offset, text) in enumerate(pieces, 1):
             compiled = await session.compile(text, origin=(message.text, offset))
             check_parameter_count(0, len(compiled.parameter_types))
-            await self._run_simple(compiled)
+            await self._run_simple(compiled, is_last=number == len(pieces))
         await self._send_ready_for_query()
 
-    async def _run_simple(self, compiled: CompiledStatement) -> None:
+    async def _run_simple(self, compiled: CompiledStatement, *, is_last: bool) -> None:
         """Run one statement of a simple query, and write its rows and CommandComplete."""
         session = self.session
         status = session.transaction_status
@@ -341,9 +359,11 @@ class PostgresConnection:
         finally:
             if result.rows is None:
                 await result.aclose()
+        if is_last and session.transaction.started_ms:  # Clients take the last CommandComplete for the commit.
+            await session.transaction.commit_implicit()
         self._write_command_complete(compiled, count, status, result)
-        if self._portals and _ends_transaction(compiled):
-            await self._close_portals()
+        if self._portals and type(compiled.plan) is TransactionPlan:
+            await self._close_ended_portals(compiled.plan)
 
     async def _run(self, compiled: CompiledStatement, parameters: Sequence[object]) -> Result:
         """Execute a statement and return its result.
@@ -420,12 +440,13 @@ class PostgresConnection:
             self._client.write(encoder.parameter_status(name, value, settings.encoding))
 
     async def _send_ready_for_query(self) -> None:
-        """Send ReadyForQuery, after closing the portals unless a transaction block is open and has not failed."""
+        """Send ReadyForQuery, after closing the portals unless a transaction block is open and can go on."""
         await self.session.transaction.commit_implicit()
         self.session.end_request()
         self._report_settings()
         if self._portals and self.session.transaction_status != "T":
-            await self._close_portals()
+            if not (self.session.transaction.is_enabled and self.session.transaction_block.savepoints):
+                await self._close_portals()
         if self._warnings:
             write_notices(self._client, Result(warnings=tuple(dict.fromkeys(self._warnings))), self.session.settings)
             self._warnings.clear()
@@ -598,6 +619,9 @@ class PostgresConnection:
             portal.statement.mark_used()
             portal.result = await self._run(compiled, portal.parameters)
             portal.parameters, portal.parameter_bytes = (), 0
+            portal.epoch = self.session.transaction.epoch
+        elif self.session.transaction_status == "E":
+            raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
 
     async def _send_portal(self, portal: Portal, compiled: CompiledStatement, row_limit: int) -> None:
         """Send a portal's rows, then CommandComplete or PortalSuspended. A ``row_limit`` of 0 means all rows."""
@@ -624,8 +648,8 @@ class PostgresConnection:
             Result(columns=result.columns, rows=None if result.columns is None else []),
         )
         self._write_command_complete(compiled, count, portal.status_before, result)
-        if _ends_transaction(compiled):
-            await self._close_portals()
+        if type(compiled.plan) is TransactionPlan:
+            await self._close_ended_portals(compiled.plan)
 
     async def _run_batch(self) -> None:
         """Execute the pending write batch, and turn a final Bind that has no Execute yet into a portal."""
@@ -669,6 +693,14 @@ class PostgresConnection:
         self._skips_until_sync = False
         await self._send_ready_for_query()
 
+    async def _close_ended_portals(self, plan: TransactionPlan) -> None:
+        """Close all portals after COMMIT or ROLLBACK, and after ROLLBACK TO those that have run since the savepoint."""
+        if plan.action in ("commit", "rollback"):
+            await self._close_portals()
+        undone = self.session.transaction.undone_epochs
+        for name in [name for name, portal in self._portals.items() if portal.epoch in undone]:
+            await self._portals.pop(name).aclose()
+
     async def _close_portals(self) -> None:
         portals = list(self._portals.values())
         self._portals.clear()
@@ -699,9 +731,3 @@ def _check_message_size(size_bytes: int) -> None:
     """Raise BodyTooLarge if the node can never have the memory to decode a message of this size."""
     if size_bytes > (bytes_max := LEDGER.share(PG_MESSAGE_MEMORY_FRACTION)):
         raise too_large_for_memory(bytes_max, "The message")
-
-
-def _ends_transaction(compiled: CompiledStatement) -> bool:
-    """Return True for COMMIT and ROLLBACK, which close all portals."""
-    plan = compiled.plan
-    return isinstance(plan, TransactionPlan) and plan.action in ("commit", "rollback")

@@ -1,7 +1,7 @@
 """Implements COPY … FROM STDIN and COPY … TO STDOUT on a PostgreSQL connection.
 
 COPY FROM runs the plan's INSERT as a bulk write, a few thousand rows at a time. It decodes values like the parameters
-of a Bind message, so a row means the same in both. As with any statement here, the rows written before a rejected row
+of a Bind message, so a row means the same in both. Without transactions, the rows written before a rejected row
 remain.
 """
 
@@ -227,6 +227,8 @@ class _CopyWriter:
         for index, item in zip(indexes, items, strict=False):
             if item.error is None:
                 self._written += item.rowcount
+            elif self._session.transaction.is_enabled and not item.error.is_fault_of_data:
+                raise item.error
             else:
                 refused[index] = item.error
         if not refused:

@@ -586,6 +586,8 @@ class Portal:
         self.is_complete = False
         #: The transaction status before the statement ran, which its command tag depends on.
         self.status_before = "I"
+        #: The :attr:`OpenTransaction.epoch` in which the statement ran.
+        self.epoch = -1
 
     async def aclose(self) -> None:
         """Discard the unsent rows and close the result if it is still running."""

@@ -44,6 +44,7 @@ class Cursor:
         is_holdable: bool,
         statement: str = "",
         created_ms: int = 0,
+        epoch: int = 0,
     ) -> None:
         assert result.columns is not None
         self.columns = result.columns
@@ -52,6 +53,8 @@ class Cursor:
         self.is_holdable = is_holdable
         self.statement = statement
         self.created_ms = created_ms
+        #: The :attr:`OpenTransaction.epoch` of its DECLARE.
+        self.epoch = epoch
         self._result = result
         self._memory = memory
         #: The average size of a row in the last batch.

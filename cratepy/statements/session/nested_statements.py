@@ -132,6 +132,8 @@ async def run_script(session: Session, compiled: CompiledStatement, _parameters:
                 raise
             if plan.undo and await _try_to_undo(session, plan.undo):
                 raise
+            if session.transaction.is_enabled:  # The session names the steps that stay.
+                raise
             raise error.with_message(f"{error.message} ({done} of {len(plan.texts)} steps were done)") from error
     return Result(rowcount=0, notices=tuple(notices), warnings=tuple(warnings))
 

@@ -6,17 +6,26 @@ written nor locked a row is simply kept for the next statements, so that reads n
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from cratepy.errors import upgrade_needed
+from cratepy.errors import CommitUnknown, CrateError, InFailedTransaction, UnsupportedFeature, upgrade_needed
 from cratepy.execution.bound_statement import BoundStatement, StatementKind
 from cratepy.execution.statement_views import needs_pin
 from cratepy.model.plan import plans
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.transactions.handler import Transaction
+from cratepy.statements.session.transaction_block import TransactionBlock
 
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
+
+
+class Savepoint(NamedTuple):
+    """Where the work after a savepoint begins. A transaction that began later is undone from its first step."""
+
+    transaction: Transaction | None
+    step: int
+    epoch: int
 
 
 class OpenTransaction:
@@ -25,8 +34,17 @@ class OpenTransaction:
     def __init__(self, session: Session) -> None:
         self._session = session
         self.current: Transaction | None = None
-        #: The first step after each savepoint of the block.
-        self._savepoint_steps: list[int] = []
+        #: The time of the first statement of the block or the request, or 0 before that.
+        self.started_ms = 0
+        #: Rises with each savepoint and each end of a transaction. Cursors and portals remember theirs.
+        self.epoch = 0
+        #: The epochs of the latest rollback, whose cursors and portals may show rows that do not exist.
+        self.undone_epochs = range(0)
+        self.is_in_schema_change = False
+        #: If this is set, it says why the session cannot have a transaction that outlasts a request.
+        self.block_refusal = ""
+        self._first_epoch = 0
+        self._savepoints: dict[int, Savepoint] = {}
 
     @property
     def has_drafts(self) -> bool:
@@ -36,6 +54,14 @@ class OpenTransaction:
     def is_enabled(self) -> bool:
         """True if statements run in a transaction. One that has drafts goes on even if the setting is switched off."""
         return self._session.settings.uses_transactions or self.has_drafts
+
+    @property
+    def idle_timeout_s(self) -> float | None:
+        """How long the client may take to send its next request, or None if it has no limit now."""
+        session = self._session
+        if session.settings.idle_block_timeout_s is None or session.transaction_status == "I" or not self.is_enabled:
+            return None
+        return session.settings.idle_block_timeout_s
 
     def check_cluster(self) -> None:
         """Raise UnsupportedFeature if a node is too old to take part in transactions."""
@@ -49,29 +75,115 @@ class OpenTransaction:
             self.current = self._session.services.execution.transactions.begin(self._session.id)
         return self.current.id
 
+    def check_block(self) -> None:
+        """Raise UnsupportedFeature if the session cannot have a block."""
+        if self.block_refusal:
+            raise UnsupportedFeature(self.block_refusal)
+
+    def note_start(self) -> None:
+        """Fix the result of ``now()`` until the block or the request ends."""
+        if not self.started_ms:
+            self.started_ms = self._session.services.clock.wall_ms()
+            self._first_epoch = self.epoch = self.epoch + 1
+
+    def check(self, outcome: object = None) -> None:
+        """Raise the error of a transaction that the database has rolled back, unless ``outcome`` says more.
+
+        No write of a transaction has an unknown outcome, because the transaction is rolled back instead.
+        """
+        if self.current is None:
+            return
+        if isinstance(outcome, CrateError) and outcome.sqlstate == CommitUnknown.sqlstate:
+            self._session.services.execution.transactions.fail(self.current, "a node did not confirm one of its writes")
+        elif isinstance(outcome, BaseException):
+            if not isinstance(outcome, CrateError) or outcome.http_status < 500:
+                return
+        self.current.check()
+
+    def mark_lost(self) -> None:
+        """Refuse all statements until ROLLBACK, in a block that was restored without its transaction."""
+        self.note_start()
+        self.get_id()
+        assert self.current is not None
+        self.current.failure = InFailedTransaction(
+            "The transaction belongs to another connection. If that has ended before COMMIT was sent, it was rolled "
+            "back. Run ROLLBACK to go on"
+        )
+
+    def make_savepoint(self) -> Savepoint:
+        """Return a point to which :meth:`undo` can return."""
+        self.epoch += 1
+        if self.current is None:
+            return Savepoint(None, 0, self.epoch)
+        self.current.step += 1
+        return Savepoint(self.current, self.current.step, self.epoch)
+
+    async def undo(self, savepoint: Savepoint) -> None:
+        """Undo the writes and locks that have followed a savepoint. Raises TransactionAborted."""
+        if self.is_enabled:
+            self.epoch += 1
+            self.undone_epochs = range(savepoint.epoch, self.epoch)
+            await self.close_undone_cursors()
+        if self.current is not None:
+            await self._session.services.execution.transactions.undo(self.current, self._get_step(savepoint))
+
+    def _get_step(self, savepoint: Savepoint) -> int:
+        return savepoint.step if savepoint.transaction is self.current else 0
+
     def set_savepoint(self, depth: int) -> None:
         """Begin the steps that belong to the savepoint with this index."""
-        if self.current is not None:
-            self.current.step += 1
-        self._savepoint_steps[depth:] = [0 if self.current is None else self.current.step]
+        self._savepoints[depth] = self.make_savepoint()
 
     async def roll_back_to(self, depth: int) -> None:
         """Undo what has followed the savepoint with this index. Raises TransactionAborted."""
-        if self.current is not None:
-            await self._session.services.execution.transactions.undo(self.current, self._savepoint_steps[depth])
+        await self.undo(self._savepoints[depth])
+
+    async def close_undone_cursors(self) -> None:
+        cursors = self._session.cursors
+        for name in [name for name, cursor in cursors.items() if cursor.epoch in self.undone_epochs]:
+            await cursors.pop(name).aclose()
 
     def note_error(self) -> None:
         """Release the locks since the last savepoint at once, as PostgreSQL does, and not only at the ROLLBACK."""
         if self.current is not None and (depth := len(self._session.transaction_block.savepoints)):
-            self._session.services.execution.transactions.undo_soon(self.current, self._savepoint_steps[depth - 1])
+            step = self._get_step(self._savepoints[depth - 1])
+            self._session.services.execution.transactions.undo_soon(self.current, step)
         else:
             self.abort()
+        if self.started_ms and self._session.transaction_status == "I":
+            self.end(is_committed=False)
 
     async def commit_implicit(self) -> None:
         """Commit what the statements outside a block have done. Raises the errors of :meth:`commit`."""
-        if self.current is not None and self._session.transaction_status == "I":
+        if self._session.transaction_status != "I":
+            return
+        if self.current is not None:
             if self.current.contacted or self.current.tables or self.current.failure is not None:
                 await self.commit()
+        if self.started_ms:
+            self.end(is_committed=True)
+        if self._session.cursors:
+            await self.close_undone_cursors()
+
+    def end(self, *, is_committed: bool) -> None:
+        """Forget the block or the request, once its rows have been committed or rolled back."""
+        self.epoch += 1
+        if self.started_ms and not is_committed:
+            self.undone_epochs = range(self._first_epoch, self.epoch)
+        self.started_ms = 0
+        self._savepoints.clear()
+        self._session.transaction_block = TransactionBlock()
+
+    async def commit_early(self, description: str) -> None:
+        """Commit the writes so far, which a ROLLBACK will report with this description. The block goes on."""
+        try:
+            await self.commit()
+        except CrateError as error:
+            if isinstance(error, CommitUnknown):
+                self._session.transaction_block.add_lasting(f"perhaps {description}")
+            self._session.transaction_block.savepoints.clear()  # The writes before them may be gone.
+            raise
+        self._session.transaction_block.add_lasting(description)
 
     async def commit(self) -> None:
         """End the transaction. Raises CommitUnknown, or another CrateError if it has been rolled back instead."""
@@ -91,15 +203,21 @@ class OpenTransaction:
 
     def _take(self) -> Transaction | None:
         transaction, self.current = self.current, None
-        self._savepoint_steps = [0] * len(self._session.transaction_block.savepoints)
         if transaction is not None and not self._session.settings.uses_transactions:
             self._session.settings.version += 1  # The closed paths open again.
         return transaction
 
 
-def is_transactional(compiled: plans.CompiledStatement, bound: BoundStatement) -> bool:
-    """Return True if a statement reads or writes rows within a transaction. DDL and agents stay outside."""
-    return not compiled.is_ingest and (bool(bound.writes) or not bound.is_change)
+def is_transactional(_compiled: plans.CompiledStatement | None, bound: BoundStatement) -> bool:
+    """Return True if a statement reads or writes rows within a transaction. DDL stays outside."""
+    return bool(bound.writes) or not bound.is_change
+
+
+def is_schema_change(plan: plans.Plan, bound: BoundStatement) -> bool:
+    """Return True if a statement changes something that no ROLLBACK restores."""
+    if type(plan) is plans.DeallocatePlan:
+        return plan.discards_session or plan.only == "temporary"
+    return type(plan) is plans.CreateTableAsPlan or not is_transactional(None, bound)
 
 
 def is_atomic_alone(plan: plans.Plan, bound: BoundStatement) -> bool:

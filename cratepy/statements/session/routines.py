@@ -1,7 +1,7 @@
 """Runs DO statements and temporary functions, one step after the other.
 
 Each step is an ordinary statement of the session, with its privileges, its timeout and its entry in the audit log.
-PostgreSQL undoes the writes of a block whose error is caught. Here they stay, and are reported as after a ROLLBACK.
+A block whose error is caught is rolled back as to a savepoint, and what stays is reported as after a ROLLBACK.
 """
 
 from __future__ import annotations
@@ -122,7 +122,9 @@ class _Call:
         return step.otherwise
 
     async def _run_block(self, block: Block, caught: CrateError | None) -> None:
-        since = self.changes.change_count
+        transaction = self._session.transaction
+        changes = self._session.transaction_block if transaction.is_enabled else self.changes
+        since, savepoint = changes.change_count, transaction.make_savepoint()
         try:
             await self.run_steps(block.steps, caught)
         except CrateError as error:
@@ -130,7 +132,8 @@ class _Call:
             handler = next((known for known in block.handlers if sqlstate.startswith(known.prefixes)), None)
             if handler is None or not sqlstate.startswith(_CATCHABLE):
                 raise
-            if staying := self.changes.describe_changes(since):
+            await transaction.undo(savepoint)
+            if staying := changes.describe_changes(since):
                 if self._session.settings.show(ROLLBACK_AFTER_WRITES) == "error":
                     raise
                 self.warnings.append(f"An error was caught, but {staying}")
@@ -148,9 +151,11 @@ class _Call:
             result = await session.execute(compiled, is_refreshed=self.changes.change_count > 0)
             rows = await collect_rows(result)
         except CrateError as error:
-            self.changes.record_change(compiled, error, cluster.state)
+            if not session.transaction.is_enabled:
+                self.changes.record_change(compiled, error, cluster.state)
             raise
-        if bind_statement(compiled.plan).is_change or isinstance(compiled.plan, ScriptPlan):
+        is_change = bind_statement(compiled.plan).is_change or isinstance(compiled.plan, ScriptPlan)
+        if is_change and not session.transaction.is_enabled:
             self.changes.record_change(compiled, len(rows) or result.rowcount, cluster.state)
         self.notices += result.notices
         self.warnings += result.warnings

@@ -74,7 +74,10 @@ def save_session(session: Session, *, is_shared: bool = False) -> str:
     """
     cluster = session.services.cluster
     session_name = f"{cluster.node_id} {session.started_ms} {session.id}"
-    has_more = bool(session.cursors or session.sequence_values or session.prepared)
+    has_transaction = session.transaction_status != "I" and bool(session.transaction.started_ms)
+    if has_transaction and not session.settings.uses_transactions:
+        return f"{_UNSAVED} {session_name}"  # The next session would not know that it lacks the transaction.
+    has_more = bool(has_transaction or session.cursors or session.sequence_values or session.prepared)
     is_named = is_shared and has_more and cluster.state.all_nodes_have(Capability.SESSION_NAMES)
     savepoints = session.transaction_block.savepoints[:SAVED_SESSION_CHARS_MAX]
     identities = _save_identities(session)
@@ -116,8 +119,12 @@ async def restore_session(session: Session, text: str) -> None:
     if saved.savepoints is not None:
         session.transaction_status = "T"
         session.transaction_block.savepoints = [(name, 0) for name in saved.savepoints]
-        # The interrupted statement may have written, so ROLLBACK has to warn.
-        session.transaction_block.add(UNNAMED_TABLES, is_certain=False)
+        for depth in range(len(saved.savepoints)):
+            session.transaction.set_savepoint(depth)
+        if session.settings.uses_transactions:
+            session.transaction.mark_lost()
+        else:  # The interrupted statement may have written, so ROLLBACK has to warn.
+            session.transaction_block.add(UNNAMED_TABLES, is_certain=False)
     for statement in saved.prepared:
         await trio.lowlevel.checkpoint()
         with contextlib.suppress(CrateError, RecursionError):  # Its table may be gone. EXECUTE then fails.

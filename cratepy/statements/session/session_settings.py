@@ -40,6 +40,7 @@ from cratepy.model.settings.session_settings import (
     READ_OWN_WRITES,
     RESTORE,
     ROLE,
+    ROLLBACK_AFTER_WRITES,
     SETTINGS,
     SILENT_SETTINGS,
     SQL_DIALECT,
@@ -463,6 +464,7 @@ class SessionSettings:
         self.uses_transactions = self._effective.get(TRANSACTIONS) == "on"
         level = ""
         if self.uses_transactions:
+            self._effective.setdefault(ROLLBACK_AFTER_WRITES, "error")
             default_level = self._effective.setdefault(DEFAULT_ISOLATION, READ_COMMITTED)
             level = self._effective[ISOLATION] = given.get(ISOLATION, default_level).lower()
         self.unmet_isolation = level if level in HIGHER_ISOLATION_LEVELS else ""

@@ -1,7 +1,7 @@
 """Remembers what a session has changed since BEGIN, so that it can tell its client what a ROLLBACK leaves behind.
 
-Each statement takes effect at once, and ROLLBACK undoes no write. After ``BEGIN`` and an INSERT into ``t``,
-``describe_changes`` returns "there are no transactions: the changes to doc.t stay".
+ROLLBACK undoes no DDL, and without transactions no write either. After ``BEGIN`` and an INSERT into ``t``,
+``describe_changes`` then returns "transactions are off: the changes to doc.t stay".
 
 Tools such as dbt and Flyway show the error of a failed statement, but not the warning of the ROLLBACK that follows it.
 The error therefore says which changes stay.
@@ -26,6 +26,8 @@ from cratepy.statements.session.unrefreshed_writes import UnrefreshedWrites
 _OTHER_OBJECTS: Final = "the catalog"
 #: Stands for the tables whose names are not kept.
 UNNAMED_TABLES: Final = "unlisted tables"
+#: The statements that a message names.
+NAMED_STATEMENTS_MAX: Final = 10
 
 
 class TransactionBlock:
@@ -43,6 +45,9 @@ class TransactionBlock:
         self._changed: dict[str, int] = {}
         #: The same for failed statements, which may have written some of their rows.
         self._perhaps_changed: dict[str, int] = {}
+        #: The same for the DDL of a transaction, and for the writes that it has committed.
+        self._lasting: dict[str, int] = {}
+        self.has_warned_of_isolation = False
 
     def find_savepoint(self, name: str | None) -> int:
         """Return the index of the newest savepoint with this name. Raises SavepointUnknown."""
@@ -65,7 +70,7 @@ class TransactionBlock:
                 for write in writes:
                     self.add(str(write.table), is_certain=True)
         elif state.version > compiled.state_version:  # CREATE TABLE IF NOT EXISTS, for example, may do nothing.
-            self.add(str(_find_altered_relation(plan, state) or _OTHER_OBJECTS), is_certain=True)
+            self.add(str(find_altered_relation(plan, state) or _OTHER_OBJECTS), is_certain=True)
 
     def add(self, name: str, *, is_certain: bool) -> None:
         """Count a change of the named table."""
@@ -74,6 +79,13 @@ class TransactionBlock:
             name = UNNAMED_TABLES
         self.change_count += 1
         names[name] = self.change_count
+
+    def add_lasting(self, description: str) -> None:
+        """Count a change that a transaction cannot undo."""
+        if description not in self._lasting and len(self._lasting) >= NAMED_STATEMENTS_MAX:
+            description = "further statements, and any writes that they have committed"
+        self.change_count += 1
+        self._lasting[description] = self.change_count
 
     def describe_changes(self, since: int = 0) -> str:
         """Return a sentence about the changes after the first ``since`` ones, or "" if there are none."""
@@ -84,7 +96,10 @@ class TransactionBlock:
             parts.append(f"the changes to {', '.join(changed)}")
         if doubtful:
             parts.append(f"any changes of a failed statement to {', '.join(doubtful)}")
-        return f"there are no transactions: {' and '.join(parts)} stay" if parts else ""
+        sentences = [f"transactions are off: {' and '.join(parts)} stay"] if parts else []
+        if lasting := [text for text, number in self._lasting.items() if number > since]:
+            sentences.append(f"a transaction cannot undo DDL, so these changes stay: {'; '.join(lasting)}")
+        return ", and ".join(sentences)
 
 
 def _may_have_written(write: RowWrite, error: BaseException) -> bool:
@@ -98,7 +113,7 @@ def _may_have_written(write: RowWrite, error: BaseException) -> bool:
     return rows is None or len(rows) != 1
 
 
-def _find_altered_relation(plan: Plan, state: ClusterState) -> RelationName | None:
+def find_altered_relation(plan: Plan, state: ClusterState) -> RelationName | None:
     """Return the table or view that a DDL statement has created, altered or dropped, if there is one."""
     match plan:
         case plans.RewritePlan(target=definition) | plans.KeyUpdatePlan(rewrite=plans.RewritePlan(target=definition)):

@@ -1,6 +1,6 @@
 """Implements BEGIN, COMMIT, ROLLBACK and savepoints.
 
-They maintain the status that clients expect, and warn when a write is not undone (decision 0027).
+With transactions off, they only maintain the status that clients expect, and warn when a write is not undone.
 """
 
 from __future__ import annotations
@@ -8,11 +8,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from cratepy.errors import InFailedTransaction, TooManyRequests, UnsupportedFeature
+from cratepy.errors import CrateError, InFailedTransaction, NoActiveTransaction, TooManyRequests, UnsupportedFeature
 from cratepy.execution.results import Result
 from cratepy.model.plan.plans import CompiledStatement, TransactionPlan
-from cratepy.model.settings.session_settings import DUMP, ROLLBACK_AFTER_WRITES, TRANSACTION_READ_ONLY
-from cratepy.statements.session.transaction_block import TransactionBlock
+from cratepy.model.settings.session_settings import (
+    DEFAULT_ISOLATION,
+    DUMP,
+    HIGHER_ISOLATION_LEVELS,
+    ISOLATION,
+    ROLLBACK_AFTER_WRITES,
+    TRANSACTION_READ_ONLY,
+)
 
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
@@ -20,21 +26,23 @@ if TYPE_CHECKING:
 #: The savepoints of one transaction block.
 SAVEPOINTS_MAX: Final = 100_000
 
-ROLLBACK_WARNING: Final = "there are no transactions: what was written since BEGIN stays written"
+ROLLBACK_WARNING: Final = (
+    "there are no transactions without profile = 'postgres': what was written since BEGIN stays written"
+)
 
 
 async def run_transaction_statement(
     session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]
 ) -> Result:
-    """Execute BEGIN, COMMIT, ROLLBACK or a savepoint statement on the session, without undoing any write."""
+    """Execute BEGIN, COMMIT, ROLLBACK or a savepoint statement on the session."""
     plan, status = compiled.plan, session.transaction_status
     assert isinstance(plan, TransactionPlan)
     if status == "E" and plan.action not in ("commit", "rollback", "rollback_to"):
         raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
     if status == "I" and plan.action not in ("begin", "set_default"):
         warning: str | None = "there is no transaction in progress"
-        if plan.action in ("commit", "rollback"):
-            await (session.transaction.commit() if plan.action == "commit" else session.transaction.roll_back())
+        if session.transaction.is_enabled:
+            await _end_implicit(session, plan)
         if plan.action == "set" and session.is_in_script:
             warning = _change_block(session, plan)
         elif plan.action in ("commit", "rollback") and session.has_pending_settings:
@@ -42,10 +50,12 @@ async def run_transaction_statement(
                 session.roles.roll_back_request()
             session.end_local_settings()
     elif plan.action in ("commit", "rollback"):
-        was_read_only = session.settings.is_read_only
+        was_read_only, isolation = session.settings.is_read_only, session.settings.show(ISOLATION)
         warning = await _end_block(session, is_rollback=plan.action == "rollback" or status == "E")
+        if status == "E" and plan.action == "commit" and session.protocol == "http":  # It has no command tags.
+            raise InFailedTransaction("The transaction was not committed, because one of its statements had failed")
         if plan.is_chained:
-            _change_block(session, TransactionPlan(action="begin", is_read_only=was_read_only))
+            _change_block(session, TransactionPlan(action="begin", is_read_only=was_read_only, isolation=isolation))
     elif plan.action == "set_snapshot":
         if session.settings.dump_mode != DUMP or session.services.dump_holds is None:
             raise UnsupportedFeature("SET TRANSACTION SNAPSHOT is supported only in the sessions of pg_dump")
@@ -58,26 +68,59 @@ async def run_transaction_statement(
     return Result(rowcount=0, warnings=(warning,) if warning else ())
 
 
+async def _end_implicit(session: Session, plan: TransactionPlan) -> None:
+    """Let COMMIT or ROLLBACK end the earlier statements of their request. Savepoints are refused outside a block."""
+    if plan.is_chained or plan.action in ("savepoint", "release", "rollback_to"):
+        raise NoActiveTransaction(
+            f"{'AND CHAIN' if plan.is_chained else 'A savepoint'} can only be used in transaction blocks"
+        )
+    if plan.action == "commit":
+        await session.transaction.commit_implicit()
+    elif plan.action == "rollback":
+        await session.transaction.roll_back()
+        if staying := session.transaction_block.describe_changes():
+            raise UnsupportedFeature(f"ROLLBACK is incomplete, because {staying}")
+        session.transaction.end(is_committed=False)
+        await session.transaction.close_undone_cursors()
+
+
 async def _end_block(session: Session, *, is_rollback: bool) -> str | None:
     """End the transaction block, and return a warning for the client or None. The block also ends if this raises."""
-    block = session.transaction_block
+    block, is_committed = session.transaction_block, False
     try:
-        await (session.transaction.roll_back() if is_rollback else session.transaction.commit())
-        return _roll_back(session, depth=0, since=0) if is_rollback else None
+        if is_rollback:
+            await session.transaction.roll_back()
+            return _roll_back(session, depth=0, since=0)
+        await _commit(session)
+        is_committed = True
+        return None
     finally:
         for table_uuid in block.written.tables:
             session.services.committed.add(table_uuid)
         session.transaction_status = "I"
-        session.transaction_block = TransactionBlock()
+        session.transaction.end(is_committed=is_committed)
         session.end_local_settings()
         session.end_dump()
         await session.close_cursors(holdable=False)
+        await session.transaction.close_undone_cursors()
+
+
+async def _commit(session: Session) -> None:
+    """Commit the block. If that fails, its role and settings are rolled back too, and the error names what stays."""
+    block = session.transaction_block
+    try:
+        await session.transaction.commit()
+    except CrateError as error:
+        _roll_back(session, depth=0, since=block.change_count)
+        if staying := block.describe_changes():
+            raise error.with_message(f"{error.message} ({staying})") from error
+        raise
 
 
 def _roll_back(session: Session, *, depth: int, since: int) -> str | None:
     """Return to the role and settings of BEGIN or a savepoint, and report the changes after the first ``since``.
 
-    The report is a warning, or UnsupportedFeature if the session has asked for an error.
+    The report is a warning, or UnsupportedFeature with ``rollback_after_writes = error``.
     """
     session.roles.roll_back(depth)
     session.follow_roles()
@@ -86,7 +129,10 @@ def _roll_back(session: Session, *, depth: int, since: int) -> str | None:
     if (snapshot := session.transaction_block.settings.get(depth)) is not None:
         session.settings.roll_back(snapshot)
     if is_error:
-        raise UnsupportedFeature(f"ROLLBACK has undone nothing, because {staying}")
+        outcome = "is incomplete" if session.transaction.started_ms else "has undone nothing"
+        raise UnsupportedFeature(f"ROLLBACK {outcome}, because {staying}")
+    if staying and session.transaction.started_ms:
+        return staying
     return ROLLBACK_WARNING if staying else None
 
 
@@ -96,6 +142,11 @@ def _change_block(session: Session, plan: TransactionPlan) -> str | None:
     Return a warning for the client, or None.
     """
     block, mode = session.transaction_block, "on" if plan.is_read_only else "off"
+    if session.transaction.is_enabled:
+        if plan.action == "begin":
+            session.transaction.check_block()
+            session.transaction.note_start()
+        _set_isolation(session, plan)
     if plan.is_read_only is not None and plan.action == "set_default":
         session.settings.set("default_transaction_read_only", mode)
     elif plan.is_read_only is not None:
@@ -122,3 +173,14 @@ def _change_block(session: Session, plan: TransactionPlan) -> str | None:
             session.transaction_status = "T"
             return _roll_back(session, depth=len(block.savepoints), since=block.savepoints[-1][1])
     return None
+
+
+def _set_isolation(session: Session, plan: TransactionPlan) -> None:
+    """Apply the isolation level that a statement names, if any."""
+    if plan.isolation is not None and plan.action == "set_default":
+        session.settings.set(DEFAULT_ISOLATION, plan.isolation)
+    elif plan.isolation not in (None, session.settings.show(ISOLATION)):
+        if plan.isolation in HIGHER_ISOLATION_LEVELS and session.transaction.has_drafts:
+            raise UnsupportedFeature(f"A transaction that has written cannot become {plan.isolation}")
+        session.settings.set_local(ISOLATION, plan.isolation)
+        session.has_pending_settings = True

@@ -44,6 +44,16 @@ def is_stream_upload(request: Request) -> bool:
     return request.path.startswith(_PATH) and content_type.partition(";")[0].strip().lower() == _CONTENT_TYPE
 
 
+async def _insert_atomically(call: Call) -> Reply:
+    """Do what :func:`_insert` does, and let any error end the session's transaction, if it has one."""
+    try:
+        return await _insert(call)
+    except Exception:
+        if call.session.transaction.is_enabled:
+            call.session.fail(BadRequest("The upload has failed"))
+        raise
+
+
 async def _insert(call: Call) -> Reply:
     """Write the rows of the stream, and reply as ``/_sql`` does."""
     session, clock = call.session, call.session.services.clock
@@ -69,6 +79,12 @@ async def _insert(call: Call) -> Reply:
     )
     with nullcontext() if early is None else early.writing():
         outcome = await call.write([batch])
+    if outcome.errors and session.transaction.is_enabled:
+        position, first = outcome.errors[0]
+        outcome.is_complete, outcome.written = False, 0
+        session.transaction.check(first)
+        raise first.with_message(f"The upload was rolled back: row {position}: {shorten(_name_column(first).message)}")
+    await session.transaction.commit_implicit()
     if has_query_flag(call.request.query, "refresh") and (table := find_table(session, name)) is not None:
         await session.services.execution.freshness.refresh([table.uuid])
     if outcome.errors:
@@ -148,7 +164,7 @@ def _describe_error(_request: Request, status: int, error: CrateError) -> Reply:
 
 
 INSERT: Final = Endpoint(
-    handle=_insert,
+    handle=_insert_atomically,
     describe_error=_describe_error,
     methods=("POST", "PUT"),
     body_bytes_max=sys.maxsize,

@@ -3,7 +3,9 @@
   file ──read (thread)──► chunk ──parse, complete (thread)──► rows ──► shards (threads) ──► fsync
          one at a time            COPY_CHUNKS_AHEAD chunks at a time
 
-Failed rows do not fail the statement. They are counted by message, with line numbers, and without RETURN SUMMARY a
+In a transaction, a failed row fails the statement, unless it has ``ignore_errors`` or RETURN SUMMARY.
+
+Otherwise failed rows do not fail it. They are counted by message, with line numbers, and without RETURN SUMMARY a
 warning gives their number and the first error. An unreadable or truncated file, or a statement that could not write any
 row, is an error (CrateDB returns a row count) unless RETURN SUMMARY reports it. ``distributed_copy.py`` decides which
 nodes read the files, ``file_import.py`` imports them, and ``shared_import.py`` lets others help with a large one.
@@ -88,7 +90,9 @@ class CopyFromExecutor:
             find_files, uris, options, self._outside, limiter=self._threads, abandon_on_cancel=True
         )
         number, readers = plan.share or (0, 1)
-        helpers = self._find_helpers(plan, options, uris)
+        if context.transaction_id and not (options.ignore_errors or plan.returns_summary):
+            options = replace(options, fail_fast=True)
+        helpers = None if context.transaction_id else self._find_helpers(plan, options, uris)
         # Files that are small beside a reader's share keep all readers busy without help.
         helped_bytes_min = 0 if readers == 1 else sum(file.size_bytes for file in files) // (2 * readers)
         files = [file for file in files if zlib.crc32(file.uri.encode(errors="replace")) % readers == number]
@@ -111,7 +115,7 @@ class CopyFromExecutor:
             del self._running[context.job_id]
         if plan.returns_summary:
             return Result(columns=SUMMARY_COLUMNS, rows=self._summary(progress), warnings=_data_warnings(progress))
-        _raise_if_unreadable(progress)
+        _raise_if_unreadable(progress, context)
         if not options.ignore_errors:
             _raise_if_all_rows_failed(progress)
         return Result(rowcount=progress.rows_written, warnings=_warnings(progress, options))
@@ -184,15 +188,14 @@ def _uris(value: Any) -> list[str]:
     raise BadRequest(f"fileUri must be of type STRING or STRING ARRAY. Got {value}")
 
 
-def _raise_if_unreadable(progress: CopyProgress) -> None:
+def _raise_if_unreadable(progress: CopyProgress, context: StatementContext) -> None:
     """Raise the error of the first file that could not be read to its end, since an unknown number of
     rows is missing.
     """
     for file in progress.files:
         if file.broken is not None:
-            raise type(file.broken)(
-                f"COPY FROM {file.uri}: {file.broken.message}; {progress.rows_written} rows were written"
-            )
+            staying = "" if context.transaction_id else f"; {progress.rows_written} rows were written"
+            raise type(file.broken)(f"COPY FROM {file.uri}: {file.broken.message}{staying}")
 
 
 def _raise_if_all_rows_failed(progress: CopyProgress) -> None:

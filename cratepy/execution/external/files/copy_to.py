@@ -118,7 +118,7 @@ class CopyToExecutor:
         if not isinstance(directory, str):
             raise BadRequest("The directory of COPY TO must not be NULL")
         warnings: tuple[str, ...] = ()
-        if self._can_share(plan, directory):
+        if not context.transaction_id and self._can_share(plan, directory):
             try:
                 return await self._share(plan, directory, context)
             except* (CrateError, Condition) as errors:

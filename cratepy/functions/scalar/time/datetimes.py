@@ -284,9 +284,14 @@ def _time_of_float(unit: TimeUnit, number: Any) -> Any:
 # --- the statement's clock -------------------------------------------------------------------------------------------
 
 
+def _get_start_ms(context: Any) -> int:
+    """Return the start of the statement's transaction, or of the statement if it has none."""
+    return int(context.transaction_start_ms or context.now_ms)
+
+
 def _now(context: Any, precision: int | None = None) -> int:
-    """Return the statement's start time, truncated to ``precision`` fractional digits."""
-    now: int = context.now_ms * TICKS_PER_MILLISECOND
+    """Return the start time, truncated to ``precision`` fractional digits."""
+    now: int = _get_start_ms(context) * TICKS_PER_MILLISECOND
     if precision is None:
         return now
     if not 0 <= precision <= MICROS.digits:
@@ -299,7 +304,7 @@ def _current_time(context: Any, precision: int | None = None) -> list[int]:
     """Return the statement's UTC time of day as ``[microseconds, 0]``, cut to ``precision`` digits."""
     if precision is not None and not 0 <= precision <= 6:
         raise SQLParseError("precision must be between [0..6]")
-    micros = context.now_ms * TICKS_PER_MILLISECOND % TICKS_PER_DAY * MICROS_PER_TICK
+    micros = _get_start_ms(context) * TICKS_PER_MILLISECOND % TICKS_PER_DAY * MICROS_PER_TICK
     unit = 10 ** (6 - (6 if precision is None else precision))
     return [micros - micros % unit, 0]
 
@@ -307,7 +312,7 @@ def _current_time(context: Any, precision: int | None = None) -> list[int]:
 def _age(context: Any, left: int, right: int | None = None) -> list[int]:
     """Return the interval ``left - right``, or from ``left`` to today's midnight in UTC if ``right`` is None."""
     if right is None:
-        left, right = context.now_ms // TICKS_PER_DAY * MICROS.per_day, left
+        left, right = _get_start_ms(context) // TICKS_PER_DAY * MICROS.per_day, left
     return intervals.age(left, right, MICROS)
 
 
@@ -417,8 +422,15 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         monotonic_argument=1,
     ),
     Declaration(
+        name="statement_timestamp",
+        signatures=signatures("-> timestamptz"),
+        row=lambda context: context.now_ms * TICKS_PER_MILLISECOND,
+        takes_context=True,
+        volatility=Volatility.STABLE,
+    ),
+    Declaration(
         name="now",
-        aliases=("transaction_timestamp", "statement_timestamp"),
+        aliases=("transaction_timestamp",),
         signatures=signatures("-> timestamptz"),
         row=_now,
         takes_context=True,
@@ -435,7 +447,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="current_date",
         aliases=("curdate",),
         signatures=signatures("-> date"),
-        row=lambda context: context.now_ms * TICKS_PER_MILLISECOND // TICKS_PER_DAY * TICKS_PER_DAY,
+        row=lambda context: _get_start_ms(context) * TICKS_PER_MILLISECOND // TICKS_PER_DAY * TICKS_PER_DAY,
         takes_context=True,
         volatility=Volatility.STABLE,
     ),

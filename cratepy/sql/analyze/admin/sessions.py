@@ -31,6 +31,7 @@ from cratepy.model.plan.plans import (
 from cratepy.model.settings.cluster_settings import GROUPED_TARGETS
 from cratepy.model.settings.cluster_values import parse_cluster_value
 from cratepy.model.settings.declarations import JOBS_LOG_FILTER, JOBS_LOG_PERSISTENT_FILTER
+from cratepy.model.settings.session_settings import TRANSACTIONS
 from cratepy.model.settings.values import text_value
 from cratepy.sql.analyze.admin.job_filters import check_job_filter
 from cratepy.sql.analyze.admin.roles import check_role
@@ -67,12 +68,16 @@ def analyze_session_statement(context: Context, node: statement_tree.SessionStat
         case statement_tree.ResetStatement():
             return _analyze_reset(node)
         case statement_tree.TransactionStatement():
-            if node.isolation not in (None, "read uncommitted"):
+            if node.isolation not in (None, "read uncommitted") and context.session.settings.get(TRANSACTIONS) != "on":
                 context.notices.append(
                     f"isolation level {node.isolation} is not provided: other sessions see each write immediately"
                 )
             block = TransactionPlan(
-                action=node.action, name=node.name, is_read_only=node.is_read_only, is_chained=node.is_chained
+                action=node.action,
+                name=node.name,
+                is_read_only=node.is_read_only,
+                is_chained=node.is_chained,
+                isolation=node.isolation,
             )
             return wrap_plan(block, _TAGS[node.action])
         case statement_tree.ScriptNode():

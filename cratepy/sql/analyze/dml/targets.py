@@ -28,7 +28,8 @@ from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, Keys, TableDefinition
 from cratepy.model.plan.expressions import Expression, Literal, Parameter, strip_casts
 from cratepy.model.plan.relations import Item, OutputColumn
-from cratepy.model.plan.walk import column_ids
+from cratepy.model.plan.walk import column_ids, referenced_columns
+from cratepy.model.settings.session_settings import TRANSACTIONS
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.coercion import (
@@ -437,6 +438,9 @@ def returning_items(context: Context, items: tuple[tree.SelectItem, ...], source
         elif is_undetermined(value.type):  # The write itself may give a key its first value.
             value = default_to_any_json(value) if value.type.element is None else read_key_as_array(context, value)
         found.append(Item(context.next_id(), name, show_scales(context, value)))
+    if context.session.settings.get(TRANSACTIONS) == "on":
+        if any(column.name == "_seq_no" for column in referenced_columns(found).values()):
+            raise UnsupportedFeature("RETURNING _seq_no is not supported with transactions: the commit assigns it")
     return tuple(found)
 
 

@@ -110,7 +110,7 @@ def parse_prepare(cursor: Cursor) -> Statement:
     """Parse PREPARE, keeping the prepared statement as unparsed SQL text."""
     cursor.advance()
     if cursor.key == "transaction" and cursor.peek() == STRING:
-        raise UnsupportedFeature("PREPARE TRANSACTION is not supported: there are no transactions")
+        raise UnsupportedFeature("PREPARE TRANSACTION is not supported: a transaction ends with its session")
     name = cursor.name()
     types: list[tree.TypeName] = []
     if cursor.take("("):
