@@ -157,6 +157,8 @@ class ClusterService:
         self.http_port = options.http_port
         self.psql_port = options.psql_port
         self._state = ClusterState(cluster_name=options.cluster_name)
+        #: True if the state on this node's disk had other members, which may have outlived its last process.
+        self.had_peers_before_start = False
         #: The time that the machines agree on. It is the clock of all services above this one.
         self.time = ClusterTime(clock, self._directory, lambda: self._state)
         self._master = KnownMaster()
@@ -391,6 +393,7 @@ class ClusterService:
             time=self.time,
         )
         self._discovery.add_nodes(self._log.state.nodes.values())
+        self.had_peers_before_start = len(self._log.state.nodes) > 1
         self._health = HealthMonitor(
             me=me,
             transport=self.transport,

@@ -67,6 +67,7 @@ class Task(Enum):
     JOBS_LOG = "Filters the finished statements for sys.jobs_log and the node's log"
     COMMIT_RECOVERY = "Applies on new primaries the commits that their predecessors have missed"
     COMMIT_CLEANUP = "Deletes the records of commits whose rows are durable"
+    ADVISORY_LOCKS = "Renews the advisory locks of the node's sessions, and disconnects those that have lost one"
     TRANSACTION_WATCH = "Ends the transactions whose sessions or nodes are gone"
     ROW_COUNTS = "Exchanges the row counts of tables with other nodes"
     TEMPORARY_TABLES = "Drops the temporary tables of sessions that have ended"

@@ -17,6 +17,7 @@ import msgspec
 
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.commands import CreateTable
+from cratepy.model.plan.advisory_calls import ADVISORY_CALLS
 from cratepy.model.plan.plans import ChangeHistoryPlan, CopyFromPlan, CopyToPlan, InsertPlan, Plan, Recheck
 from cratepy.model.plan.relations import ColumnOrigin, Item, OutputColumn, Relation
 from cratepy.model.plan.row_conversions import RowUpdate
@@ -37,6 +38,7 @@ VERSION_USAGE: Final = (
 
 
 #: For each function: its parameter types, the number of required arguments, and its result type.
+#: The parameters of an advisory lock depend on the call.
 SESSION_CALLS: Final[dict[str, tuple[tuple[str, ...], int, DataType]]] = {
     "nextval": (("regclass",), 1, BIGINT),
     "setval": (("regclass", "bigint", "boolean"), 2, BIGINT),
@@ -44,6 +46,7 @@ SESSION_CALLS: Final[dict[str, tuple[tuple[str, ...], int, DataType]]] = {
     "pg_cancel_backend": (("integer",), 1, BOOLEAN),
     "pg_terminate_backend": (("integer", "bigint"), 1, BOOLEAN),
     "pg_stat_statements_reset": (("bigint", "bigint", "bigint"), 0, TIMESTAMPTZ),
+    **{name: ((), 0, TEXT if call.is_void else BOOLEAN) for name, call in ADVISORY_CALLS.items()},
 }
 
 

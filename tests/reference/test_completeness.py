@@ -15,7 +15,6 @@ from cratepy.model.plan.external import BUCKET_OPTIONS
 from cratepy.sql.analyze.admin import snapshots
 from cratepy.sql.analyze.ddl import foreign
 from cratepy.sql.analyze.dml import copy_to
-from cratepy.sql.analyze.expression.calls import _ADVISORY_LOCKS
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS
 from cratepy.sql.analyzed_statements import SESSION_CALLS
@@ -55,7 +54,7 @@ def test_every_type_is_described():
 def test_every_function_and_operator_is_described():
     # Names with an underscore in front are internal, except for the overloads of operators.
     registered = {name for name in functions.DECLARATIONS if not name.startswith("_") or "_op_" in name}
-    rewritten = {*JSON_CALLS, *FILE_FUNCTIONS, *SIZE_FUNCTIONS, *SESSION_CALLS, *_ADVISORY_LOCKS}
+    rewritten = {*JSON_CALLS, *FILE_FUNCTIONS, *SIZE_FUNCTIONS, *SESSION_CALLS}
     assert not (registered | rewritten) - {name for entry in ENTRIES for name in entry.names}
 
 

@@ -34,6 +34,8 @@ class Transaction:
         #: The error of all further statements, once the database has rolled it back.
         self.failure: CrateError | None = None
         self.is_committing = False
+        #: The start of the statement that first wrote or locked.
+        self.started_ms = 0
 
     def check(self) -> None:
         """Raise the error of a transaction that has been rolled back."""

@@ -18,7 +18,7 @@ from cratepy.errors import CrateError, StaleRouting
 from cratepy.model.plan.transactions import LockMode
 from cratepy.shards.transactions import messages
 from cratepy.shards.transactions.local_drafts import LocalDrafts
-from cratepy.shards.transactions.messages import Ids, LockReply, LockRows, LockWait, LockWaits, ShardId
+from cratepy.shards.transactions.messages import LockReply, LockRows, LockWait, ShardId
 from cratepy.shards.transactions.primaries import get_leased_primary
 from cratepy.storage.drafts.draft import Draft
 from cratepy.storage.shard import Shard
@@ -60,7 +60,6 @@ class LockQueues:
 
     def register(self) -> None:
         self._cluster.transport.register(messages.LOCK, LockRows, self._on_lock)
-        self._cluster.transport.register(messages.WAITS, Ids, lambda _source, _: LockWaits(self.list_waits()))
 
     def list_waits(self) -> list[LockWait]:
         """Return who waits here, and for whom."""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Final, Literal
 
 import trio
 
@@ -12,16 +13,18 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CommitUnknown, CrateError
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
+from cratepy.runtime.background import Task
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_concurrently
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.transactions import messages
+from cratepy.shards.transactions.advisory_locks import AdvisoryLocks
 from cratepy.shards.transactions.commit import Committer
 from cratepy.shards.transactions.commit_table import CommitTable, ask_decided
 from cratepy.shards.transactions.handler import ActiveStatement, Transaction
 from cratepy.shards.transactions.local_drafts import LocalDrafts, make_abort_error
 from cratepy.shards.transactions.lock_queues import LockQueues
-from cratepy.shards.transactions.messages import Ids, OpenViews, Pin, Pinned, ShardId, Undo
+from cratepy.shards.transactions.messages import Ids, LockWaits, OpenViews, Pin, Pinned, ShardId, Undo
 from cratepy.shards.transactions.participant import Participant
 from cratepy.shards.transactions.pins import LocalPins
 from cratepy.shards.transactions.primaries import PASSING_ERRORS, find_primary, retry_through_failover
@@ -61,6 +64,9 @@ class Transactions:
         self.queues = LockQueues(
             cluster=cluster, store=store, drafts=drafts, hurry_forgetting=self._recovery.hurry_forgetting
         )
+        self.advisory = AdvisoryLocks(cluster, clock)
+        #: Counts how the transactions that wrote or locked have ended, and the victims of deadlocks.
+        self.counts = Counter[Literal["commits", "rollbacks", "unknown_commits", "deadlocks"]]()
         drafts.on_loss = self._on_loss
         cluster.add_applier(self._apply_state)
 
@@ -68,14 +74,16 @@ class Transactions:
         """Run the background tasks until cancelled."""
         async with trio.open_nursery() as self._nursery:
             self._recovery.start(self._nursery)
+            self._nursery.start_soon(self._cluster.tasks.repeat, Task.ADVISORY_LOCKS, self.advisory.renew)
             try:
                 await trio.sleep_forever()
             finally:
                 self._nursery = None
 
     def register(self) -> None:
-        for service in (self.pins, self.table, self._participant, self.queues):
+        for service in (self.pins, self.table, self._participant, self.queues, self.advisory.keeper):
             service.register()
+        self._cluster.transport.register(messages.WAITS, Ids, self._on_waits)
         self._cluster.transport.register(messages.RUNNING, Ids, self._on_running)
 
     def begin(self, session_id: int) -> Transaction:
@@ -92,6 +100,8 @@ class Transactions:
         if (transaction := self.running.get(context.transaction_id)) is None:
             raise make_abort_error("its session has ended it")
         transaction.check()
+        if not transaction.contacted:
+            transaction.started_ms = context.now_ms
         return transaction
 
     async def commit(self, transaction: Transaction) -> None:
@@ -104,21 +114,29 @@ class Transactions:
             if transaction.nodes and not await self._committer.commit(transaction):
                 spared = ()
         except CrateError as error:
+            self.counts["unknown_commits" if isinstance(error, CommitUnknown) else "rollbacks"] += 1
             if not isinstance(error, CommitUnknown):
                 spared = ()
             raise
         finally:
             self.running.pop(transaction.id, None)
             self._send_abort(transaction, [node_id for node_id in transaction.contacted if node_id not in spared])
+            released = self.advisory.end_steps(transaction)
+        self.counts["commits"] += bool(transaction.contacted)
+        await self.advisory.confirm_release(released)
 
     def abort(self, transaction: Transaction) -> None:
         """Roll back without waiting. A node that misses the message finds out within a few seconds."""
         if not transaction.is_committing and self.running.pop(transaction.id, None) is not None:
             self.fail(transaction, "its session has ended it")
+            self.advisory.end_steps(transaction)
+            self.counts["rollbacks"] += bool(transaction.contacted)
 
     async def roll_back(self, transaction: Transaction) -> None:
         """Do what :meth:`abort` does, and wait briefly until the locks are free for the client's next statement."""
+        released = self.advisory.end_steps(transaction)
         self.abort(transaction)
+        await self.advisory.confirm_release(released)
 
         async def confirm(node_id: str) -> None:
             with suppress(*PASSING_ERRORS):
@@ -129,7 +147,7 @@ class Transactions:
         )
 
     def fail(self, transaction: Transaction, reason: str) -> None:
-        """Release the locks of a transaction that is not committing. Its session gets 40001 with the reason."""
+        """Release the row locks of a transaction that is not committing. Its session gets 40001 with the reason."""
         if not transaction.is_committing:
             transaction.fail(reason)
             self._send_abort(transaction, transaction.contacted)
@@ -145,12 +163,14 @@ class Transactions:
         """Remove the writes and locks from a step on, as ROLLBACK TO does. Raises TransactionAborted."""
         transaction.step += 1
         await self._send_undo(transaction, Undo(transaction.make_stamp(), first_step))
+        await self.advisory.confirm_release(self.advisory.end_steps(transaction, first_step))
         transaction.check()
 
     def undo_soon(self, transaction: Transaction, first_step: int) -> None:
         """Start :meth:`undo` without waiting. The transaction must call that too before its next statement."""
         if transaction.failure is None and self._nursery is not None:
             transaction.step += 1
+            self.advisory.end_steps(transaction, first_step)
             self._nursery.start_soon(self._send_undo, transaction, Undo(transaction.make_stamp(), first_step))
 
     async def _send_undo(self, transaction: Transaction, request: Undo) -> None:
@@ -174,6 +194,9 @@ class Transactions:
     def _on_loss(self, transaction_id: str, reason: str) -> None:
         if (transaction := self.running.get(transaction_id)) is not None:
             self.fail(transaction, reason)
+
+    def _on_waits(self, _source: str, _request: Ids) -> LockWaits:
+        return LockWaits(self.queues.list_waits() + self.advisory.keeper.list_waits())
 
     def _on_running(self, _source: str, request: Ids) -> Ids:
         alive = {key for key, transaction in self.running.items() if transaction.failure is None}

@@ -53,6 +53,8 @@ def admit(
     ``is_export`` marks the query of COPY TO STDOUT.
     """
     session.check_temporary_relations()
+    if session.uses_advisory_locks:
+        session.services.execution.transactions.advisory.check(session.id)
     if session.transaction_status == "E" and type(compiled.plan) is not plans.TransactionPlan:
         raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
     if session.token is not None or session.roles.current.role is not None:

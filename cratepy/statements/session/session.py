@@ -29,6 +29,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     CLIENT_DISCONNECTED,
     CrateError,
+    DeadlockDetected,
     JobKilled,
     MissingPrivilege,
     NoTemporarySchema,
@@ -58,6 +59,7 @@ from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.temporary_schemas import belongs_to, temporary_schema
 from cratepy.model.cluster.rule_states import GroupState
 from cratepy.model.masking import split_secrets
+from cratepy.model.plan.advisory_calls import USES_ADVISORY_LOCKS
 from cratepy.model.plan.audit_events import find_audit_event
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Expression
@@ -371,6 +373,8 @@ class Session:
         self._aborts_transactions = aborts_transactions
         self.transaction_block = TransactionBlock()
         self.transaction = OpenTransaction(self)
+        #: True from the first advisory lock until all are released together.
+        self.uses_advisory_locks = False
         #: The statements created by SQL PREPARE, by name.
         self.prepared: dict[str, PreparePlan] = {}
         self.prepared_memory = KeptMemory(services.client_memory)
@@ -550,6 +554,8 @@ class Session:
                 for name, value in changed.items()
                 if name in _PLANNING_SETTINGS or name.startswith("optimizer_")
             }
+            if self.uses_advisory_locks and not self.transaction.is_enabled:
+                planning[USES_ADVISORY_LOCKS] = True
             if changed.get(SQL_DIALECT, "crate") not in ("crate", POSTGRES):
                 planning.pop(COMPATIBILITY, None)  # A translation is written for CrateDB's meaning.
             self._view = SessionView(
@@ -1103,6 +1109,8 @@ class Session:
         changes stay. A refusal goes to the audit log.
         """
         self.audit_refusal(request or self.last_statement, error)
+        if type(error) is DeadlockDetected:
+            self.services.execution.transactions.counts["deadlocks"] += 1
         self.running_job_id = None
         self.transaction.note_error()
         if self.transaction_status == "I" and self.has_pending_settings:
@@ -1130,6 +1138,8 @@ class Session:
             self.services.execution.cancel(self.running_job_id, JobKilled(CLIENT_DISCONNECTED))
             self.running_job_id = None
         self.transaction.abort()
+        if self.uses_advisory_locks:
+            self.services.execution.transactions.advisory.unlock_all(self.id)
         self.services.sessions.remove(self.id)
         self.end_dump()
         self.prepared_memory.hold(0)

@@ -2,7 +2,7 @@
 
 These are ``nextval``, ``setval``, ``pg_cancel_backend``, ``pg_terminate_backend`` and ``pg_stat_statements_reset``,
 planned as a :class:`SessionCallsPlan`. So is ``set_config`` with the values of a table, whose rows may be on other
-nodes.
+nodes, and so are the functions for advisory locks.
 """
 
 from __future__ import annotations
@@ -22,7 +22,9 @@ from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.oids import DATABASE_OID
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.sequences import SequenceDefinition
+from cratepy.model.plan.advisory_calls import ADVISORY_CALLS
 from cratepy.model.plan.plans import CompiledStatement, SessionCallsPlan, StatementContext
+from cratepy.statements.session.advisory_calls import call_advisory
 from cratepy.statements.session.signals import SessionSignal
 
 if TYPE_CHECKING:
@@ -65,6 +67,8 @@ def _set_config(
 
 async def _call(session: Session, context: StatementContext, name: str, arguments: list[Any]) -> Any:
     """Evaluate one of the functions other than ``set_config``."""
+    if name in ADVISORY_CALLS:
+        return await call_advisory(session, context, name, arguments)
     if name == "pg_stat_statements_reset":
         return await _reset_statistics(session, context, *arguments)
     if name not in ("nextval", "setval"):

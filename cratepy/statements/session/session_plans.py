@@ -53,6 +53,7 @@ from cratepy.model.settings.session_settings import ROLE, SESSION_AUTHORIZATION
 from cratepy.statements.client_memory import KeptMemory
 from cratepy.statements.session import nested_statements, new_columns, unique_constraints
 from cratepy.statements.session.admission import settle
+from cratepy.statements.session.advisory_calls import unlock_all
 from cratepy.statements.session.cursors import Cursor
 from cratepy.statements.session.explain import run_explain
 from cratepy.statements.session.routines import keep_routines, run_routine
@@ -237,6 +238,7 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
     )
     if plan.discards_session:
         session.change_setting(SESSION_AUTHORIZATION, None)
+        await unlock_all(session)
         await session.close_cursors()
         session.settings.reset(None)
         session.sequence_values.clear()

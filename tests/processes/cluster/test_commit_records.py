@@ -20,7 +20,7 @@ def commit_across_shards(node: Node, first_id: int) -> None:
 
 
 def test_only_reports_of_health_show_the_table(tmp_path: Path) -> None:
-    with Cluster(tmp_path, size=1) as cluster:
+    with Cluster(tmp_path, size=1, settings=(f"path.repo={tmp_path}",)) as cluster:
         node = cluster.node(0)
         node.sql("SET GLOBAL cluster.max_shards_per_node = 2")
         node.sql("CREATE TABLE t (id INT PRIMARY KEY) CLUSTERED INTO 2 SHARDS")
@@ -29,9 +29,9 @@ def test_only_reports_of_health_show_the_table(tmp_path: Path) -> None:
         node.sql("SET GLOBAL cluster.max_shards_per_node = 3")
         node.sql("CREATE TABLE last (id INT) CLUSTERED INTO 1 SHARDS")
         node.sql("CREATE REPOSITORY r TYPE fs WITH (location = ?)", [str(tmp_path / "repository")])
-        node.sql("CREATE USER app")
+        node.sql("CREATE USER app WITH (password = 'secret')")
         node.sql("GRANT DQL, DML, DDL TO app")
-        with psycopg.connect(node.dsn, user="app", autocommit=True) as app:
+        with psycopg.connect(node.dsn, user="app", password="secret", autocommit=True) as app:
             for statement in (
                 f"SELECT * FROM {TABLE}",
                 f"CREATE VIEW v AS SELECT * FROM {TABLE}",
@@ -69,7 +69,7 @@ def test_only_reports_of_health_show_the_table(tmp_path: Path) -> None:
             "SELECT tables FROM sys.snapshots",
         ):
             listed = str(node.sql(query)["rows"])
-            assert "last" in listed and "commit_records" not in listed, query
+            assert ("last" in listed, "commit_records" in listed) == (True, False), query
         assert node.sql(CHECK)["rows"] == [[True]]
 
 
@@ -85,16 +85,18 @@ def test_an_empty_primary_replaces_lost_records(tmp_path: Path) -> None:
         cluster.wait_ready()
         wait_for(node, "SELECT table_name FROM sys.health WHERE health = 'RED'", [["commit_records"]])
         assert node.sql(f"{CHECK} AND description LIKE '%doc.t%'")["rows"] == [[False]]
-        with psycopg.connect(node.dsn, autocommit=True, options="-c statement_timeout=500") as session:
-            with pytest.raises(psycopg.errors.QueryCanceled):
-                session.execute("DELETE FROM t WHERE id = 100")
+        with (
+            psycopg.connect(node.dsn, autocommit=True, options="-c statement_timeout=500") as session,
+            pytest.raises(psycopg.errors.QueryCanceled),
+        ):
+            session.execute("INSERT INTO t VALUES (100)")
 
         place = f"SHARD 0 ON '{node.name}' WITH (accept_data_loss = true)"
         with pytest.raises(SqlError, match="could repeat old commits"):
             node.sql(f"ALTER TABLE {TABLE} REROUTE PROMOTE REPLICA {place}")
-        node.sql("CREATE USER operator")
+        node.sql("CREATE USER operator WITH (password = 'secret')")
         node.sql("GRANT AL TO operator")
-        with psycopg.connect(node.dsn, user="operator", autocommit=True) as operator:
+        with psycopg.connect(node.dsn, user="operator", password="secret", autocommit=True) as operator:
             operator.execute(f"ALTER TABLE {TABLE} REROUTE ALLOCATE EMPTY PRIMARY {place}")
         wait_for(node, CHECK, [[True]])
         commit_across_shards(node, 10)

@@ -34,6 +34,7 @@ from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.functions.scalar.json.json_records import TO_RECORD
 from cratepy.functions.scalar.text.code_points import NORMAL_FORMS
 from cratepy.functions.scalar.text.java_format import keep_earlier_exponents
+from cratepy.model.plan.advisory_calls import ADVISORY_CALLS
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, strip_casts
 from cratepy.model.plan.relations import Item
 from cratepy.model.settings.session_settings import DUMP
@@ -70,6 +71,7 @@ from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
 from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.searching import analyze_search
 from cratepy.sql.analyze.expression.series_calls import adapt_series_arguments
+from cratepy.sql.analyze.expression.session_calls import is_session_call
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
 from cratepy.sql.analyze.expression.summary_calls import SUMMARY_CALLS, analyze_summary_call, order_named_arguments
@@ -81,7 +83,6 @@ from cratepy.sql.analyze.expression.whole_rows import rewrite_row_count
 from cratepy.sql.analyze.expression.window_frames import analyze_frame
 from cratepy.sql.analyze.query import view_texts
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
-from cratepy.sql.analyzed_statements import SESSION_CALLS
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.other_systems import FUNCTION_HINTS
 from cratepy.sql.parse.tree import is_same_syntax
@@ -106,17 +107,6 @@ from cratepy.types.data_types import (
 _Call = TypeVar("_Call", Aggregate, Window)
 _UNKNOWN_ARRAYS: Final = (UNDEFINED, array_of(UNDEFINED))
 _NEED_ELEMENT_TYPE: Final = frozenset({"array_length", "array_lower", "array_slice", "array_to_string", "array_upper"})
-_ADVISORY_LOCKS: Final = frozenset(
-    f"pg_{name}{suffix}"
-    for name in (
-        "advisory_lock",
-        "advisory_unlock",
-        "advisory_xact_lock",
-        "try_advisory_lock",
-        "try_advisory_xact_lock",
-    )
-    for suffix in ("", "_shared")
-)
 #: The types whose names PostgreSQL also has as functions that cast to them.
 _CAST_FUNCTIONS: Final = frozenset({"bool", "int2", "int4", "int8", "float4", "float8", "numeric", "text"})
 #: The names under which PostgreSQL's extensions uuid-ossp and pgcrypto offer ``gen_random_uuid``, in the schemas where
@@ -204,13 +194,11 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
         raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}. {FUNCTION_HINTS[bare_name]}")
     if bare_name in SIZE_FUNCTIONS:
         return a.analyze(rewrite_size_call(node))
-    if bare_name in SESSION_CALLS and bare_name != "set_config":
+    if is_session_call(a.context, bare_name) and bare_name != "set_config":
         others = ", as a value of an INSERT and as a DEFAULT" if bare_name == "nextval" else ""
         raise UnsupportedFeature(f"{bare_name} is supported only as a whole item of the outermost select list{others}")
-    if bare_name in _ADVISORY_LOCKS:
-        a.context.report_unenforced(
-            f"{bare_name} is not enforced: there are no locks; a row with a primary key can serve as one"
-        )
+    if bare_name in ADVISORY_CALLS and bare_name != "pg_advisory_unlock_all":
+        a.context.report_unenforced(f"{bare_name} is not enforced: there are no locks without SET transactions = on")
         for argument in node.arguments:
             cast_to(a.context, a.analyze(argument), BIGINT)
         return Literal(True, BOOLEAN)

@@ -1,0 +1,54 @@
+"""Evaluates the functions for advisory locks in a session."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from cratepy.errors import UnsupportedFeature
+from cratepy.model.plan.advisory_calls import ADVISORY_CALLS
+from cratepy.model.plan.plans import StatementContext
+
+if TYPE_CHECKING:
+    from cratepy.statements.session.session import Session
+
+
+async def call_advisory(session: Session, context: StatementContext, name: str, key: Sequence[int]) -> bool | str:
+    """Lock or unlock a key, and return the function's result."""
+    call, execution = ADVISORY_CALLS[name], session.services.execution
+    locks = execution.transactions.advisory
+    if call.action == "unlock_all":
+        await unlock_all(session)
+        return ""
+    if call.action == "unlock":
+        if not (was_held := await locks.unlock(session.id, tuple(key), is_shared=call.is_shared)):
+            context.warnings[f"you don't own a lock of type {'Share' if call.is_shared else 'Exclusive'}Lock"] = None
+        return was_held
+    if session.protocol != "psql":
+        raise UnsupportedFeature(f"{name} needs a session over PostgreSQL's protocol, whose end releases the lock")
+    if not context.transaction_id:
+        raise UnsupportedFeature(f"{name} needs SET transactions = on")
+    session.uses_advisory_locks = True
+    session.running_job_id = session.last_job_id = context.job_id
+    with (
+        execution.compile_job(context, timeout_s=session.settings.statement_timeout_s),
+        execution.transactions.enter(context),
+    ):
+        is_locked = await locks.acquire(
+            context,
+            tuple(key),
+            is_shared=call.is_shared,
+            waits=call.action == "lock",
+            transaction=session.transaction.current if call.ends_with_transaction else None,
+            disconnect=session.terminate,
+        )
+    return "" if call.is_void else is_locked
+
+
+async def unlock_all(session: Session) -> None:
+    """Release the advisory locks of a session, but not those of its transaction."""
+    if session.uses_advisory_locks:
+        locks = session.services.execution.transactions.advisory
+        await locks.confirm_release(locks.unlock_all(session.id))
+        session.uses_advisory_locks = session.id in locks.holders
+        session.settings.version += 1
