@@ -29,6 +29,7 @@ PAGES = [
     "docs/guides/table-design.md",
     "docs/guides/indexes.md",
     "docs/guides/concurrent-writes.md",
+    "docs/guides/transactions.md",
     "docs/guides/changing-a-schema.md",
     "docs/reference/postgresql.md",
     "docs/reference/objects.md",
