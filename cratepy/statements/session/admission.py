@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from cratepy.errors import CrateError, InFailedTransaction, MissingPrivilege, ReadOnlyTransaction
+from cratepy.errors import CrateError, InFailedTransaction, MissingPrivilege, ReadOnlyTransaction, UnsupportedFeature
 from cratepy.execution.bound_statement import BoundStatement
 from cratepy.model.cluster.partitions import full_definition
 from cratepy.model.cluster.state import ClusterState
@@ -26,6 +26,7 @@ from cratepy.shards.lifecycle.refresh import refresh_interval_ms
 from cratepy.statements.logins import admit_by_secret
 from cratepy.statements.session.dump_omissions import warn_of_omissions
 from cratepy.statements.session.dumps import creates_view, describe_default_owner, plan_refresh
+from cratepy.statements.session.open_transaction import is_transactional
 
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
@@ -62,7 +63,10 @@ def admit(
     settings = session.settings
     if settings.is_read_only and bound.is_change:
         raise ReadOnlyTransaction(f"cannot execute {compiled.tag.removesuffix(' 0')} in a read-only transaction")
-    needs_refresh = bound.scanned_tables and not session.transaction.is_enabled  # Pinning refreshes by itself.
+    needs_refresh = bool(bound.scanned_tables)
+    if session.transaction.is_enabled and type(compiled.plan) is not plans.TransactionPlan:
+        _check_transaction(session, compiled, bound)
+        needs_refresh &= not is_transactional(bound)  # Pinning refreshes by itself.
     unseen = _find_unseen_writes(session, bound, is_refreshed=is_refreshed) if needs_refresh else []
     if needs_refresh and (bound.stores_result or is_export) and session.serves_client:
         unseen += [(set(), uuid) for uuid in _list_refreshing_tables(session.services.cluster.state, bound)]
@@ -74,7 +78,7 @@ def admit(
         for refreshed, uuid in unseen:
             refreshed.add(uuid)
         unseen = []
-    if unseen or settings.dump_mode == DUMP:
+    if unseen or settings.dump_mode == DUMP or (settings.unmet_isolation and _needs_warning(session, compiled)):
         return partial(_prepare, session, compiled, bound, unseen, is_export=is_export)
     return None
 
@@ -88,12 +92,16 @@ def settle(
 ) -> None:
     """Record the effects of a statement that has ended with this row count or error.
 
-    Raises a CrateError if the statement has given ``set_config`` an invalid value.
+    Raises a CrateError if the statement has given ``set_config`` an invalid value, or if its transaction has failed.
     """
     if bound.is_change:
         session.record_written_tables(bound)  # Even after an error, some of the rows may have been written.
-        if session.transaction_status != "I" and not context.transaction_id:
+        if session.transaction_status != "I" and not (
+            context.transaction_id or session.transaction.is_in_schema_change
+        ):
             session.transaction_block.record_change(compiled, outcome, session.services.cluster.state)
+    if context.transaction_id:
+        session.transaction.check(outcome)
     if isinstance(outcome, BaseException):
         return
     plan = compiled.plan
@@ -113,6 +121,25 @@ def settle(
             # This is pg_dump's first statement. It prints the warnings of later ones only with --verbose.
             session.has_warned_of_dump = True
             context.warnings.update(dict.fromkeys(warn_of_omissions(session.services.cluster.state, session.user)))
+
+
+def _check_transaction(session: Session, compiled: CompiledStatement, bound: BoundStatement) -> None:
+    """Raise a CrateError if the transaction has failed, or cannot give a statement what that asks for."""
+    session.transaction.check()
+    if session.transaction_status != "I":
+        session.transaction.check_block()
+    if bound.is_change and (level := session.settings.unmet_isolation):
+        raise UnsupportedFeature(
+            f"Writing under the isolation level {level.upper()} is not supported. Use READ COMMITTED"
+        )
+    if isinstance(compiled.plan, plans.CopyFromPlan | plans.CopyToPlan) and not compiled.plan.waits:
+        raise UnsupportedFeature("COPY with wait_for_completion = false needs SET transactions = off")
+
+
+def _needs_warning(session: Session, compiled: CompiledStatement) -> bool:
+    """Return True for the first query of a transaction whose isolation level is not provided."""
+    is_read = isinstance(compiled.plan, plans.QueryPlan | plans.DeclarePlan | plans.CopyToPlan)
+    return is_read and bool(session.settings.unmet_isolation) and not session.transaction_block.has_warned_of_isolation
 
 
 def _is_pg_dump(session: Session) -> bool:
@@ -180,6 +207,12 @@ async def _prepare(
     if session.settings.dump_mode == DUMP and not session.has_warned_of_dump and warning is None:
         session.has_warned_of_dump = True
         warning = next(iter(warn_of_omissions(session.services.cluster.state, session.user)), None)
+    if warning is None and _needs_warning(session, compiled):
+        session.transaction_block.has_warned_of_isolation = True
+        warning = (
+            f"isolation level {session.settings.unmet_isolation} is not provided: each statement sees the commits "
+            "before it, as under read committed"
+        )
     if type(compiled.plan) is not plans.TransactionPlan and (dumps := session.get_dump_holds()) is not None:
         await dumps.begin_statement(session, compiled.plan)
     return warning

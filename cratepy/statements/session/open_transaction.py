@@ -208,7 +208,7 @@ class OpenTransaction:
         return transaction
 
 
-def is_transactional(_compiled: plans.CompiledStatement | None, bound: BoundStatement) -> bool:
+def is_transactional(bound: BoundStatement) -> bool:
     """Return True if a statement reads or writes rows within a transaction. DDL stays outside."""
     return bool(bound.writes) or not bound.is_change
 
@@ -217,7 +217,7 @@ def is_schema_change(plan: plans.Plan, bound: BoundStatement) -> bool:
     """Return True if a statement changes something that no ROLLBACK restores."""
     if type(plan) is plans.DeallocatePlan:
         return plan.discards_session or plan.only == "temporary"
-    return type(plan) is plans.CreateTableAsPlan or not is_transactional(None, bound)
+    return type(plan) is plans.CreateTableAsPlan or not is_transactional(bound)
 
 
 def is_atomic_alone(plan: plans.Plan, bound: BoundStatement) -> bool:

@@ -6,8 +6,8 @@ Plans that affect only the session (SET, SHOW, BEGIN, FETCH and so on) are handl
 to the execution service with a StatementContext. The plan cache is in ``compiling``, and portals belong to the
 PostgreSQL protocol.
 
-There are no transactions. BEGIN and COMMIT maintain the status that clients expect, and ROLLBACK warns if rows were
-written since BEGIN. (CrateDB rejects ROLLBACK, which breaks most PostgreSQL drivers.)
+With the setting ``transactions``, each protocol has to call ``transaction.commit_implicit`` before it reports the
+success of a request, and ``fail`` for every error (``open_transaction``).
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from cratepy.execution.distributed.freshness import Freshness
 from cratepy.execution.distributed.rollup_reads import RollupReads
 from cratepy.execution.local_view import JobProgress
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
-from cratepy.execution.results import BatchResult, BulkItem, Result
+from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
 from cratepy.execution.row_statements import RowStatement, RowStatements
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.returning_batches import can_return_together
@@ -143,9 +143,11 @@ from cratepy.statements.session.nested_statements import describe_execute
 from cratepy.statements.session.open_transaction import (
     OpenTransaction,
     is_atomic_alone,
+    is_schema_change,
     is_transactional,
 )
 from cratepy.statements.session.registry import SessionRegistry
+from cratepy.statements.session.schema_changes import run_schema_change
 from cratepy.statements.session.search_parameters import bind_searches
 from cratepy.statements.session.session_plans import SESSION_PLANS, show_columns
 from cratepy.statements.session.session_roles import SessionRoles
@@ -326,7 +328,7 @@ class Session:
     """The state of one client, and the methods that compile and run its statements.
 
     If ``aborts_transactions`` is set, an error inside BEGIN … COMMIT rejects all statements until ROLLBACK, as in
-    PostgreSQL.
+    PostgreSQL. With transactions, it always does.
     """
 
     def __init__(
@@ -484,12 +486,7 @@ class Session:
             is_local = True  # It is the mode of this block, which the next client of a pool must not inherit.
         if name in (TRANSACTIONS, PROFILE) and format_value(value).strip().lower() in (*TRUE_WORDS, POSTGRES):
             self.transaction.check_cluster()
-        is_local |= (
-            name == ISOLATION
-            and self.protocol == "psql"
-            and self.transaction_status != "I"
-            and self.transaction.is_enabled
-        )
+        is_local |= name == ISOLATION and self.transaction_status != "I" and self.transaction.is_enabled
         self.has_pending_settings |= is_local or (name == ROLE and self.protocol == "psql")
         if name not in (ROLE, SESSION_AUTHORIZATION):
             return self.settings.set_local(name, value) if is_local else self.settings.set(name, value)
@@ -811,6 +808,13 @@ class Session:
                 is_refreshed=is_refreshed,
                 is_export=is_export,
             )
+        if self.transaction.is_enabled:
+            self.transaction.note_start()
+            if is_schema_change(compiled.plan, bound) and not self.transaction.is_in_schema_change:
+                run = partial(
+                    self._execute, compiled, parameters, is_refreshed=True, is_export=is_export, context=context
+                )
+                return await run_schema_change(self, compiled, run)
         warning = None if prepare is None else await prepare()
         handler, is_restoring = SESSION_PLANS.get(plan_type), self.settings.dump_mode == RESTORE
         if handler is not None:
@@ -875,8 +879,8 @@ class Session:
         if bound.changes_settings or (self.has_pending_settings and self.transaction_status == "I"):
             return Unanswered.NEEDS_TASK
         is_alone = bound.is_change and self.transaction_status == "I"
-        if self.transaction_status == "I" and self.transaction.is_enabled:
-            if self.transaction.has_drafts or (is_alone and not is_atomic_alone(compiled.plan, bound)):
+        if self.transaction_status == "I" and (self.transaction.started_ms or self.transaction.is_enabled):
+            if self.transaction.started_ms or (is_alone and not is_atomic_alone(compiled.plan, bound)):
                 return Unanswered.NEEDS_TASK  # Only a task commits.
         context = self.make_context(compiled, parameters, needs_transaction=not is_alone)
         if bound.is_change:  # A query without set_config has nothing to settle.
@@ -964,7 +968,10 @@ class Session:
                 if warnings is not None:
                     warnings.extend([warning for warning in context.warnings if warning not in warnings])
 
-        return await self._write_many(compiled, write, _summarize_items)
+        items = await self._write_many(compiled, write, _summarize_items)
+        for item, _ in run_length_encode(items) if self.transaction.is_enabled else ():
+            self.transaction.check(item.error)
+        return items
 
     async def _write_many(
         self,
@@ -976,6 +983,8 @@ class Session:
         bound = bind_statement(compiled.plan)
         if (prepare := admit(self, compiled, bound)) is not None:
             await prepare()
+        if self.transaction.is_enabled:
+            self.transaction.note_start()
         context = self.make_context(compiled, ())
         try:
             result = await write(context)
@@ -1015,6 +1024,8 @@ class Session:
         self, statements: Sequence[tuple[CompiledStatement, Sequence[Sequence[Any]], list[str] | None]]
     ) -> list[BatchResult | None]:
         """Run INSERTs for a few rows of parameters each. One whose result is None has to be run as a batch instead."""
+        if self.transaction.is_enabled:
+            return [None] * len(statements)
         bounds = [bind_statement(compiled.plan) for compiled, _, _ in statements]
         for (compiled, _, _), bound in zip(statements, bounds, strict=True):
             if (prepare := admit(self, compiled, bound)) is not None:
@@ -1061,15 +1072,12 @@ class Session:
         if self.transaction_status != "I" and (dumps := self.get_dump_holds()) is not None:
             settings = {**settings, DUMP_SNAPSHOT: dumps.export_snapshot(self)}
         transaction_id = ""
-        if (
-            needs_transaction
-            and settings.get(TRANSACTIONS) == "on"
-            and is_transactional(compiled, bind_statement(compiled.plan))
-        ):
+        if needs_transaction and settings.get(TRANSACTIONS) == "on" and is_transactional(bind_statement(compiled.plan)):
             transaction_id = self.transaction.get_id()
         return StatementContext(
             job_id=job_id,
             transaction_id=transaction_id,
+            transaction_start_ms=self.transaction.started_ms,
             lock_timeout_s=self.settings.lock_timeout_s,
             session_id=self.id,
             handler_id=services.cluster.node_id,
@@ -1112,15 +1120,16 @@ class Session:
         if type(error) is DeadlockDetected:
             self.services.execution.transactions.counts["deadlocks"] += 1
         self.running_job_id = None
+        is_transactional_block = self.transaction.is_enabled
+        staying = self.transaction_block.describe_changes()
         self.transaction.note_error()
         if self.transaction_status == "I" and self.has_pending_settings:
             self.roles.roll_back_request()  # The RESET ROLE at the end of the message will not run.
             self.follow_roles()
-        if self.transaction_status != "T":
+        if self.transaction_status == "E":
             return error
-        if self._aborts_transactions:
+        if self.transaction_status == "T" and (self._aborts_transactions or is_transactional_block):
             self.transaction_status = "E"
-        staying = self.transaction_block.describe_changes()
         if staying and staying not in error.message:
             error = error.copy()
             error.message = f"{error.message} ({staying})"

@@ -174,6 +174,7 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
         is_holdable=plan.is_holdable,
         statement=compiled.text,
         created_ms=context.now_ms,
+        epoch=session.transaction.epoch,
     )
     session.finish()
     return Result(rowcount=0)
