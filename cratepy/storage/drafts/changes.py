@@ -84,7 +84,8 @@ def encode_changes(changes: DraftChanges) -> bytes:
         ids=list(changes.ids),
         versions=list(changes.versions),
         deleted_ids=list(changes.deleted_ids),
-        bases=list(map(changes.bases.__getitem__, (*changes.ids, *changes.deleted_ids))),
+        # Unlike a call of map, a loop lets the event loop have the interpreter's lock in between.
+        bases=[changes.bases[row_id] for ids in (changes.ids, changes.deleted_ids) for row_id in ids],
         schema=b"" if rows is None else _SCHEMAS.encode(rows.schema),
         rows=b"" if rows is None else bytes(rows.serialize()),
         is_tuple=isinstance(rows, TupleRow),

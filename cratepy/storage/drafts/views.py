@@ -7,13 +7,12 @@ draft's rows as a further range. Scans need to know nothing else.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final, TypeVar, cast
 
 import numpy as np
 import pyarrow as pa
-from pyroaring import BitMap
 
 from cratepy.resources.work_budget import leave_event_loop, spend_work
 from cratepy.storage.buffer.buffered_segment import BufferedSegment, LiveRange, SearchableSegment
@@ -33,6 +32,8 @@ _PRIVATE_GENERATIONS: Final = itertools.count(-(2**40), -1)
 #: Up to this many ids are looked up one by one, which takes about so long for each.
 _FEW_IDS: Final = 64
 _LOOKUP_NS: Final = 3_000
+#: The ids that are looked up together. A thread keeps the interpreter's lock while it converts them.
+_STEP_IDS: Final = 32_768
 #: The time for each row of a range whose ids have to be searched.
 _SEARCHED_ROW_NS: Final = 100
 
@@ -43,9 +44,10 @@ def add_committed(state: ShardState, draft: Draft, layout: Layout) -> ShardState
     """Return a view with the rows of a committed draft, some or all of which the state may have already."""
     spend_work(_LOOKUP_NS * len(draft.bases))
     ids = list(draft.bases)
-    hidden: dict[object, HiddenRows] = {
-        live.segment.key: HiddenRows(positions=BitMap(_find_positions(live, ids).values())) for live in state.searchable
-    }
+    hidden: dict[object, HiddenRows] = {live.segment.key: HiddenRows() for live in state.searchable}
+    for live in state.searchable:
+        for found in _find_in_steps(live, ids):
+            hidden[live.segment.key].positions.update(found.values())
     with draft.view_lock:
         return _add_rows(state, draft, hidden, layout)
 
@@ -58,7 +60,7 @@ def add_uncommitted(state: ShardState, draft: Draft, layout: Layout) -> ShardSta
         for live in state.searchable:
             hidden = known[live.segment.key] = draft.hidden_rows.get(live.segment.key) or HiddenRows()
             ids = draft.replaced_ids[hidden.searched_count :]
-            if found := _find_positions(live, ids):
+            for found in _find_in_steps(live, ids):
                 hidden.by_id.update(found)
                 hidden.positions.update(found.values())
                 hidden.last_view = None
@@ -99,6 +101,13 @@ def locate_rows(state: ShardState, ids: Sequence[str]) -> list[RowLocation | Non
             else:
                 found[row_id] = live.buffer, FIRST_HEAD_ROW + int(live.segment.rows_by_series.rows[position])
     return list(map(found.get, ids))
+
+
+def _find_in_steps(live: SearchableSegment, ids: Sequence[str]) -> Iterator[dict[str, int]]:
+    """Yield the result of :func:`_find_positions` in pieces, none of which is empty."""
+    for first in range(0, len(ids), _STEP_IDS):
+        if found := _find_positions(live, ids[first : first + _STEP_IDS]):
+            yield found
 
 
 def _find_positions(live: SearchableSegment, ids: Sequence[str]) -> dict[str, int]:

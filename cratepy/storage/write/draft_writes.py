@@ -5,25 +5,28 @@ The caller holds the write lock.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy.model.plan.transactions import LockMode
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.drafts.changes import DraftChanges
-from cratepy.storage.drafts.draft import Draft, DraftWrite
+from cratepy.storage.drafts.draft import BaseVersion, Draft, DraftWrite
 from cratepy.storage.drafts.locks import Blocker, RowLocked
 from cratepy.storage.index.unique_keys import list_unique_keys
 from cratepy.storage.operations import KeyRefusal, WriteBatch
-from cratepy.storage.read.lookup import RowLocation, row_version_info
+from cratepy.storage.read.lookup import RowLocation, RowLocations, row_version_info, seq_nos_of
+from cratepy.storage.rows.ids import ids_at
+from cratepy.storage.rows.versions import VersionArray
 from cratepy.storage.unique.checks import UniqueCheck
-from cratepy.storage.write.decisions import Decision, decide
+from cratepy.storage.write.decisions import Decision, decide, decide_distinct
 
 #: No row has this sequence number and term, so an insert that expects them is refused.
-_NO_VERSION: Final = (-1, -1)
+_NO_VERSION: Final = (0, -1)
 
 
 def check_locks(
@@ -46,8 +49,11 @@ def check_locks(
     if unique is not None:
         owners = [reason.owner for _, reason in decision.failures if isinstance(reason, KeyRefusal)]
         drafts.check_keys(owners, unique.list_claims(decision.accepted), writer)
-    if writer is None and not decision.failures:
-        drafts.end_reservations(ids)
+    if writer is None and not (batch.rule and batch.rule.is_trial):
+        # The statement reads the rows with a conflict again, and then needs them once more.
+        drafts.end_reservations(
+            set(ids) - {batch.ids[row] for row, reason in decision.failures if reason == "conflict"}
+        )
 
 
 def add_to_draft(
@@ -55,7 +61,7 @@ def add_to_draft(
     batch: WriteBatch,
     decision: Decision,
     unique: UniqueCheck | None,
-    locations: Mapping[str, RowLocation],
+    locations: Mapping[str, RowLocation] | RowLocations,
 ) -> None:
     """Add the accepted rows of a batch to the draft of its transaction. Raises the errors of :meth:`Draft.add`."""
     assert batch.transaction is not None
@@ -71,16 +77,13 @@ def add_to_draft(
         versions = [versions[row] for row in decision.accepted]
         if isinstance(rows, pa.RecordBatch):
             rows = rows.take(pa.array(decision.accepted, pa.int32()))
+    found = _list_versions(batch.ids, locations)
     write = DraftWrite(
         rows=rows,
         first_seq_no=core.drafts.next_seq_no,
         primary_term=batch.primary_term,
         versions=versions,
-        bases={
-            row_id: row_version_info(locations[row_id])[:2] if row_id in locations else None
-            for row_id in ids
-            if row_id not in draft.bases
-        },
+        bases={row_id: found.get(row_id) for row_id in ids if row_id not in draft.bases},
         claims=() if unique is None else unique.list_claims(decision.accepted),
     )
     draft.add(step, ids, mode, write)
@@ -92,14 +95,33 @@ def add_to_draft(
         unique.record_written(decision.accepted)
 
 
-def decide_committed(batch: WriteBatch, changes: DraftChanges, locations: Mapping[str, RowLocation]) -> Decision:
+def _list_versions(ids: Sequence[str], locations: Mapping[str, RowLocation] | RowLocations) -> dict[str, BaseVersion]:
+    """Return the version of each id of a batch that has a row."""
+    if not isinstance(locations, RowLocations):
+        return {row_id: row_version_info(location)[:2] for row_id, location in locations.items()}
+    found: dict[str, BaseVersion] = {}
+    for number, holder in enumerate(locations.holders):
+        positions, rows = locations.in_holder(number)
+        found.update(zip(ids_at(ids, positions), VersionArray(np.column_stack(seq_nos_of(holder, rows))), strict=True))
+    return found
+
+
+def decide_committed(
+    batch: WriteBatch, changes: DraftChanges, locations: Mapping[str, RowLocation] | RowLocations
+) -> Decision:
     """Accept the changes that the shard does not have yet: those whose rows are as the transaction has found them."""
-    expected = [changes.bases[row_id] or (_NO_VERSION if row_id in locations else None) for row_id in batch.ids]
-    decision = decide(replace(batch, expected=expected), locations, 0)
+    ids, bases = changes.deleted_ids if batch.rows is None else changes.ids, changes.bases
+    if isinstance(locations, RowLocations):
+        pairs = zip(ids, (locations.holder_of >= 0).tolist(), strict=True)
+        expected = [bases[row_id] or (_NO_VERSION if exists else None) for row_id, exists in pairs]
+        decision = decide_distinct(replace(batch, expected=expected), locations)
+    else:
+        expected = [bases[row_id] or (_NO_VERSION if row_id in locations else None) for row_id in ids]
+        decision = decide(replace(batch, expected=expected), locations, 0)
     if batch.rows is None:
         return decision
     # Each update in the transaction counts. A row that replaces another must not have version 1, which means "new".
-    return replace(decision, versions=list(map(max, decision.versions, changes.versions)))
+    return replace(decision, versions=[max(pair) for pair in zip(decision.versions, changes.versions, strict=True)])
 
 
 def _choose_mode(batch: WriteBatch) -> LockMode:

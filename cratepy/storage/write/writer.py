@@ -47,6 +47,7 @@ from cratepy.storage.operations import DEFAULT_RULE, KeyRefusal, Refusal, WriteB
 from cratepy.storage.read.lookup import (
     RowHolder,
     RowLocation,
+    RowLocations,
     ShardState,
     are_all_new,
     find_row,
@@ -207,8 +208,11 @@ class ShardWriter:
                         check_sealed_times(core, batch.rows, () if batch.kind == "insert" else batch.ids)
                     if batch.rows is not None and (keys or batch.rule):
                         unique = UniqueCheck(keys, batch.rows, state, layout, core.cache, rule.unchanged)
-                    locations = self._locate(batch, state)
-                    decision = decide(batch, locations, first_seq_no, unique)
+                    locations = self._locate_together(batch, state) if unique is None else self._locate(batch, state)
+                    if isinstance(locations, RowLocations):
+                        decision = decide_distinct(batch, locations)
+                    else:
+                        decision = decide(batch, locations, first_seq_no, unique)
                 check_locks(core, batch, decision, unique, draft)
                 if not rule.is_trial:
                     add_to_draft(core, batch, decision, unique, locations)
@@ -236,21 +240,31 @@ class ShardWriter:
         """
         core = self._core
         make_batch = partial(WriteBatch, primary_term=primary_term, operation=request_id)
-        batches = [make_batch(kind="delete", ids=changes.deleted_ids, rows=None)] if changes.deleted_ids else []
+        batches = (
+            [make_batch(kind="delete", ids=_pack_ids(changes.deleted_ids), rows=None)] if changes.deleted_ids else []
+        )
         if changes.ids:
-            batches.append(make_batch(kind="index", ids=changes.ids, rows=changes.rows))
+            batches.append(make_batch(kind="index", ids=_pack_ids(changes.ids), rows=changes.rows))
         with core.write_lock:
             core.raise_if_unusable()
             # The event loop must not wait for the lock while a large commit is looked up.
             with contextlib.nullcontext() if is_on_event_loop() else core.write_lock.waiting_for_disk():
                 try:
-                    decisions = [decide_committed(batch, changes, self._locate(batch)) for batch in batches]
+                    decisions = [
+                        decide_committed(batch, changes, self._locate_together(batch, core.state)) for batch in batches
+                    ]
                 except SegmentDamaged as error:
                     raise core.health.fail_with(error) from error
             self._begin_term(primary_term, is_committed=not request_id)
             for batch, decision in zip(batches, decisions, strict=True):
                 self._log_and_apply(batch, decision, core.history.max_seq_no + 1, is_awaited=core.layout.is_synchronous)
             return core.history.max_seq_no
+
+    def _locate_together(self, batch: WriteBatch, state: ShardState) -> dict[str, RowLocation] | RowLocations:
+        """Do what :meth:`_locate` does, but return arrays if the ids are many and distinct."""
+        if isinstance(ids := _pack_ids(batch.ids), IdArray) and not ids.has_repeats:
+            return find_rows(state, WantedIds(ids, _keyed_rows(batch), self._core.layout.key_recipe))
+        return self._locate(batch, state)
 
     def _locate(self, batch: WriteBatch, state: ShardState | None = None) -> dict[str, RowLocation]:
         """Return the location of each id of a batch that has a row."""
@@ -764,6 +778,10 @@ class ShardWriter:
         state.active.index_pending_rows()
         if state.frozen is not None:
             state.frozen.index_pending_rows()
+
+
+def _pack_ids(ids: Sequence[str]) -> Sequence[str]:
+    return IdArray.of(ids) if len(ids) >= _ARRAY_IDS_MIN else ids
 
 
 def _describe_rules(layout: Layout) -> object:

@@ -86,7 +86,7 @@ class History:
         kind, count = pick.choice(("insert", "index", "index", "delete")), pick.choice((1, 1, 1, 3, 3, 40, 200))
         written = [
             (row_id, (pick.randrange(12 + 3 * count), pick.choice(VALUES), self.width))
-            for row_id in pick.choices(IDS[: 6 + count], k=count)
+            for row_id in pick.choice((pick.choices, pick.sample))(IDS[: 6 + count], k=count)
         ]
         model = dict(model)
         for position, (row_id, row) in enumerate(written):
