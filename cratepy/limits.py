@@ -330,6 +330,8 @@ WRITE_CONFLICT_ROUNDS_MAX: Final = 50
 TRANSACTION_BYTES_MAX: Final = 90 * MIB
 #: How long a statement waits for a commit that a shard cannot finish. It is below the timeout of its request.
 COMMIT_WAIT_S: Final = 20.0
+#: How long a handover, a resize, a new constraint or retention waits for an open transaction before it rolls that back.
+OPEN_TRANSACTION_WAIT_S: Final = 5.0
 #: How long rows stay reserved, unless their holder asks for more. A holder whose node dies stalls them this long.
 RESERVATION_S: Final = 2.0
 #: Rounds of adding columns for new keys of dynamic objects, for one batch.

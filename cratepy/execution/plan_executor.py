@@ -119,6 +119,8 @@ from cratepy.runtime.clock import Clock
 from cratepy.shards.mirroring.mirror_service import MirrorService
 from cratepy.shards.primary.write_barrier import wait_for_earlier_writes
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.shards.transactions.barriers import wait_for_blocked_tables, wait_for_table_commits
+from cratepy.shards.transactions.handler import ACTIVE_STATEMENT
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -429,10 +431,14 @@ class PlanExecutor:
         return result
 
     async def _run_command(self, plan: CommandPlan) -> Result:
-        """Run a command. If it adds a constraint, wait for the writes that began without it."""
+        """Run a command. If it adds a constraint or a block, wait for the writes that began without it."""
+        before, statement = self._cluster.state, ACTIVE_STATEMENT.get()
         result = await run_command(plan.command, self._cluster)
         if plan.awaits_writes_to and lowest_protocol_level(self._cluster) >= Capability.TABLE_REWRITES:
-            await wait_for_earlier_writes(self._cluster, plan.awaits_writes_to)
+            session_id = None if statement is None else statement.context.session_id
+            await wait_for_earlier_writes(self._cluster, plan.awaits_writes_to, session_id=session_id)
+            await wait_for_table_commits(self._cluster, [plan.awaits_writes_to])
+        await wait_for_blocked_tables(self._cluster, before)
         return result
 
     async def _check_empty(self, table_uuid: str, error: CrateError) -> None:

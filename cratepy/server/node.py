@@ -70,6 +70,7 @@ from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 from cratepy.server.processes.systemd import ServiceManager
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
+from cratepy.shards.transactions.draining import drain_node
 from cratepy.statements.session.temporary_relations import sweep_temporary_tables
 from cratepy.telemetry.alerts.service import RuleService
 from cratepy.telemetry.alerts.state_files import StateFiles
@@ -625,6 +626,7 @@ class _Node:
         await self._statements.audit.flush()
         if self._supervised is not None:
             await self._supervised.wait_for_permission_to_exit()
+        await drain_node(self._cluster, self._execution.transactions.drafts)
         self._is_stopping.set()
         scope.cancel()
 

@@ -26,6 +26,9 @@ from cratepy.shards.replication.history_guard import HistoryGuard
 from cratepy.shards.replication.replicator import Replicator
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.shards.transactions.barriers import CommitBarrier
+from cratepy.shards.transactions.draining import DrainedShards
+from cratepy.shards.transactions.evictions import register_evictions
 from cratepy.shards.transactions.service import Transactions
 from cratepy.storage.store import ShardStore
 
@@ -50,6 +53,9 @@ class ShardServices:
         self.workers = workers = Workers(scheduler)
         self.durability = durability = Durability(store)
         self.transactions = Transactions(cluster=cluster, store=store, durability=durability, clock=clock)
+        drafts = self.transactions.drafts
+        self._commit_barrier = CommitBarrier(cluster=cluster, store=store, durability=durability, drafts=drafts)
+        self._drained = DrainedShards(cluster, drafts)
         self.snapshots = SnapshotService(
             cluster=cluster, store=store, workers=workers, clock=clock, places=places, outside=outside
         )
@@ -100,6 +106,9 @@ class ShardServices:
         """Start the background tasks of all services in ``nursery``."""
         self.build_problems.start()
         self.transactions.register()
+        self._commit_barrier.register()
+        self._drained.register()
+        register_evictions(self._cluster, self.transactions)
         nursery.start_soon(self.transactions.run)
         nursery.start_soon(self.replicator.run)
         nursery.start_soon(self.lifecycle.run)

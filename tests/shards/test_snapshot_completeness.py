@@ -59,7 +59,7 @@ NOT_RESTORED = {
         "Role: id",
     ),
     "It is the progress of work that ends with its cluster.": (
-        "ClusterState: snapshots restores retention unfilled_tables dump_holds",
+        "ClusterState: snapshots restores retention unfilled_tables dump_holds transactional_tables",
         "TableDefinition: resize rewrite is_staging replacement_uuid unverified",
         "MaterializedView: claim",
     ),

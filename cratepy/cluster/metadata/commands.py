@@ -33,6 +33,7 @@ from cratepy.cluster.metadata.publications import change_publications, publish_n
 from cratepy.cluster.metadata.renamed_types import rename_type
 from cratepy.cluster.metadata.schema_limits import check_schema_limits
 from cratepy.cluster.metadata.sequences import change_sequences
+from cratepy.cluster.metadata.snapshots import include_marked_partitions
 from cratepy.cluster.metadata.subscriptions import change_subscriptions
 from cratepy.cluster.metadata.verifications import begin_shrinking, end_verification
 from cratepy.errors import (
@@ -219,7 +220,9 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
                 create = CreateTable(definition=define_commit_table(command.commit_table_uuid))
                 state = table_commands.create_table(state, create, avoided)
             marked = tuple(sorted(state.tables.keys() & {*state.transactional_tables, *command.table_uuids}))
-            return state if marked == state.transactional_tables else replace(state, transactional_tables=marked)
+            if marked == state.transactional_tables:
+                return state
+            return include_marked_partitions(replace(state, transactional_tables=marked))
         case KeepTable(table_uuid):
             others = tuple(uuid for uuid in state.unfilled_tables if uuid != table_uuid)
             return state if others == state.unfilled_tables else replace(state, unfilled_tables=others)

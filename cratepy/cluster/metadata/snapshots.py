@@ -163,7 +163,25 @@ def _resolve_tables(state: ClusterState, snapshot: RunningSnapshot, whole_tables
         for uuid in relations
         if uuid in state.tables
     }
-    return replace(snapshot, entries=tuple(dict.fromkeys(entries)), relations=relations, columns=columns)
+    whole = (table.definition for table in map(state.current, whole_tables) if table is not None)
+    return replace(
+        snapshot,
+        entries=tuple(dict.fromkeys(entries)),
+        relations=relations,
+        columns=columns,
+        whole_tables=tuple(table.uuid for table in whole if table.partitioned_by),
+    )
+
+
+def include_marked_partitions(state: ClusterState) -> ClusterState:
+    """Add the new partitions that transactions write to the running snapshots, which may get the rest of a commit."""
+    marked, changed = set(state.transactional_tables), {}
+    for snapshot in state.snapshots.values():
+        missing = marked.difference(snapshot.entries) if snapshot.state == "IN_PROGRESS" else ()
+        partitions = (entry for uuid in snapshot.whole_tables for entry in tables_with_shards(state, uuid))
+        if added := tuple(entry for entry in partitions if entry in missing):
+            changed[snapshot.id] = replace(snapshot, entries=snapshot.entries + added)
+    return replace(state, snapshots={**state.snapshots, **changed}) if changed else state
 
 
 def running_snapshot(state: ClusterState, repository: str, name: str) -> RunningSnapshot | None:
@@ -182,7 +200,9 @@ def _end_snapshot(state: ClusterState, command: EndSnapshot) -> ClusterState:
     others = {key: known for key, known in state.snapshots.items() if key != command.id}
     if command.state == "ABORTED":
         return replace(state, snapshots=others)
-    ended = replace(snapshot, state=command.state, ended_ms=command.ended_ms, reason=command.reason, columns={})
+    ended = replace(
+        snapshot, state=command.state, ended_ms=command.ended_ms, reason=command.reason, columns={}, whole_tables=()
+    )
     return replace(state, snapshots=trim_finished({**others, command.id: ended}))
 
 

@@ -39,6 +39,8 @@ class RunningSnapshot(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     has_global_state: bool
     #: For each of ``relations``, its columns' names by oid when the snapshot began. It is emptied at the end.
     columns: dict[str, dict[int, str]] = {}
+    #: The partitioned tables that are saved whole. A new partition joins ``entries`` if a transaction writes it.
+    whole_tables: tuple[str, ...] = ()
     state: SnapshotState = "IN_PROGRESS"
     ended_ms: int | None = None
     #: Why it failed, or why it waits while it is in progress.

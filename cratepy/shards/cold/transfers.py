@@ -31,6 +31,7 @@ from cratepy.shards.cold.copy_checks import CopyChecks
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.creation import other_than
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.shards.transactions.barriers import wait_for_local_commits
 from cratepy.storage.cold.reader import ColdFile
 from cratepy.storage.manifest import Manifest, decode_payload, encode_payload
 from cratepy.storage.repository import cold_files
@@ -159,6 +160,7 @@ class ShardTransfers:
         """Compact the copy, upload its files and read them back. Return the manifest of the cold shard."""
         if (cold := copy.definition.cold) is None or cold.id != transfer.cold_id:
             raise StaleRouting(f"{copy} does not refuse writes")
+        await wait_for_local_commits(self._cluster, copy, until_forgotten=True)
         name = transfer.repository
 
         def pause(size: int) -> None:

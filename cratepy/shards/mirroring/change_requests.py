@@ -31,6 +31,7 @@ from cratepy.runtime.tasks import run_stoppable
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.primary.local_primary import may_decide_writes, primary_nowait
 from cratepy.shards.primary.write_requests import encode_rows
+from cratepy.shards.transactions.barriers import wait_for_local_commits
 from cratepy.storage.replica.change_feed import DOUBLE_SUBCOLUMNS, find_rows_in_range
 from cratepy.storage.translog.log_batches import HistoryTrimmed
 
@@ -72,7 +73,7 @@ class ShardChanges(msgspec.Struct, frozen=True, kw_only=True):
     deleted: list[str] = []
     rows: bytes | None = None
     is_last: bool = False
-    #: The resize in the source shard's definition, as of the moment up to which the last page is complete.
+    #: The resize in the source shard's definition, as of a moment up to which the last page is complete.
     resize: Resize | None = None
     #: The class name and message of the error for a row that the rewrite cannot convert. The page is then empty.
     error: tuple[str, str] | None = None
@@ -121,11 +122,15 @@ class ChangeRequests:
         try:
             if copy is not None:
                 await self._copies.wait_until_replicated((copy,))
+                resize = copy.definition.resize
+                if copy.is_sealed:
+                    await wait_for_local_commits(self._cluster, copy)
                 threads = self._threads.for_table(copy.definition.name)
                 page = await run_stoppable(_read_page, copy, request, self._convert, limiter=threads)
                 # A node that was frozen or cut off may have an outdated primary, whose rows would set a mirror back.
                 if copy.is_primary and may_decide_writes(self._cluster, copy):
-                    return page
+                    # A seal that came during the read may still be passed by a commit.
+                    return msgspec.structs.replace(page, resize=resize)
         except StaleRouting as error:
             raise ShardUnavailable(str(error)) from error
         raise ShardUnavailable(f"shard {request.shard} of the source has moved")
@@ -173,7 +178,6 @@ def _read_page(copy: Shard, request: ReadChanges, convert: ConvertRows) -> Shard
         deleted=page.deleted,
         rows=None if rows is None or not rows.num_rows else encode_rows(rows),
         is_last=page.is_last,
-        resize=page.definition.resize,
         removal=None if (expiry := copy.definition.expiry) is None else expiry.last,
     )
 

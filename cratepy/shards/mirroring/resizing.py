@@ -26,6 +26,8 @@ from cratepy.runtime.background import Pause, Task
 from cratepy.runtime.clock import Clock
 from cratepy.shards.primary.primary_routing import newer_than
 from cratepy.shards.primary.write_barrier import wait_for_earlier_writes
+from cratepy.shards.transactions.barriers import list_shards
+from cratepy.shards.transactions.draining import drain_shards
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -42,7 +44,7 @@ class Resizer:
     def __init__(self, *, cluster: ClusterService, clock: Clock) -> None:
         self._cluster = cluster
         self._clock = clock
-        #: The tasks that wait for the writes to a rewritten table, by the step of the rewrite that they wait in.
+        #: The tasks that wait for the writes to a table, by the step of the resize or rewrite that they wait in.
         self._waiting: dict[Resize, trio.CancelScope] = {}
         #: When this node first saw each resize in its current step, as the master of ``_term``.
         self._since: dict[Resize, float] = {}
@@ -97,8 +99,6 @@ class Resizer:
             )
         elif resize.is_sealed or not (is_copied or resize.holds_writes):
             return
-        elif source.rewrite is None:
-            logger.info("the rows of %s are copied: switching to its %d new shards", source.name, resize.shards)
         else:
             if resize not in self._waiting:
                 self._waiting[resize] = trio.CancelScope()
@@ -109,10 +109,16 @@ class Resizer:
     async def _advance_after_writes(self, source: TableDefinition, resize: Resize, seal: AdvanceResize) -> None:
         """Wait for the running writes to a rewritten table, and then hold back new ones or, if they are held, seal it.
 
-        The first wait lets a long statement end before any other has to wait for it.
+        The first wait lets a long statement end before any other has to wait for it. A resize waits only for open
+        transactions, because a statement can go on with the new shards.
         """
 
         async def advance() -> None:
+            if source.rewrite is None:
+                logger.info("the rows of %s are copied: switching to its %d new shards", source.name, resize.shards)
+                await drain_shards(self._cluster, list_shards(self._cluster.state, [source.uuid]))
+                await self._cluster.submit(seal)
+                return
             await wait_for_earlier_writes(self._cluster, source.uuid)
             await self._cluster.submit(seal if resize.holds_writes else replace(seal, holds_writes=True))
 

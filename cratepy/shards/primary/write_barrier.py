@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import trio
 
+from cratepy import limits
 from cratepy.errors import PeerUnavailable, RequestTimeout
 
 if TYPE_CHECKING:
@@ -27,6 +28,10 @@ class EarlierWrites(msgspec.Struct, frozen=True, kw_only=True):
 
     table_uuid: str
     state_version: int
+    #: The session of the asking node whose own transaction is not awaited.
+    session_id: int | None = None
+    #: True once the open transactions have had their time, and are to be rolled back.
+    is_overdue: bool = False
 
 
 class WritesEnded(msgspec.Struct, frozen=True):
@@ -35,15 +40,17 @@ class WritesEnded(msgspec.Struct, frozen=True):
     have_ended: bool
 
 
-async def wait_for_earlier_writes(cluster: ClusterService, table_uuid: str) -> None:
+async def wait_for_earlier_writes(cluster: ClusterService, table_uuid: str, *, session_id: int | None = None) -> None:
     """Wait until every node has this node's cluster state, and has ended the writes to the table that began before it.
 
-    This has no time limit. A node that does not answer is asked until it leaves the cluster.
+    Only the wait for open transactions has a time limit. A node that does not answer is asked until it leaves.
     """
-    request = EarlierWrites(table_uuid=table_uuid, state_version=cluster.state.version)
+    first = EarlierWrites(table_uuid=table_uuid, state_version=cluster.state.version, session_id=session_id)
+    deadline = trio.current_time() + limits.OPEN_TRANSACTION_WAIT_S
 
     async def ask(node_id: str) -> None:
         while node_id in cluster.state.nodes:
+            request = msgspec.structs.replace(first, is_overdue=trio.current_time() >= deadline)
             try:
                 reply = await cluster.transport.request(node_id, EARLIER_WRITES, request, reply_type=WritesEnded)
             except (PeerUnavailable, RequestTimeout):

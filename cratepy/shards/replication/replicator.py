@@ -45,6 +45,7 @@ from cratepy.shards.replication.replica_wait import ReplicaWait
 from cratepy.shards.replication.replicas import RecoveryProgress, ReplicaHost
 from cratepy.shards.replication.reports import CopyReports
 from cratepy.shards.replication.stale_copies import StaleCopyCleaner
+from cratepy.shards.transactions.draining import drain_shards
 from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
@@ -461,12 +462,13 @@ class Replicator:
             self._report_started(link)
 
     async def _hand_over(self, link: ReplicaLink) -> None:
-        """Pause writes, let those in flight replicate, and report the successor of this primary as started.
+        """Let transactions end, pause writes, let those in flight replicate, and report the successor as started.
 
         The pause and the wait are limited in time, and the report is sent even if the wait times out. After the
         handover this node could not learn the outcome of a write in flight.
         """
         shard = link.group.shard
+        await drain_shards(self._cluster, [(shard.table_uuid, shard.shard)])
         shard.replication.block_writes(HANDOVER_S)
         with trio.move_on_after(HANDOVER_DRAIN_S):
             while link.group.global_checkpoint < shard.last_seq_no:

@@ -43,6 +43,8 @@ class SnapshotHistory:
     dropped: dict[str, TableDefinition] = field(default_factory=dict)
     #: The farthest positions of the counters that have been dropped or set, by key.
     former_counters: dict[str, Counter] = field(default_factory=dict)
+    #: The tables and partitions that are marked for transactions, or were so when they were dropped.
+    marked: set[str] = field(default_factory=set)
 
     def record_drops(self, snapshot: RunningSnapshot, old: ClusterState, new: ClusterState) -> None:
         """Remember the definitions of the snapshot's tables that were dropped between ``old`` and ``new``."""
@@ -79,6 +81,10 @@ class SnapshotHistory:
         """
         first, table = self.first.tables.get(uuid), state.tables.get(uuid)
         newest = self.dropped.get(uuid) if table is None else table.definition
+        if first is None and newest is not None and newest.partition is not None:
+            # A transaction has written this partition since the snapshot began.
+            parent = self.first.tables.get(newest.partition.table_uuid)
+            return None if parent is None else replace(newest, name=parent.definition.name).make_standalone()
         if first is None or newest is None:
             return None
         if newest.name is not first.definition.name:

@@ -11,11 +11,12 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
+from msgspec.structs import replace
 
 from cratepy import CRATEDB_VERSION, limits
 from cratepy.cluster.service import until_state
@@ -32,14 +33,19 @@ from cratepy.model.cluster.snapshots import RunningSnapshot, SnapshotState
 from cratepy.model.cluster.state import ClusterState
 from cratepy.runtime.background import Pause, Task, describe_error
 from cratepy.runtime.clock import Clock
+from cratepy.runtime.tasks import run_in_turns
 from cratepy.shards.primary.primary_routing import wait_until_reopened
 from cratepy.shards.snapshots.cleanups import RepositoryCleaner
 from cratepy.shards.snapshots.contents import SnapshotHistory, gather_contents
+from cratepy.shards.snapshots.cuts import make_cut
 from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.shards.snapshots.sending import SEND_ACTION, SendShard, ShardSent
 from cratepy.shards.snapshots.unchanged_shards import find_unchanged_shards
+from cratepy.shards.transactions.barriers import list_shards
+from cratepy.shards.transactions.messages import ShardId
+from cratepy.shards.transactions.primaries import describe_shard, find_primary
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.repository.claims import Claim
 from cratepy.storage.repository.layout import SnapshotHead, SnapshotLibrary, SnapshotPart, head_key
@@ -61,6 +67,8 @@ SNAPSHOT_SHARD_ATTEMPTS: Final = 5
 SNAPSHOT_PRIMARY_WAIT_S: Final = 30.0
 
 _R = TypeVar("_R")
+#: The manifest of each shard, or the reason why it has not been uploaded.
+_Outcomes = dict[ShardId, Manifest | str]
 
 
 @dataclass(slots=True)
@@ -71,6 +79,8 @@ class _UploadResult:
     #: Pairs of a table's or partition's uuid and the failure message.
     failures: list[tuple[str, str]]
     total: int
+    #: The tables and partitions, including those that have joined the snapshot in time for its cut.
+    entries: tuple[str, ...]
 
 
 class SnapshotCreator:
@@ -114,6 +124,7 @@ class SnapshotCreator:
         for snapshot in running:
             self._histories[snapshot.id].record_drops(snapshot, old, new)
             self._histories[snapshot.id].record_counters(old, new)
+            self._histories[snapshot.id].marked.update(new.transactional_tables)
 
     async def run(self) -> None:
         """Run a task for each running snapshot while this node is the master, until cancelled."""
@@ -268,22 +279,7 @@ class SnapshotCreator:
     ) -> _UploadResult:
         """Have all shards uploaded, several at a time, and keep renewing the claim on the repository meanwhile."""
         state = self._cluster.state
-        waiting = [
-            (entry, routing.shard)
-            for entry in snapshot.entries
-            if entry in state.tables
-            for routing in state.tables[entry].routing
-        ]
-        sent = _UploadResult([], [], len(waiting))
-
-        async def send(remaining: Iterator[SendShard]) -> None:
-            for request in remaining:
-                name = _shard_name(state, request)
-                outcome = await self._upload_shard(request)
-                if isinstance(outcome, Manifest):
-                    sent.manifests.append(outcome)
-                else:
-                    sent.failures.append((request.table_uuid, f"{name}: {outcome}"))
+        waiting = list_shards(state, snapshot.entries)
 
         async def keep_claim() -> None:
             while True:
@@ -295,22 +291,71 @@ class SnapshotCreator:
         async with trio.open_nursery() as keepers:
             keepers.start_soon(keep_claim)
             await wait_until_reopened(self._cluster, {uuid for uuid, _ in waiting})
-            unchanged = await find_unchanged_shards(self._cluster, self._repositories, library, snapshot.entries)
-            sent.manifests += unchanged.values()
-            changed = (SendShard(snapshot.id, attempt, *shard) for shard in waiting if shard not in unchanged)
-            async with trio.open_nursery() as senders:
-                for _ in range(min(SNAPSHOT_SHARDS_IN_FLIGHT, len(waiting))):
-                    senders.start_soon(send, changed)
+            marked = set(self._list_marked(snapshot))
+            unmarked = [uuid for uuid in snapshot.entries if uuid not in marked]
+            outcomes: _Outcomes = {**await find_unchanged_shards(self._cluster, self._repositories, library, unmarked)}
+            changed = [shard for shard in waiting if shard[0] not in marked and shard not in outcomes]
+            outcomes |= await self._upload_each([SendShard(snapshot.id, attempt, *shard) for shard in changed])
+            # The cut comes last, and so includes every table that has been marked since its upload began.
+            outcomes |= await self._upload_marked(snapshot, attempt)
             keepers.cancel_scope.cancel()
+        entries = tuple(dict.fromkeys((*snapshot.entries, *(uuid for uuid, _ in outcomes))))
+        sent = _UploadResult([], [], len({*waiting, *outcomes}), entries)
+        for shard, outcome in outcomes.items():
+            if isinstance(outcome, Manifest):
+                sent.manifests.append(outcome)
+            else:
+                name = describe_shard(state if shard[0] in state.tables else self._cluster.state, shard)
+                sent.failures.append((shard[0], f"{name}: {outcome}"))
         return sent
 
+    def _list_marked(self, snapshot: RunningSnapshot) -> list[str]:
+        """Return the snapshot's tables and partitions that may have a part of a commit by now."""
+        state, history = self._cluster.state, self._histories.get(snapshot.id)
+        marked = {*state.transactional_tables, *(() if history is None else history.marked)}
+        return [uuid for uuid in state.snapshots.get(snapshot.id, snapshot).entries if uuid in marked]
+
+    async def _upload_marked(self, snapshot: RunningSnapshot, attempt: str) -> _Outcomes:
+        """Upload the marked tables as of one cut, and make another if a shard fails that has a primary."""
+        outcomes: _Outcomes = {}
+        for number in range(SNAPSHOT_SHARD_ATTEMPTS if self._list_marked(snapshot) else 0):
+            await trio.sleep(number * limits.SNAPSHOT_RETRY_S)
+            with contextlib.suppress(RequestTimeout):
+                has_primaries = partial(_has_primaries, self._list_marked(snapshot))
+                await self._cluster.wait_for(has_primaries, timeout_s=SNAPSHOT_PRIMARY_WAIT_S)
+            state, marked, cut_id = self._cluster.state, self._list_marked(snapshot), self._clock.new_id()
+            shards = [shard for shard in list_shards(state, marked) if find_primary(state, shard) is not None]
+            problems = await make_cut(
+                self._cluster, shards, snapshot_id=snapshot.id, cut_id=cut_id, earlier_cuts=number
+            )
+            if (latest := self._list_marked(snapshot)) != marked:
+                shards = list_shards(self._cluster.state, latest)
+                problems = dict.fromkeys(shards, "transactions kept writing to further tables or partitions")
+            # What was uploaded of a dropped table is not from this cut, and one failed shard leaves the table out.
+            outcomes = {(uuid, 0): "dropped" for uuid in latest if uuid in snapshot.entries}
+            outcomes.update(dict.fromkeys(list_shards(state, marked), "primary shard is not allocated") | problems)
+            requests = [SendShard(snapshot.id, attempt, *shard, cut_id) for shard in shards if shard not in problems]
+            outcomes |= await self._upload_each(requests)
+            if all(isinstance(outcomes[shard], Manifest) for shard in shards):
+                break
+        return outcomes
+
+    async def _upload_each(self, requests: Sequence[SendShard]) -> _Outcomes:
+        outcomes: _Outcomes = {}
+
+        async def upload(request: SendShard) -> None:
+            outcomes[request.table_uuid, request.shard] = await self._upload_shard(request)
+
+        await run_in_turns(requests, upload, tasks=min(SNAPSHOT_SHARDS_IN_FLIGHT, len(requests)))
+        return outcomes
+
     async def _upload_shard(self, request: SendShard) -> Manifest | str:
-        """Ask the primary to upload one shard and wait for it, with retries.
+        """Ask the primary to upload one shard and wait for it, with retries unless it belongs to a cut.
 
         Return the shard's manifest, or the reason for the failure.
         """
         problem = ""
-        for number in range(SNAPSHOT_SHARD_ATTEMPTS):
+        for number in range(1 if request.cut_id else SNAPSHOT_SHARD_ATTEMPTS):
             if number:
                 await trio.sleep(limits.SNAPSHOT_RETRY_S)
             node_id = await self._wait_for_primary_node(request)
@@ -364,7 +409,7 @@ class SnapshotCreator:
         If there are failures and no shard was saved, write nothing and return FAILED.
         """
         state = self._cluster.state
-        contents, failures = gather_contents(snapshot, history, state, sent.manifests)
+        contents, failures = gather_contents(replace(snapshot, entries=sent.entries), history, state, sent.manifests)
         kept = {definition.uuid for definition in contents.tables}
         failures = sorted([*failures, *(message for uuid, message in sent.failures if uuid in kept)])
         reason = "; ".join(failures)
@@ -451,5 +496,5 @@ def name_taken(repository: str, name: str) -> SnapshotAlreadyExists:
     )
 
 
-def _shard_name(state: ClusterState, request: SendShard) -> str:
-    return f"[{state.tables[request.table_uuid].definition.name}][{request.shard}]"
+def _has_primaries(table_uuids: Sequence[str], state: ClusterState) -> bool:
+    return all(find_primary(state, shard) is not None for shard in list_shards(state, table_uuids))

@@ -22,6 +22,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.runtime.background import Task, describe_error
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.cold_damage import ColdDamage
+from cratepy.shards.snapshots.cuts import LocalCuts
 from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
@@ -60,6 +61,8 @@ class SendShard(msgspec.Struct, frozen=True):
     attempt: str
     table_uuid: str
     shard: int
+    #: If this is set, the files are those of that cut (:mod:`cratepy.shards.snapshots.cuts`).
+    cut_id: str = ""
 
 
 class ShardSent(msgspec.Struct, frozen=True):
@@ -104,6 +107,7 @@ class ShardSender:
         self._damage = damage
         self._nursery: trio.Nursery | None = None
         self._uploads: dict[SendShard, _Upload] = {}
+        self._cuts = LocalCuts(cluster=cluster, store=store, workers=workers)
         cluster.add_applier(self._on_state)
 
     async def run(self) -> None:
@@ -111,6 +115,7 @@ class ShardSender:
         self._cluster.transport.register(SEND_ACTION, SendShard, self._on_send)
         self._cluster.transport.register(MANIFESTS_ACTION, ListManifests, self._on_list_manifests)
         async with trio.open_nursery() as self._nursery:
+            self._cuts.start(self._nursery)
             await trio.sleep_forever()
 
     def _on_state(self, old: ClusterState, new: ClusterState) -> None:
@@ -181,9 +186,12 @@ class ShardSender:
         name = self._cluster.state.snapshots[request.snapshot_id].repository
         retries = self._outages.retries_of(request.snapshot_id)
         library = await retries.run(self._identities.open, name)
-        await self._workers.run_file_io(shard.flush)
+        if not request.cut_id:
+            await self._workers.run_file_io(shard.flush)
         manifest = await self._workers.run_file_io(shard.replication.pin_files)
         try:
+            if request.cut_id:
+                manifest = self._cuts.get_manifest(shard, snapshot_id=request.snapshot_id, cut_id=request.cut_id)
             missing = await retries.run(self._repositories.run_read, missing_files, library.store, manifest)
             # The snapshot lists cold files that its repository has. Another repository gets a copy of its own.
             originals = {file.name: file for file in shard_files(manifest) if manifest.cold_id}

@@ -27,6 +27,7 @@ from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.shards.transactions import messages
+from cratepy.shards.transactions.commit_pauses import PAUSE, RESUME, CommitPauses, PauseCommits
 from cratepy.shards.transactions.messages import (
     AskForParts,
     Decide,
@@ -117,6 +118,7 @@ class CommitTable:
         self._epoch: _Epoch | None = None
         #: Held from the test of a ticket until its rows are logged. Syncs are awaited without it, and so are shared.
         self._lock = trio.Lock()
+        self._pauses = CommitPauses()
 
     def register(self) -> None:
         transport = self._cluster.transport
@@ -124,13 +126,15 @@ class CommitTable:
         transport.register(messages.DECIDED, Ids, self._on_decided)
         transport.register(messages.PARTS, AskForParts, self._on_question)
         transport.register(messages.FORGET, Ids, self._on_forget)
+        transport.register(PAUSE, PauseCommits, self._on_pause)
+        transport.register(RESUME, PauseCommits, self._on_resume)
 
     async def _on_decide(self, _source: str, request: Decide) -> Decision:
         await wait_for_state(self._cluster, request.state_version)
         parts = request.parts
         is_large = sum(len(part.changes) for part in parts) > limits.WRITE_INLINE_BYTES
         texts = await run_in_thread(_encode_texts, parts) if is_large else _encode_texts(parts)
-        async with self._lock:
+        async with self._pauses.take_turn(self._lock, parts):
             epoch = await self._get_epoch()
             order = self._find_earlier_attempt(epoch, request)
             if order is None and epoch.accepts(request.ticket, parts):
@@ -162,6 +166,17 @@ class CommitTable:
         if decided.ids:
             await self._wait_durable(epoch)
         return decided
+
+    async def _on_pause(self, _source: str, request: PauseCommits) -> Ids:
+        async with self._lock:
+            epoch = await self._get_epoch()
+            self._pauses.begin(request, epoch.id)
+            return Ids(list(epoch.pending))
+
+    async def _on_resume(self, _source: str, request: PauseCommits) -> Ids:
+        async with self._lock:
+            self._pauses.end(request, (await self._get_epoch()).id)
+        return Ids([])
 
     async def _on_question(self, _source: str, request: AskForParts) -> Parts:
         async with self._lock:

@@ -77,6 +77,8 @@ class LocalDrafts:
         self.on_release: Callable[[ShardId, Collection[str]], None] = lambda _shard, _deleted: None
         #: Is called with the id of a transaction that this node has rolled back, and the reason.
         self.on_loss: Callable[[str, str], None] = lambda _id, _reason: None
+        #: Returns True if a transaction may not begin to use a shard now.
+        self.holds_back: Callable[[ShardId, str], bool] = lambda _shard, _id: False
         self._changed = trio.lowlevel.ParkingLot()
 
     def find(self, stamp: TransactionStamp) -> LocalTransaction | None:
@@ -113,6 +115,9 @@ class LocalDrafts:
             held.draft.first_step = local.first_step
             with copy.drafts_lock:
                 copy.drafts.add(held.draft)
+            held.draft.is_held_back = True
+        if held.draft.is_held_back:
+            held.draft.is_held_back = self.holds_back(shard, stamp.id)
         return held.draft
 
     def release(self, held: HeldDraft, deleted: Collection[str] = ()) -> None:

@@ -17,7 +17,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.errors import CircuitBreaking, TransactionAborted, TransactionTooLarge
+from cratepy.errors import CircuitBreaking, StaleRouting, TransactionAborted, TransactionTooLarge
 from cratepy.model.plan.transactions import LockMode
 from cratepy.resources.memory import LEDGER, Use
 from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
@@ -126,6 +126,8 @@ class Draft:
         #: True once the commit has begun, so that the rows may be committed already.
         self.is_prepared = False
         self.is_dropped = False
+        #: True while the draft has to stay empty, because its primary is about to be replaced.
+        self.is_held_back = False
         #: The shard's last sequence number after it has logged the rows.
         self.applied_seq_no: int | None = None
         #: The signatures of the unique indexes against which all rows were checked, or None before the first row.
@@ -155,9 +157,11 @@ class Draft:
         self._set_ranges(())
 
     def check_open(self, step: int) -> None:
-        """Raise TransactionAborted unless the draft takes requests of this step."""
+        """Raise TransactionAborted unless the draft takes requests of this step, or StaleRouting if they must wait."""
         if self.is_dropped or self.is_prepared or step < self.first_step:
             raise TransactionAborted("The transaction has been rolled back")
+        if self.is_held_back:
+            raise StaleRouting("the primary is about to be replaced")
 
     def add(self, step: int, ids: Sequence[str], mode: LockMode, write: DraftWrite | None = None) -> None:
         """Lock rows that nobody else has locked, and write them if ``write`` is given. Raises the budget's errors."""

@@ -49,9 +49,8 @@ class ChangePage:
     #: The table columns in storage representation, followed by ``_id`` and ``_version``.
     rows: pa.RecordBatch | None
     cursor: ChangeCursor
-    #: True if the reader now has everything written before this read under ``definition`` or an earlier definition.
+    #: True if the reader now has everything written before this read.
     is_last: bool
-    definition: TableDefinition
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +129,6 @@ class ChangeFeed:
             rows=rows,
             cursor=ChangeCursor(seen.seq_no if rows_end is None else rows_end, deletes_end, seen),
             is_last=(rows_end is None or skips_rows) and deletes_end == last,
-            definition=definition,
         )
 
     def _tombstones_after(self, cursor: ChangeCursor | None) -> list[tuple[str, int]]:

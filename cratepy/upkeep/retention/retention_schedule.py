@@ -67,6 +67,7 @@ from cratepy.model.plan.plans import DeletePlan
 from cratepy.plan_analysis.partition_periods import group_by_period, partitions_before
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.background import Pause, Task, describe_error
+from cratepy.shards.transactions.evictions import run_evicting
 from cratepy.sql.compiler import compile_partition_columns
 from cratepy.statements.session.session import Session, SessionServices
 from cratepy.support.records import dataclass
@@ -629,7 +630,8 @@ class RetentionSchedule:
             compiled = await session.compile(f"DELETE /* retention */ FROM {schema}.{name} WHERE {column} < {bound_ms}")
             if isinstance(compiled.plan, DeletePlan) and compiled.plan.table_uuid == table.uuid:
                 # Never recompile it from its text: after a swap, the name belongs to another table.
-                result = await session.execute(replace(compiled, may_recompile=False))
+                fixed = replace(compiled, may_recompile=False)
+                result = await run_evicting(self._cluster, session.id, lambda: session.execute(fixed))
                 if result.rowcount:
                     self._count_removal(table, rows=result.rowcount)
                     logger.info("retention has deleted %d rows of %s", result.rowcount, table.name)

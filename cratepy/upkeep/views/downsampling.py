@@ -33,6 +33,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_rollups_above, list_materialized_views, may_hold_back
 from cratepy.model.plan.walk import item_reference
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.shards.transactions.barriers import wait_for_table_commits
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.plan.rollups.definition import Rollup
 from cratepy.statements.session.session import SessionServices
@@ -121,6 +122,7 @@ class Downsampler:
         try:
             for partition in writable:
                 await self._set_write_block(table, partition, True)
+            await wait_for_table_commits(self._cluster, [partition.uuid for partition in partitions])
             yield
         finally:
             with trio.move_on_after(limits.VIEW_RELEASE_WAIT_S) as scope, suppress(CrateError):
@@ -218,6 +220,7 @@ class Downsampler:
             seal = Seal(id=self._services.clock.new_id(), boundary=sealed.unite(skipped), claim_id=handover.claim_id)
             await self._cluster.submit(SealRows(table_oid=table.oid, expected=old, seal=seal))
             await self._wait_for_all_nodes()
+            await wait_for_table_commits(self._cluster, [table.uuid])
             if table.is_published and removal is not None:
                 await trio.sleep(RETENTION_PUBLISHED_WAIT_S)
             await handover.write(
@@ -250,6 +253,7 @@ class Downsampler:
             await self._replace_seal(table, seal, seal := replace(seal, is_open=False))
         try:
             await self._wait_for_all_nodes()
+            await wait_for_table_commits(self._cluster, [table.uuid])
             if seal.deletes and table.expiry is not None and table.expiry.last is not None:
                 deleted = await self._delete_before(table, table.expiry.last.boundary)
             skipped = find_skipped(self._cluster.state, table.name)

@@ -1,0 +1,70 @@
+"""Rolls back the transactions whose locks keep the database's own work, such as retention, waiting for too long."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final, TypeVar
+
+import msgspec
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.shards.transactions.lock_waits import collect_waits
+from cratepy.shards.transactions.messages import LockWait
+from cratepy.shards.transactions.primaries import PASSING_ERRORS
+from cratepy.shards.transactions.service import Transactions
+
+EVICT: Final = "transaction/evict"
+#: How often the waiting work looks for the holders of its locks.
+EVICTION_CHECK_S: Final = 1.0
+
+_T = TypeVar("_T")
+
+
+class Evict(msgspec.Struct, frozen=True):
+    """Asks a node to roll back the transaction of one of its sessions."""
+
+    session_id: int
+
+
+def register_evictions(cluster: ClusterService, transactions: Transactions) -> None:
+    """Answer :class:`Evict` on this node."""
+
+    def evict(_source: str, request: Evict) -> None:
+        for transaction in list(transactions.running.values()):
+            if transaction.session_id == request.session_id and transaction.contacted:
+                transactions.fail(transaction, "it has kept retention from deleting expired rows")
+
+    cluster.transport.register(EVICT, Evict, evict)
+
+
+async def run_evicting(cluster: ClusterService, session_id: int, work: Callable[[], Awaitable[_T]]) -> _T:
+    """Run a statement of a local session, which waits for each lock at most about ``OPEN_TRANSACTION_WAIT_S``."""
+    outcomes: list[_T | Exception] = []
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_evict_holders, cluster, session_id)
+        try:
+            outcomes.append(await work())
+        except Exception as error:  # The nursery would wrap it.
+            outcomes.append(error)
+        nursery.cancel_scope.cancel()
+    if isinstance(outcomes[0], Exception):
+        raise outcomes[0]
+    return outcomes[0]
+
+
+async def _evict_holders(cluster: ClusterService, session_id: int) -> None:
+    since: dict[LockWait, float] = {}
+    while True:
+        await trio.sleep(EVICTION_CHECK_S)
+        if lowest_protocol_level(cluster) < Capability.TRANSACTIONS:
+            continue
+        waits, now = await collect_waits(cluster), trio.current_time()
+        since = {wait: since.get(wait, now) for wait in waits if wait.session == (cluster.node_id, session_id)}
+        overdue = (wait for wait, first in since.items() if now - first >= limits.OPEN_TRANSACTION_WAIT_S)
+        for node_id, holder_id in sorted({holder for wait in overdue for holder in wait.holders}):
+            with suppress(*PASSING_ERRORS):
+                await cluster.transport.request(node_id, EVICT, Evict(holder_id), timeout_s=EVICTION_CHECK_S)
