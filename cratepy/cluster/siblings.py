@@ -6,6 +6,7 @@ One supervisor starts all of them from one installation, so these requests need 
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from typing import Final, TypeVar
 
 import msgspec
@@ -27,6 +28,15 @@ async def ask_siblings(
     cluster: ClusterService, action: str, request: msgspec.Struct, reply_type: type[_Reply]
 ) -> list[_Reply]:
     """Send a request to the other processes of this machine, and return the replies that arrive in time."""
+    me = cluster.state.nodes.get(cluster.node_id)
+    nodes = () if me is None else find_machine_nodes(cluster.state, get_machine_id(me))
+    return await ask_other_nodes(cluster, nodes, action, request, reply_type)
+
+
+async def ask_other_nodes(
+    cluster: ClusterService, nodes: Iterable[NodeInfo], action: str, request: msgspec.Struct, reply_type: type[_Reply]
+) -> list[_Reply]:
+    """Do the same for any nodes that know the action, except this one."""
     replies: list[_Reply] = []
 
     async def ask(node: NodeInfo) -> None:
@@ -39,9 +49,8 @@ async def ask_siblings(
         else:
             replies.append(reply)
 
-    me = cluster.state.nodes.get(cluster.node_id)
     async with trio.open_nursery() as nursery:
-        for node in () if me is None else find_machine_nodes(cluster.state, get_machine_id(me)):
+        for node in nodes:
             if node.id != cluster.node_id:
                 nursery.start_soon(ask, node)
     return replies

@@ -14,6 +14,8 @@ from dataclasses import field
 from functools import partial
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from cratepy.execution.ingest_counts import IngestCount
 from cratepy.execution.job_metrics import PathOutcomes
 from cratepy.execution.statement_totals import NodeTotals
@@ -118,9 +120,45 @@ class SessionEntry:
     backend_pid: int = -1
     #: One of the values of pg_stat_activity's ``state`` column.
     state: str = "idle"
+    transaction_started_ms: int | None = None
     prepared: tuple[PreparePlan, ...] = ()
     #: Lists the statements that were prepared through the protocol, of which a session may have many.
     list_parsed: Callable[[], Iterable[PreparePlan]] = field(default_factory=lambda: tuple)
+
+
+class TransactionEntry(msgspec.Struct, frozen=True, kw_only=True):
+    """A session that may hold a lock or wait for one. It has an open transaction if it has a ``started_ms``."""
+
+    #: The id of its node, and its number there.
+    session: tuple[str, int]
+    pid: int | None
+    username: str
+    state: str
+    statement: str
+    job_id: str | None
+    id: str | None
+    started_ms: int | None
+
+
+class LockEntry(msgspec.Struct, frozen=True, kw_only=True):
+    """An advisory lock with a ``key``, the locks of one mode on ``rows`` of a ``shard``, or a wait for either."""
+
+    session: tuple[str, int]
+    mode: str
+    #: The id of the transaction or of the advisory claim, if the lock is granted.
+    id: str | None = None
+    key: tuple[int, ...] = ()
+    shard: tuple[str, int] | None = None
+    rows: int | None = None
+    waiting_since_ms: int | None = None
+    blockers: tuple[tuple[str, int], ...] = ()
+
+
+class LockReport(msgspec.Struct, frozen=True):
+    """The sessions of one node, and the locks that it keeps for the sessions of any node."""
+
+    sessions: list[TransactionEntry]
+    locks: list[LockEntry]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -209,6 +247,10 @@ class LocalView:
     deleted_files: Callable[[], DeletedFiles] = field(default_factory=lambda: partial(DeletedFiles, (), 0))
     #: The totals of all nodes that the user may see. They are fetched only for a scan of ``pg_stat_statements``.
     statement_totals: Sequence[NodeTotals] = ()
+    #: The reports of all nodes, for all users. They are fetched only for a scan of the tables of locks.
+    lock_reports: Sequence[LockReport] = ()
+    #: Maps a job id to PostgreSQL's name for the lock that the job waits for, if any.
+    find_wait_event: Callable[[str], str | None] = field(default_factory=lambda: lambda _: None)
     #: True if the statement queries no other node, so this node answers for the whole cluster.
     is_only_node_queried: bool = False
 

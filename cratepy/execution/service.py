@@ -60,6 +60,7 @@ from cratepy.execution.fast_path import FastPath
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry
+from cratepy.execution.lock_reports import LockReports
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
 from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor, RollupHistory
 from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
@@ -160,6 +161,7 @@ class ExecutionService:
         self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state, jobs=self._jobs)
         self._running_queries = running_queries
         self.cluster_totals = ClusterTotals(cluster, self._jobs.totals)
+        self.lock_reports = LockReports(cluster, shards.transactions)
         self._placed_writes = PlacedWrites(cluster)
         self._parts = NodeServices(
             node_id=cluster.node_id,
@@ -171,6 +173,7 @@ class ExecutionService:
             view=self.local_view,
             placed_writes=self._placed_writes,
             cluster_totals=self.cluster_totals,
+            lock_reports=self.lock_reports,
             spill_path=spill_path if spill_path is not None else Path(tempfile.gettempdir()),
             name_of=self._node_name,
             is_on_this_machine=self._is_on_this_machine,
@@ -203,7 +206,7 @@ class ExecutionService:
         self._admission = WriteAdmission(cluster=cluster, jobs=self._jobs)
         self.verifications = Verifications(cluster=cluster, clock=clock)
         self._duplicates = DuplicateSearch(cluster=cluster, store=store, durability=shards.durability)
-        self._killer = KillExecutor(cluster=cluster, jobs=self._jobs)
+        self.killer = KillExecutor(cluster=cluster, jobs=self._jobs)
         self.alter_cluster = AlterClusterExecutor(
             cluster=cluster,
             value_of=self._value_of,
@@ -264,7 +267,7 @@ class ExecutionService:
             clock=clock,
             writes=self._writes,
             duplicates=self._duplicates,
-            killer=self._killer,
+            killer=self.killer,
             alter_cluster=self.alter_cluster,
             snapshots=shards.snapshots,
             mirrors=shards.mirrors,
@@ -303,8 +306,9 @@ class ExecutionService:
         async with trio.open_nursery() as nursery:
             self._fast_path.nursery = nursery
             self._queries.start(nursery)
-            self._killer.start()
+            self.killer.start()
             self.cluster_totals.register()
+            self.lock_reports.register()
             self.alter_cluster.register()
             self._writes.register()
             self._placed_writes.register()
@@ -712,6 +716,10 @@ class ExecutionService:
         """Stop the statements that a user submitted to this node, except the jobs with the ids in ``spared``."""
         self._jobs.cancel_for_user(user, reason, spared=spared)
 
+    def _find_wait_event(self, job_id: str) -> str | None:
+        job = self._jobs.job(job_id)
+        return None if job is None else next(iter(job.context.tally.lock_waits), None)
+
     def local_view(self) -> LocalView:
         """Return a view of this node's current state for the sys tables."""
         has_stats = self._jobs.log.policy.is_enabled
@@ -723,6 +731,7 @@ class ExecutionService:
             recent_jobs=self._jobs.log.recent_entries,
             overdue_jobs=self._jobs.abandoned.list_overdue,
             audit_problems=self.audit_problems,
+            find_wait_event=self._find_wait_event,
             rule_states=self.rule_states,
             ignored_settings=self.ignored_settings,
             load_samples=self.load_history.list_samples,

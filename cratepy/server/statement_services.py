@@ -72,6 +72,7 @@ from cratepy.statements.session.compiling import Compiler, run_compiler
 from cratepy.statements.session.created_tables import hide_created, keep_created
 from cratepy.statements.session.dump_holds import DumpHolds
 from cratepy.statements.session.explain import unwrap_write
+from cratepy.statements.session.lock_holders import kill_holders, list_possible_holders
 from cratepy.statements.session.nested_statements import run_text
 from cratepy.statements.session.session import Session, SessionServices
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
@@ -202,6 +203,8 @@ class StatementServices:
         self.audit = AuditWriter(cluster, self.for_sessions, self.execution.jobs, saved_entries)
         self.execution.audit_problems = self.audit.problems.list_all
         self.execution.sessions = self.for_sessions.sessions.entries
+        self.execution.lock_reports.list_sessions = partial(list_possible_holders, self.for_sessions.sessions)
+        self.execution.killer.kill_holders = partial(kill_holders, self.for_sessions.sessions)
         cluster.add_applier(partial(self.for_sessions.sessions.detach_dropped_users, self.execution))
         self.views = ViewRefresher(cluster, self.for_sessions)
         self.execution.use_views(self.views, ViewHistory(cluster, self.for_sessions, self.views))

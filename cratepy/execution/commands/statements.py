@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final, assert_never
 
 import trio
@@ -473,6 +473,8 @@ class KillExecutor:
     def __init__(self, *, cluster: ClusterService, jobs: JobRegistry) -> None:
         self._cluster = cluster
         self._jobs = jobs
+        #: Ends the transactions and advisory locks that a KILL names. The server sets it.
+        self.kill_holders: Callable[[KillJobs], Killed] = lambda _: Killed(0)
 
     def start(self) -> None:
         """Register the request handler for KILL messages from other nodes."""
@@ -516,10 +518,12 @@ class KillExecutor:
         return result
 
     def _on_kill(self, source: str, request: KillJobs) -> Killed:
-        """Kill the matching jobs on this node and reply with their number."""
+        """Kill the matching jobs and holders of locks on this node and reply with their number."""
         job = None if request.job_id is None else self._jobs.job(request.job_id)
         count = self._jobs.kill(request.job_id, user=request.user, except_job_id=request.except_job_id)
-        return Killed(count, is_refused=job is not None and request.user not in (SUPERUSER, job.context.user))
+        holders = self.kill_holders(request)
+        is_refused = job is not None and request.user not in (SUPERUSER, job.context.user)
+        return Killed(count + holders.count, is_refused=is_refused or holders.is_refused)
 
 
 def classify_plan(plan: Plan) -> str:

@@ -68,7 +68,8 @@ from cratepy.execution.engine.partitioning import Partitioning, join_and_split
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
 from cratepy.execution.local_operators import OperatorResult, run_operators
-from cratepy.execution.local_view import LocalView
+from cratepy.execution.local_view import LocalView, LockReport
+from cratepy.execution.lock_reports import LockReports
 from cratepy.execution.promql.fragments import SeriesFragment, list_stale_shards, read_series_leaf, refresh_stale_shards
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.programs import Leaf, has_series, leaves
@@ -77,7 +78,7 @@ from cratepy.execution.scan.sources import LocalSources, Shards, read_leaf
 from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.execution.short_fragments import ShortFragments
 from cratepy.execution.statement_totals import NodeTotals
-from cratepy.model.catalog.system_tables import TABLES_OF_TOTALS
+from cratepy.model.catalog.system_tables import TABLES_OF_LOCKS, TABLES_OF_TOTALS
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output, Phase, StatementContext
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -133,6 +134,7 @@ class NodeServices:
     short_fragments: ShortFragments
     is_on_this_machine: Callable[[str], bool] = lambda _: False
     cluster_totals: ClusterTotals | None = None
+    lock_reports: LockReports | None = None
     placed_writes: PlacedWrites | None = None
     profiles: Profiles = field(default_factory=Profiles)
     clock: Clock = field(default_factory=SystemClock)
@@ -239,6 +241,7 @@ class PhaseExecution:
         self._context, self._leaves = query.plan.context, leaves(phase.relation)
         self._has_series = has_series(phase.relation)
         self._totals: Sequence[NodeTotals] = ()
+        self._lock_reports: Sequence[LockReport] = ()
 
     async def run_short(self, received: Sequence[FragmentInput] = ()) -> OperatorResult:
         """Return the phase's complete result, or only its inputs if they have too many rows for one call.
@@ -265,7 +268,7 @@ class PhaseExecution:
         if self._has_series and not received:
             if stale := list_stale_shards(relation, self._list_sources().shards.values()):
                 await services.workers.compute(refresh_stale_shards, stale)
-        await self._fetch_totals()
+        await self._fetch_reports()
         read = (lambda: received) if received else self._read_local
         return await services.short_fragments.run(relation, read, context)
 
@@ -363,16 +366,22 @@ class PhaseExecution:
     def _list_sources(self) -> LocalSources:
         """Return the local data sources that the phase can read."""
         sources = self._services.list_sources(self._query.shards, self._query.materialized)
-        if not self._totals:
+        if not self._totals and not self._lock_reports:
             return sources
         return dataclasses.replace(
-            sources, view=lambda: dataclasses.replace(sources.view(), statement_totals=self._totals)
+            sources,
+            view=lambda: dataclasses.replace(
+                sources.view(), statement_totals=self._totals, lock_reports=self._lock_reports
+            ),
         )
 
-    async def _fetch_totals(self) -> None:
-        """Ask the other nodes if the phase scans ``pg_stat_statements``, so that no worker thread waits for them."""
-        is_needed = any(type(leaf) is SystemScan and leaf.table in TABLES_OF_TOTALS for leaf in self._leaves)
-        if is_needed and self._services.cluster_totals is not None:
+    async def _fetch_reports(self) -> None:
+        """Ask the other nodes for the totals and locks that the phase scans, so that no worker thread waits."""
+        if not (tables := {leaf.table for leaf in self._leaves if type(leaf) is SystemScan}):
+            return
+        if tables.intersection(TABLES_OF_LOCKS) and self._services.lock_reports is not None:
+            self._lock_reports = await self._services.lock_reports.collect(self._context)
+        if tables.intersection(TABLES_OF_TOTALS) and self._services.cluster_totals is not None:
             self._totals = await self._services.cluster_totals.collect(self._context)
 
     def _read_local(self) -> list[FragmentInput]:
@@ -401,7 +410,7 @@ class PhaseExecution:
         if self._query.ready_inputs is not None:
             return self._query.ready_inputs
         peer_steps = self._open_peer_steps()
-        await self._fetch_totals()
+        await self._fetch_reports()
         has_local = not all(isinstance(leaf, ExchangeInput | ExternalScan) for leaf in self._leaves)
         local = iter(await self._services.workers.compute(self._read_local) if has_local else ())
         buffers = {source: self._create_buffer() for source in receivers}

@@ -73,6 +73,7 @@ def _pg_stat_activity(view: SystemView) -> Iterator[Row]:
     """Yield a row for each PostgreSQL protocol session on this node."""
     for session in view.local.sessions():
         if session.backend_pid > 0:
+            wait_event = view.local.find_wait_event(session.last_job_id or "")
             yield {
                 "datid": DATABASE_OID,
                 "datname": CATALOG_NAME,
@@ -82,6 +83,9 @@ def _pg_stat_activity(view: SystemView) -> Iterator[Row]:
                 "application_name": dict(session.settings).get("application_name", ""),
                 "client_addr": session.client_address,
                 "backend_start": session.started_ms,
+                "xact_start": session.transaction_started_ms,
+                "wait_event_type": wait_event and "Lock",
+                "wait_event": wait_event,
                 "state": session.state,
                 "query": session.last_statement,
                 "backend_type": "client backend",

@@ -55,6 +55,12 @@ PER_NODE_TABLES: Final = frozenset(
 STATEMENT_STATISTICS: Final = RelationName("pg_catalog", "pg_stat_statements")
 #: The tables for which the handler node first fetches the totals of statements from all nodes.
 TABLES_OF_TOTALS: Final = (STATEMENT_STATISTICS, RelationName("pg_catalog", "pg_stat_statements_info"))
+#: Those for which it fetches their transactions and locks.
+TABLES_OF_LOCKS: Final = (
+    RelationName("sys", "locks"),
+    RelationName("sys", "transactions"),
+    RelationName("pg_catalog", "pg_locks"),
+)
 #: The tables of pg_catalog that are sought last, because a user's table of that name may be older.
 _ADDED_CATALOGS: Final = frozenset({"pg_stat_statements", "pg_stat_statements_info", "pg_statio_all_tables"})
 #: The columns that are booleans in CrateDB, and YES or NO in PostgreSQL.

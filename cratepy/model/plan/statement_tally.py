@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 import msgspec
@@ -29,11 +31,22 @@ class Tally(msgspec.Struct, gc=False, omit_defaults=True):
     rows_read: int = 0
     #: A bulk request is one call for each row of parameters.
     calls: int = 1
+    #: PostgreSQL's ``wait_event`` for each lock that the statement is waiting for.
+    lock_waits: tuple[str, ...] = ()
 
     def add_rows(self, count: int) -> None:
         """Count rows that were read from a table. Any thread may call this."""
         with _LOCK:
             self.rows_read += count
+
+    @contextmanager
+    def count_lock_wait(self, event: str) -> Iterator[None]:
+        """Show a wait in ``pg_stat_activity``. The waits that a statement has at one time are all of one kind."""
+        self.lock_waits += (event,)
+        try:
+            yield
+        finally:
+            self.lock_waits = self.lock_waits[1:]
 
     def take_rows(self) -> int:
         """Return the rows that were read since the last call, to report them to the handler node."""

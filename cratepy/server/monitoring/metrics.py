@@ -36,6 +36,7 @@ from cratepy.server.monitoring.cold_metrics import collect_cold_metrics
 from cratepy.server.monitoring.rule_metrics import collect_rule_metrics, collect_rule_totals
 from cratepy.server.monitoring.statement_log_metrics import collect_audit_metrics, collect_jobs_log_metrics
 from cratepy.server.monitoring.task_metrics import collect_task_metrics
+from cratepy.server.monitoring.transaction_metrics import collect_transaction_metrics
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
 from cratepy.statements.client_memory import ClientMemory
 from cratepy.storage.shard_stats import SHARD_METRICS
@@ -145,6 +146,7 @@ class Metrics:
         yield from collect_task_metrics(self._cluster.tasks.list_statuses())
         yield from collect_background_metrics(self._cluster.state, self._services.for_sessions.clock.wall_ms(), user)
         yield from collect_cold_metrics(self._cluster.state, self._services.store.cold)
+        yield from collect_transaction_metrics(self._services.execution.transactions)
         yield from collect_audit_metrics(self._services.for_sessions.audit)
         yield from collect_jobs_log_metrics(self._services.execution.jobs.log)
         rule_states = self._services.for_sessions.rule_states

@@ -129,6 +129,11 @@ class CommitTable:
         transport.register(PAUSE, PauseCommits, self._on_pause)
         transport.register(RESUME, PauseCommits, self._on_resume)
 
+    def count_pending_parts(self) -> int:
+        """Return the number of stored parts if this node has the primary, and else 0. Any thread may call this."""
+        epoch = self._epoch
+        return 0 if epoch is None else sum(map(len, list(epoch.pending.values())))
+
     async def _on_decide(self, _source: str, request: Decide) -> Decision:
         await wait_for_state(self._cluster, request.state_version)
         parts = request.parts

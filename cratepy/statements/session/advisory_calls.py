@@ -33,6 +33,7 @@ async def call_advisory(session: Session, context: StatementContext, name: str, 
     with (
         execution.compile_job(context, timeout_s=session.settings.statement_timeout_s),
         execution.transactions.enter(context),
+        context.tally.count_lock_wait("advisory"),
     ):
         is_locked = await locks.acquire(
             context,

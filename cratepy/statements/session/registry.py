@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from cratepy.errors import JobKilled, TooManyConnections, TooManyRequests
 from cratepy.execution.local_view import CursorEntry, SessionEntry
 from cratepy.model.catalog.roles import Role, find_role_id
+from cratepy.statements.session.lock_holders import describe_state, find_transaction_start_ms
 from cratepy.statements.session.signals import SessionSignals
 
 if TYPE_CHECKING:
@@ -23,8 +24,6 @@ if TYPE_CHECKING:
 #: The sessions that one user may have on a node.
 CONNECTIONS_PER_USER_MAX: Final = 3_072
 
-
-_IDLE: Final = {"I": "idle", "T": "idle in transaction", "E": "idle in transaction (aborted)"}
 #: The name and the id of a user.
 Identity = tuple[str, int]
 
@@ -120,7 +119,8 @@ class SessionRegistry:
                 last_job_id=session.last_job_id,
                 is_ssl=session.is_encrypted,
                 backend_pid=session.backend_pid,
-                state="active" if session.running_job_id else _IDLE[session.transaction_status],
+                state=describe_state(session),
+                transaction_started_ms=find_transaction_start_ms(session),
                 prepared=tuple(session.prepared.values()),
                 list_parsed=session.list_parsed,
                 settings=tuple((name, str(value)) for name, value in session.settings.changed_values.items()),

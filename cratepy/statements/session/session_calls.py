@@ -107,7 +107,7 @@ def _find_sequence(session: Session, context: StatementContext, name: str | int)
 
 
 async def _signal(session: Session, pid: int, *, terminates: bool) -> bool:
-    """Cancel the statement of this machine's session with this pid or, with ``terminates``, end that session.
+    """Cancel the statement of the session with this pid or, with ``terminates``, end that session.
 
     Return False if there is no such session. Raises MissingPrivilege if it is another user's and the caller is not the
     superuser.

@@ -1,6 +1,7 @@
 """Cancels the statement of a PostgreSQL session, or ends the session, on whichever process of the machine it runs.
 
 The processes share their port, so a cancel request or a call of ``pg_cancel_backend`` can arrive at any of them.
+A function that finds no session there asks the other machines too, because ``pg_locks`` shows their pids.
 """
 
 from __future__ import annotations
@@ -11,8 +12,9 @@ from typing import Final, Protocol
 import msgspec
 
 from cratepy.cluster.service import ClusterService
-from cratepy.cluster.siblings import ask_siblings
+from cratepy.cluster.siblings import ask_other_nodes, ask_siblings
 from cratepy.model.catalog.names import SUPERUSER
+from cratepy.protocols.node.capabilities import Capability
 
 _SIGNAL_ACTION: Final = "session/signal"
 
@@ -67,6 +69,11 @@ class SessionSignals:
         if outcome.is_allowed or self._cluster is None:
             return outcome
         others = await ask_siblings(self._cluster, _SIGNAL_ACTION, signal, SignalOutcome)
+        if signal.user is not None and not any(candidate.is_found for candidate in (outcome, *others)):
+            nodes = [
+                node for node in self._cluster.state.nodes.values() if node.protocol_level >= Capability.TRANSACTIONS
+            ]
+            others = await ask_other_nodes(self._cluster, nodes, _SIGNAL_ACTION, signal, SignalOutcome)
         return max((outcome, *others), key=lambda candidate: (candidate.is_allowed, candidate.is_found))
 
     def _deliver(self, signal: SessionSignal) -> SignalOutcome:

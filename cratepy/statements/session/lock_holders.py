@@ -1,0 +1,86 @@
+"""Describes the sessions of this node that have a transaction or a lock, and ends those for KILL."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from cratepy.errors import JobKilled
+from cratepy.execution.distributed.messages import Killed, KillJobs
+from cratepy.execution.local_view import TransactionEntry
+from cratepy.model.catalog.names import SUPERUSER
+
+if TYPE_CHECKING:
+    from cratepy.statements.session.session import Session
+
+#: The characters of a session's last statement that the tables of locks show.
+HOLDER_STATEMENT_CHARS_MAX: Final = 1_024
+
+_IDLE: Final = {"I": "idle", "T": "idle in transaction", "E": "idle in transaction (aborted)"}
+
+
+def describe_state(session: Session) -> str:
+    """Return the ``state`` of ``pg_stat_activity``. Any thread may call this."""
+    transaction = session.transaction.current
+    if session.running_job_id or (transaction is not None and transaction.is_committing):
+        return "active"
+    has_failed = session.transaction_status == "T" and transaction is not None and transaction.failure is not None
+    return _IDLE["E" if has_failed else session.transaction_status]
+
+
+def find_transaction_start_ms(session: Session) -> int | None:
+    """Return the start of a block, or of a request that has written or locked. Any thread may call this."""
+    current = session.transaction.current
+    is_open = session.transaction_status != "I" or (current is not None and current.contacted)
+    return (session.transaction.started_ms or None) if is_open else None
+
+
+def list_possible_holders(sessions: Iterable[Session]) -> list[TransactionEntry]:
+    """Describe the sessions that have a transaction, an advisory lock, or a statement that may be waiting."""
+    return [
+        TransactionEntry(
+            session=(session.services.cluster.node_id, session.id),
+            pid=session.backend_pid if session.backend_pid > 0 else None,
+            username=session.user,
+            state=describe_state(session),
+            statement=session.last_statement[:HOLDER_STATEMENT_CHARS_MAX],
+            job_id=session.running_job_id,
+            id=None if session.transaction.current is None else session.transaction.current.id,
+            started_ms=started_ms,
+        )
+        for session in sessions
+        if (started_ms := find_transaction_start_ms(session)) or session.running_job_id or session.uses_advisory_locks
+    ]
+
+
+def kill_holders(sessions: Iterable[Session], request: KillJobs) -> Killed:
+    """End the transaction or the advisory lock with the request's id, or all that its user may end.
+
+    A session that loses an advisory lock is disconnected, because it would otherwise go on as if it had it.
+    """
+    count, is_refused, is_all = 0, False, request.job_id is None
+    for session in sessions:
+        execution, transaction = session.services.execution, session.transaction.current
+        if transaction is not None:
+            is_open = bool(transaction.contacted) if is_all else find_transaction_start_ms(session) is not None
+            if not is_open or transaction.is_committing or request.job_id not in (None, transaction.id):
+                transaction = None
+        holder = execution.transactions.advisory.holders.get(session.id)
+        loses_lock = holder is not None and any(
+            request.job_id in (None, held.claim.id) or (transaction is not None and held.step is not None)
+            for held in holder.locks.values()
+        )
+        is_affected = loses_lock or (transaction is not None and transaction.failure is None)
+        if not is_affected or session.running_job_id == request.except_job_id:
+            continue
+        if request.user not in (SUPERUSER, session.user):
+            is_refused = not is_all
+            continue
+        count += not (is_all and session.running_job_id)  # KILL ALL has counted the statement.
+        if session.running_job_id is not None:
+            execution.cancel(session.running_job_id, JobKilled(f"Job killed. KILL invoked by user: {request.user}"))
+        if transaction is not None:
+            execution.transactions.fail(transaction, f"the user {request.user} has killed it")
+        if loses_lock:
+            session.terminate()
+    return Killed(count, is_refused=is_refused)
