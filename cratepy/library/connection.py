@@ -183,10 +183,8 @@ class Connection:
         self._close_if_stale()
         if self._may_have_settings and (connection.sock is None or connection.sock is not self._session_socket):
             # The socket is new. An older node would ignore the state and run the statement with default settings, so a
-            # harmless statement first tests whether the node restores the session.
-            trial = self._exchange(
-                "/_sql", b'{"stmt":"SELECT 1"}', {"Content-Type": JSON, _SESSION_HEADER: self._state}
-            )
+            # blank statement first tests whether the node restores the session.
+            trial = self._exchange("/_sql", b'{"stmt":";"}', {"Content-Type": JSON, _SESSION_HEADER: self._state})
             if trial.status != 200:
                 raise _decode_error(trial)
             if _SESSION_HEADER not in trial.headers:

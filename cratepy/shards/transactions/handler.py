@@ -34,6 +34,7 @@ class Transaction:
         #: The error of all further statements, once the database has rolled it back.
         self.failure: CrateError | None = None
         self.is_committing = False
+        self.has_successor = False
         #: The start of the statement that first wrote or locked.
         self.started_ms = 0
 

@@ -104,6 +104,13 @@ class Transactions:
             transaction.started_ms = context.now_ms
         return transaction
 
+    def begin_successor(self, transaction: Transaction) -> Transaction:
+        """Return a transaction that continues the steps and advisory locks of one that commits within its block."""
+        successor = self.begin(transaction.session_id)
+        successor.step, transaction.has_successor = transaction.step, True
+        successor.contact(self._cluster.node_id)  # Its session has to end it, even if it writes nothing.
+        return successor
+
     async def commit(self, transaction: Transaction) -> None:
         """End a transaction. Raises CommitUnknown, or another CrateError if it has been rolled back instead."""
         transaction.is_committing = True
@@ -121,7 +128,7 @@ class Transactions:
         finally:
             self.running.pop(transaction.id, None)
             self._send_abort(transaction, [node_id for node_id in transaction.contacted if node_id not in spared])
-            released = self.advisory.end_steps(transaction)
+            released = [] if transaction.has_successor else self.advisory.end_steps(transaction)
         self.counts["commits"] += bool(transaction.contacted)
         await self.advisory.confirm_release(released)
 

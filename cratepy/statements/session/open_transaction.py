@@ -21,9 +21,8 @@ if TYPE_CHECKING:
 
 
 class Savepoint(NamedTuple):
-    """Where the work after a savepoint begins. A transaction that began later is undone from its first step."""
+    """Where the work after a savepoint begins."""
 
-    transaction: Transaction | None
     step: int
     epoch: int
 
@@ -114,9 +113,9 @@ class OpenTransaction:
         """Return a point to which :meth:`undo` can return."""
         self.epoch += 1
         if self.current is None:
-            return Savepoint(None, 0, self.epoch)
+            return Savepoint(0, self.epoch)
         self.current.step += 1
-        return Savepoint(self.current, self.current.step, self.epoch)
+        return Savepoint(self.current.step, self.epoch)
 
     async def undo(self, savepoint: Savepoint) -> None:
         """Undo the writes and locks that have followed a savepoint. Raises TransactionAborted."""
@@ -125,10 +124,7 @@ class OpenTransaction:
             self.undone_epochs = range(savepoint.epoch, self.epoch)
             await self.close_undone_cursors()
         if self.current is not None:
-            await self._session.services.execution.transactions.undo(self.current, self._get_step(savepoint))
-
-    def _get_step(self, savepoint: Savepoint) -> int:
-        return savepoint.step if savepoint.transaction is self.current else 0
+            await self._session.services.execution.transactions.undo(self.current, savepoint.step)
 
     def set_savepoint(self, depth: int) -> None:
         """Begin the steps that belong to the savepoint with this index."""
@@ -146,7 +142,7 @@ class OpenTransaction:
     def note_error(self) -> None:
         """Release the locks since the last savepoint at once, as PostgreSQL does, and not only at the ROLLBACK."""
         if self.current is not None and (depth := len(self._session.transaction_block.savepoints)):
-            step = self._get_step(self._savepoints[depth - 1])
+            step = self._savepoints[depth - 1].step
             self._session.services.execution.transactions.undo_soon(self.current, step)
         else:
             self.abort()
@@ -176,6 +172,8 @@ class OpenTransaction:
 
     async def commit_early(self, description: str) -> None:
         """Commit the writes so far, which a ROLLBACK will report with this description. The block goes on."""
+        assert self.current is not None
+        successor = self._session.services.execution.transactions.begin_successor(self.current)
         try:
             await self.commit()
         except CrateError as error:
@@ -183,6 +181,8 @@ class OpenTransaction:
                 self._session.transaction_block.add_lasting(f"perhaps {description}")
             self._session.transaction_block.savepoints.clear()  # The writes before them may be gone.
             raise
+        finally:
+            self.current = successor
         self._session.transaction_block.add_lasting(description)
 
     async def commit(self) -> None:
