@@ -139,8 +139,8 @@ class PostgresConnection:
 
     @property
     def is_running(self) -> bool:
-        """True if a statement may be running, so that a disconnect of the client should cancel it."""
-        return self._is_handling or self._fast_path.awaits_answer
+        """True during a statement or a writing transaction, which a disconnect cancels and a stopping node awaits."""
+        return self._is_handling or self._fast_path.awaits_answer or self.session.transaction.has_drafts
 
     async def run(self) -> None:
         """Handle messages until the client disconnects or violates the protocol, or the node stops."""
@@ -154,7 +154,8 @@ class PostgresConnection:
                         await self._client.flush()
                     if self._open_connections.is_stopping:
                         await self._fast_path.wait_for_answer()
-                        return
+                        if not self.session.transaction.has_drafts:
+                            return
                     receive = (
                         self._receive if self.session.transaction.idle_timeout_s is None else self._receive_in_time
                     )
