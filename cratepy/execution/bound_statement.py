@@ -18,7 +18,7 @@ from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Call
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, Plan, QueryPlan, UpdatePlan, key_read
 from cratepy.model.plan.relations import Project, Values
-from cratepy.model.plan.scanned_tables import find_scanned_tables
+from cratepy.model.plan.scanned_tables import find_scanned_tables, list_queries
 from cratepy.model.plan.walk import expressions_of, operators, subexpressions
 
 RowWrite = InsertPlan | UpdatePlan | DeletePlan
@@ -60,6 +60,11 @@ class BoundStatement:
         self.changes_settings = bool(setters)
         #: True if it also does so on other nodes than the session's, from which nothing reaches the session.
         self.changes_settings_elsewhere = type(plan) is QueryPlan and not setters.issubset(plan.phases[-1].nodes)
+
+    @cached_property
+    def locks_rows(self) -> bool:
+        """True if a query of the statement has FOR UPDATE or another locking clause."""
+        return any(subplan.locking for query in list_queries(self._plan) for subplan in query.subplans)
 
     @cached_property
     def scanned_tables(self) -> frozenset[tuple[str, str]]:

@@ -61,6 +61,7 @@ from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry
 from cratepy.execution.lock_reports import LockReports
+from cratepy.execution.locking.table_rows import LockServices
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
 from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor, RollupHistory
 from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
@@ -226,6 +227,9 @@ class ExecutionService:
             clock=clock,
         )
         self._placed_writes.writes = self._writes
+        self._queries.lock_services = LockServices(
+            cluster=cluster, clock=clock, reader=reader, find_shards=self._writes.find_shards
+        )
         self._doubts = DoubtfulReads(cluster)
         self._fast_path = FastPath(
             cluster=cluster,

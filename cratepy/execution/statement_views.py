@@ -59,6 +59,9 @@ def needs_pin(plan: QueryPlan) -> bool:
 
 
 def _reads_several_rows(plan: QueryPlan) -> bool:
+    if len(plan.subplans) == 1 and (locking := plan.subplans[0].locking) is not None:
+        is_only_read = len(locking.queries) == 1 and not any(phase.shards for phase in plan.phases)
+        return not is_only_read or _reads_several_rows(plan.subplans[0].plan)
     if plan.subplans:
         return True
     if (leaf := key_read(plan)) is not None:
@@ -69,7 +72,8 @@ def _reads_several_rows(plan: QueryPlan) -> bool:
 def _list_shards(plan: QueryPlan, state: ClusterState, context: StatementContext | None) -> Iterator[ShardId]:
     """Yield the shards that any form of a query may read. With a context, its parameters may rule out some."""
     for subplan in plan.subplans:
-        yield from _list_shards(subplan.plan, state, None)
+        for query in (subplan.plan, *(subplan.locking.queries if subplan.locking else ())):
+            yield from _list_shards(query, state, None)
     forms = list_all_forms(plan)
     for form in forms:
         if (leaf := key_read(form)) is not None:

@@ -19,8 +19,9 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.commands import CreateTable
 from cratepy.model.plan.advisory_calls import ADVISORY_CALLS
 from cratepy.model.plan.plans import ChangeHistoryPlan, CopyFromPlan, CopyToPlan, InsertPlan, Plan, Recheck
-from cratepy.model.plan.relations import ColumnOrigin, Item, OutputColumn, Relation
+from cratepy.model.plan.relations import ColumnOrigin, Item, OutputColumn, Project, Relation
 from cratepy.model.plan.row_conversions import RowUpdate
+from cratepy.model.plan.row_locks import LockInput
 from cratepy.model.settings.access_paths import PathNotes
 from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, TIMESTAMPTZ, DataType
 from cratepy.types.display_scales import Scales
@@ -68,6 +69,19 @@ class AnalyzedQuery(msgspec.Struct, frozen=True, kw_only=True):
     fresh_tables: tuple[str, ...] = ()
     #: The tables that the statement has begun to write when this query runs. Reads by key would show it those writes.
     written_tables: tuple[str, ...] = ()
+
+
+class AnalyzedLocking(msgspec.Struct, frozen=True, kw_only=True):
+    """An analyzed query with a locking clause. It has the fields of RowLocking, and the search for its candidates."""
+
+    candidates: Relation
+    recheck: Relation
+    inputs: tuple[LockInput, ...]
+    is_ordered: bool
+    bounds: Project | None = None
+    columns: tuple[OutputColumn, ...] = ()
+    #: True for a subquery in FROM, which locks only the rows that pass its reader's conditions, unlike a WITH query.
+    takes_conditions: bool = False
 
 
 class AnalyzedInsert(msgspec.Struct, frozen=True, kw_only=True):
@@ -236,6 +250,8 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     notices: tuple[str, ...] = ()
     #: The queries that the statement's MaterializedScans read, by their numbers.
     materialized: tuple[Relation, ...] = ()
+    #: Those of them that lock their rows.
+    lockings: dict[int, AnalyzedLocking] = {}
     path_notes: PathNotes = {}
     #: True if the statement reads a view that hides rows from its user.
     has_hidden_rows: bool = False

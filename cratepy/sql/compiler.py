@@ -139,7 +139,7 @@ def compile_text(
             error.is_refusal |= catalog.has_hidden_object
             raise
         own_paths = PlanningScope(session.settings, paths.path_notes | analysis.path_notes)
-        context = dataclasses.replace(planner_context, paths=own_paths).with_materialized(analysis.materialized)
+        context = dataclasses.replace(planner_context, paths=own_paths).with_materialized(analysis)
         planned = plan_statement(analysis.statement, context)
         authorize_plan(planned.plan, state, catalog.access)
         compiled.append(

@@ -49,6 +49,8 @@ from cratepy.execution.distributed.subqueries import NOT_CAUSED_BY_SHARING, eval
 from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_error, shard_failure_error
 from cratepy.execution.jobs import Job
 from cratepy.execution.local_operators import OperatorResult
+from cratepy.execution.locking.queries import LockingQuery
+from cratepy.execution.locking.table_rows import LockServices
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import VALUES_MAX
 from cratepy.execution.scan.key_reads import KeyReads
@@ -106,6 +108,8 @@ class QueryRunner:
         self._registry = registry
         self._key_reads = key_reads
         self._freshness = freshness
+        #: It is set once the service for writes exists, which itself needs queries.
+        self.lock_services: LockServices | None = None
         self._counts = TableCounts(cluster=cluster, store=store)
         self._nursery: trio.Nursery | None = None
         self._remote_nodes = RemoteNodes(cluster=cluster, registry=registry, name_of=services.name_of)
@@ -265,9 +269,16 @@ class QueryRunner:
             self.query, job, state_version=state_version, on_end=lambda _error, _rows: None, materialized=materialized
         )
 
+        async def run_part(part: QueryPlan, context: StatementContext, given: dict[int, MaterializedRows]) -> Result:
+            return await execute(part, context, materialized=materialized | given, allow_tuple_rows=True)
+
         async def keep_rows(subplan: SubPlan, context: StatementContext) -> None:
             kept = job.materialized if subplan.kind == MATERIALIZED_FOR_STEPS else materialized
-            if subplan.slot not in kept:
+            if subplan.slot not in kept and subplan.locking is not None:
+                assert self.lock_services is not None
+                query = LockingQuery(self.lock_services, subplan.plan, subplan.locking, context, run_part)
+                kept[subplan.slot] = await query.run()
+            elif subplan.slot not in kept:
                 kept[subplan.slot] = await self.keep(await execute(subplan.plan, context), shares=len(plan.subplans))
             materialized[subplan.slot] = kept[subplan.slot]
 

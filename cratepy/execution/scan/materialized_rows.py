@@ -56,7 +56,11 @@ class MaterializedRows:
         """Return the scan's columns without copying them."""
         columns = derive(scan, output_columns)
         if (rows := self.result.rows) is not None and self.is_by_position:
-            picked = [int(column.source) for column in scan.columns]
+            picked = [-1 if column.source == ROW_POSITION else int(column.source) for column in scan.columns]
+            if len(rows) > limits.PRIMARY_KEY_GETS_MAX:
+                leave_event_loop()
+            if -1 in picked:
+                rows = [(*row, position) for position, row in enumerate(rows)]
             if picked != list(range(len(self.result.columns))):
                 rows = [tuple([row[index] for index in picked]) for row in rows]
             return RowInput(columns, rows).to_lazy_input(None)

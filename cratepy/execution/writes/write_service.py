@@ -217,6 +217,7 @@ class WriteService:
         )
         #: COPY FROM and Arrow batches write their rows through this.
         self.blocks = blocks
+        self.find_shards = self._update_delete._find_shards
 
     def register(self) -> None:
         """Register the handlers for other nodes' write, refresh and optimize requests.

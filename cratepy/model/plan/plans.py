@@ -47,6 +47,7 @@ from cratepy.model.plan.relations import Item, KeyRead, Limit, OutputColumn, Pro
 from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.routines import Routine
 from cratepy.model.plan.row_conversions import RowConversion
+from cratepy.model.plan.row_locks import LockInput
 from cratepy.model.plan.statement_tally import StatementShape, Tally
 from cratepy.model.settings.access_paths import PathNotes, add_former_names
 from cratepy.types.data_types import DataType, Field
@@ -184,6 +185,21 @@ GUARD: Final = "only after an error"
 UNSHARED: Final = "without shared sums"
 
 
+class RowLocking(msgspec.Struct, frozen=True, kw_only=True):
+    """How a subplan locks its rows. Its plan returns candidates: a row of the result, and the values of each input."""
+
+    inputs: tuple[LockInput, ...]
+    #: Computes a row of the result, or none, from one row of each input.
+    recheck: QueryPlan
+    #: LIMIT and OFFSET if there is either, or a query for them if they have subqueries.
+    bounds: tuple[Expression, ...] | QueryPlan
+    is_ordered: bool
+
+    @property
+    def queries(self) -> tuple[QueryPlan, ...]:
+        return (self.recheck, self.bounds) if isinstance(self.bounds, QueryPlan) else (self.recheck,)
+
+
 class SubPlan(msgspec.Struct, frozen=True, tag_field="$", tag="subplan", kw_only=True):
     """An uncorrelated subquery that runs first and stores its value in ``slot``.
 
@@ -198,6 +214,8 @@ class SubPlan(msgspec.Struct, frozen=True, tag_field="$", tag="subplan", kw_only
     needed_slots: tuple[int, ...] = ()
     #: As in Apply.
     origin: int = 0
+    #: Set for the materialized rows of a query with FOR UPDATE or another locking clause.
+    locking: RowLocking | None = None
 
     @property
     def is_materialized(self) -> bool:

@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 from enum import IntEnum
+from typing import Final, Literal
 
 import msgspec
+
+#: What a request does about a row that is held. A probe only reports such rows, and locks none.
+WaitPolicy = Literal["wait", "skip", "nowait", "probe"]
+#: If several clauses name one table, the policy that comes last here applies.
+WAIT_POLICIES: Final[tuple[WaitPolicy, ...]] = ("wait", "skip", "nowait")
 
 
 class LockMode(IntEnum):

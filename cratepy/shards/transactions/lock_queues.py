@@ -40,6 +40,8 @@ class _Waiter:
     #: The rows that it does not have yet, and the transactions that hold the first of them.
     ids: list[str]
     holders: list[str] = field(default_factory=list)
+    #: The rows that were deleted during the wait. It has no lock on a new row with such an id.
+    deleted: list[str] = field(default_factory=list)
     outcome: LockReply | Exception | None = None
     woken: trio.Event = field(default_factory=trio.Event)
 
@@ -118,6 +120,7 @@ class LockQueues:
         for waiter in self._queues.get(shard, ()):
             if waiter.outcome is None:
                 if gone:
+                    waiter.deleted += [row_id for row_id in waiter.ids if row_id in gone]
                     waiter.ids = [row_id for row_id in waiter.ids if row_id not in gone]
                 self._advance(waiter)
                 if waiter.outcome is not None or not waiter.holders:
@@ -160,6 +163,8 @@ def _lock_free_rows(waiter: _Waiter, mode: LockMode) -> None:
         blocked.update(drafts.list_reserved(ids, waiter.draft))
         count = next((index for index, row_id in enumerate(ids) if row_id in blocked), len(ids))
         free, waiter.ids = ids[:count], ids[count:]
+    elif request.policy == "probe":
+        free, waiter.ids = [], []
     else:
         free, waiter.ids = [row_id for row_id in ids if row_id not in blocked], []
     if waiter.draft is None or request.transaction is None:
@@ -169,4 +174,4 @@ def _lock_free_rows(waiter: _Waiter, mode: LockMode) -> None:
     if waiter.ids:
         waiter.holders = [draft.transaction_id for row_id, draft in held if row_id == waiter.ids[0]]
     else:
-        waiter.outcome = LockReply(is_done=True, refused=sorted(blocked))
+        waiter.outcome = LockReply(is_done=True, refused=sorted(blocked) + waiter.deleted)

@@ -13,7 +13,18 @@ from typing import Final, TypeVar
 import trio
 
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, DeadlockDetected, LockNotAvailable, PeerUnavailable, RequestTimeout
+from cratepy.errors import (
+    CrateError,
+    DeadlockDetected,
+    LockNotAvailable,
+    PartitionUnknown,
+    PeerUnavailable,
+    RequestTimeout,
+    StaleRouting,
+)
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.partitions import resolve_shard_key
+from cratepy.model.plan.transactions import LockMode, WaitPolicy
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_concurrently
 from cratepy.shards.transactions import messages
@@ -26,15 +37,46 @@ from cratepy.shards.transactions.messages import (
     LockWaits,
     SessionId,
     ShardId,
-    WaitPolicy,
 )
-from cratepy.shards.transactions.primaries import PrimaryTarget
+from cratepy.shards.transactions.primaries import PASSING_ERRORS, PrimaryTarget, find_primary, retry_through_failover
 from cratepy.storage.drafts.locks import Blocker
 
 #: How long a statement waits before each search for a deadlock, and for a node's answer. It is PostgreSQL's default.
 DEADLOCK_CHECK_S: Final = 1.0
 
 _T = TypeVar("_T")
+
+
+async def lock_rows(
+    cluster: ClusterService,
+    clock: Clock,
+    table: TableDefinition,
+    shard_key: int,
+    ids: list[str],
+    *,
+    mode: LockMode,
+    policy: WaitPolicy = "wait",
+) -> list[str]:
+    """Do what :func:`wait_for_rows` does, wherever the primary is. Raises StaleRouting if the shard is gone."""
+
+    async def attempt() -> list[str] | None:
+        try:
+            entry, number = resolve_shard_key(cluster.state, table, shard_key)
+        except PartitionUnknown:
+            return ids
+        if entry.uuid not in cluster.state.tables:
+            return None
+        if (target := find_primary(cluster.state, (entry.uuid, number))) is None:
+            raise StaleRouting(f"[{table.name}][{number}] has no primary")
+        return await wait_for_rows(cluster, clock, (entry.uuid, number), target, ids, Blocker(mode), policy)
+
+    try:
+        refused = await attempt()
+    except PASSING_ERRORS:  # The time for a failover begins now, however long the wait for the lock has been.
+        refused = await retry_through_failover(attempt, cluster)
+    if refused is None:
+        raise StaleRouting(f"The shards of {table.name} have been replaced")
+    return refused
 
 
 async def wait_for_rows(
@@ -76,7 +118,7 @@ async def wait_for_rows(
 
     timeout_s = None if statement is None else statement.context.lock_timeout_s
     refused = await limit_wait(cluster, session, ask, timeout_s) if policy == "wait" else await ask()
-    if transaction is not None and blocker.mode is not None:
+    if transaction is not None and blocker.mode is not None and policy != "probe" and len(refused) < len(ids):
         transaction.confirm(shard, target)
     return refused
 

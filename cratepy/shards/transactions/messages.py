@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 
-from cratepy.model.plan.transactions import LockMode, TransactionStamp
+from cratepy.model.plan.transactions import LockMode, TransactionStamp, WaitPolicy
 from cratepy.storage.drafts.locks import Blocker
 
 LOCK: Final = "transaction/lock"
@@ -30,7 +30,6 @@ ShardId = tuple[str, int]
 #: The id of a node, and the number of one of its sessions.
 SessionId = tuple[str, int]
 #: What to do about a locked row. With "nowait" and "skip", the request does not wait.
-WaitPolicy = Literal["wait", "nowait", "skip"]
 
 
 class Ids(msgspec.Struct, frozen=True):
@@ -54,7 +53,7 @@ class LockRows(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LockReply(msgspec.Struct, frozen=True):
-    """Says whether the wait is over, and which rows were not locked because the policy is not to wait."""
+    """Says whether the wait is over, and which rows were not locked because of the policy or their deletion."""
 
     is_done: bool
     refused: list[str] = []

@@ -15,7 +15,7 @@ from typing import Final, assert_never
 
 import msgspec
 
-from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown
+from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown, UnsupportedFeature
 from cratepy.limits import PARAMETERS_MAX
 from cratepy.model.catalog.catalog_objects import user_types_in
 from cratepy.model.catalog.dump_hints import has_hints
@@ -59,6 +59,7 @@ from cratepy.sql.analyzed_statements import (
     wrap_plan,
 )
 from cratepy.sql.parse import statement_tree, tree
+from cratepy.sql.parse.grammar.unenforced import NO_LOCKS
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import BYTEA, TEXT, DataType, array_of, with_micros
@@ -95,7 +96,8 @@ def analyze(
                 context.semantics = context.semantics.for_stored_sql(Stored.MATERIALIZED_VIEW, parsed.text)
             context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
-                context.report_unenforced(reason)
+                if not (context.enforces_row_locks and reason.startswith("FOR ") and reason.endswith(NO_LOCKS)):
+                    context.report_unenforced(reason)
             warn_of_collations(context, parsed.collations)
             context.require(parsed)
             try:
@@ -135,6 +137,7 @@ def analyze(
         calls_user_functions=context.calls_user_functions,
         notices=tuple(dict.fromkeys(context.notices)),
         materialized=tuple(context.materialized),
+        lockings=context.lockings,
         path_notes=context.paths.path_notes,
         has_hidden_rows=context.has_hidden_rows,
     )
@@ -233,6 +236,8 @@ def _analyze_by_kind(
         case statement_tree.ExplainStatement():
             return _analyze_explain(context, node, parsed), "EXPLAIN"
         case statement_tree.DeclareStatement():
+            if node.query.has_locks and context.enforces_row_locks and (node.is_holdable or node.is_scrollable):
+                raise UnsupportedFeature("A cursor with SCROLL or WITH HOLD cannot have FOR UPDATE or FOR SHARE")
             declared = AnalyzedDeclare(
                 name=node.name,
                 query=analyze_top_level_query(context, node.query),

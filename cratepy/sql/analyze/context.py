@@ -30,8 +30,9 @@ from cratepy.model.catalog.stored_compatibility import (
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
-from cratepy.model.settings.session_settings import DUMP_MODE, RESTORE, UNENFORCED
+from cratepy.model.settings.session_settings import DUMP_MODE, RESTORE, TRANSACTIONS, UNENFORCED
 from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.analyzed_statements import AnalyzedLocking
 from cratepy.sql.parse.grammar.unenforced import UNSUPPORTED_UNIQUE_INDEX
 from cratepy.sql.parse.search_syntax import Term
 from cratepy.sql.parse.tree import Query, Select
@@ -43,7 +44,7 @@ from cratepy.types.display_scales import Scales
 from cratepy.types.time_zones import TimeZone
 
 if TYPE_CHECKING:
-    from cratepy.sql.analyze.query.scope import NameTrace, WithBinding
+    from cratepy.sql.analyze.query.scope import FromItem, NameTrace, WithBinding
     from cratepy.sql.parse.tree import TableName
 
 #: Expansions of WITH queries and views in one statement. Each can refer to others twice, so the count can grow
@@ -229,6 +230,11 @@ class Context:
         self.with_names: dict[str, WithBinding] = {}
         #: The WITH queries that are evaluated once for all of their readers; a query's number is its index.
         self.materialized: list[Relation] = []
+        #: Those of them that lock their rows, and their numbers by the ``id`` of their syntax, together with that.
+        self.lockings: dict[int, AnalyzedLocking] = {}
+        self.locking_numbers: dict[int, tuple[int, Query]] = {}
+        #: While a query with a locking clause is analyzed, the items of all FROM clauses in it.
+        self.from_items: list[FromItem] | None = None
         #: True for a write that searches again after a conflict. Its subqueries then get an ``Apply.origin``, which is
         #: kept here by the ``id`` of their syntax, together with that syntax so that the id stays unique.
         self.may_repeat_queries = False
@@ -349,6 +355,12 @@ class Context:
             raise SQLParseError(
                 f"Views and WITH queries expand to more than {QUERY_EXPANSIONS_MAX} queries in this statement"
             )
+
+    @property
+    def enforces_row_locks(self) -> bool:
+        """True if locking clauses apply. Those of an earlier view do not while it serves another definition."""
+        is_stored = self.session.maintained_uuid or (self.open_views and (self.is_ddl or not self.reads_rows))
+        return self.session.settings.get(TRANSACTIONS) == "on" and not is_stored
 
     @property
     def accepts_unenforced(self) -> bool:

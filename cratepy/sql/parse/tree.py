@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from cratepy.model.plan.transactions import LockMode, WaitPolicy
+
 if TYPE_CHECKING:
     from cratepy.sql.parse.statement_tree import ColumnDef
 
@@ -457,6 +459,18 @@ class WithItem(msgspec.Struct, frozen=True):
     is_materialized: bool = False
 
 
+class LockClause(msgspec.Struct, frozen=True):
+    """FOR UPDATE or another locking clause. ``tables`` are the names after OF."""
+
+    mode: LockMode
+    policy: WaitPolicy = "wait"
+    tables: tuple[str, ...] = ()
+
+    @property
+    def name(self) -> str:
+        return f"FOR {self.mode.name.replace('_', ' ')}"
+
+
 class Query(msgspec.Struct, frozen=True):
     """A complete query: its body with the WITH, ORDER BY, LIMIT and OFFSET clauses."""
 
@@ -468,6 +482,12 @@ class Query(msgspec.Struct, frozen=True):
     offset: Node | None = None
     #: FETCH … WITH TIES.
     keeps_ties: bool = False
+    locks: tuple[LockClause, ...] = ()
+
+    @property
+    def has_locks(self) -> bool:
+        """True if the query has a locking clause, inside or outside of its parentheses."""
+        return bool(self.locks) or (isinstance(self.body, Query) and self.body.has_locks)
 
 
 QueryBody = Select | SetNode | ValuesNode | Query

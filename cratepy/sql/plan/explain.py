@@ -322,7 +322,9 @@ def phases_text(plan: QueryPlan, state: ClusterState) -> str:
         return ""
     lines: list[str] = []
     for subplan in (subplan for subplan in plan.subplans if subplan.kind != UNSHARED):
-        lines.append(f"Subquery #{subplan.slot} ({subplan.kind})")
+        locked = [str(given.table.name) for given in subplan.locking.inputs if given.table] if subplan.locking else []
+        kind = f"locks rows of {', '.join(locked)}" if locked else subplan.kind
+        lines.append(f"Subquery #{subplan.slot} ({kind})")
         lines.extend("  " + line for line in _query_lines(subplan.plan, state))
     return "\n".join([*lines, *_query_lines(plan, state)])
 

@@ -38,6 +38,7 @@ from cratepy.model.plan.walk import (
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.repeatability import is_volatile_relation
 from cratepy.plan_analysis.volatility import is_volatile
+from cratepy.sql.analyzed_statements import AnalyzedLocking
 from cratepy.support.records import dataclass
 
 
@@ -50,6 +51,8 @@ class Definition:
     is_shared_by_planner: bool = False
     #: The output columns by which the conditions of its readers may restrict it.
     key_ids: frozenset[int] = frozenset()
+    #: Set for a query with a locking clause. ``relation`` then only serves for estimates, and says what it reads.
+    locking: AnalyzedLocking | None = None
 
     def with_relation(self, relation: Relation) -> Definition:
         return replace(self, relation=relation)
@@ -71,6 +74,7 @@ def plan_materialized(
     reader_plan: QueryPlan,
     definitions: Sequence[Definition],
     plan: Callable[[Relation, int], QueryPlan],
+    plan_locking: Callable[[int, AnalyzedLocking], SubPlan],
     *,
     is_step: bool,
 ) -> tuple[SubPlan, ...]:
@@ -108,6 +112,12 @@ def plan_materialized(
         if (number := earlier.pop()) not in reads:
             continue
         definition, readers = definitions[number], reads[number]
+        if definition.locking is not None:
+            subplans.append(locked := plan_locking(number, _restrict_locks(definition.locking, readers)))
+            assert locked.locking is not None
+            for query in (locked.plan, *locked.locking.queries):
+                add_reads(definition.relation, query)
+            continue
         early = _find_early_subqueries(subqueries, set(earlier)) if definition.key_ids else {}
         wanted = [(read, _find_key_condition(definition, read, early.keys())) for read in readers]
         if definition.key_ids and all(
@@ -223,6 +233,14 @@ def _restrict(relation: Relation, wanted: Sequence[tuple[_Read, Expression | Non
             aggregates.append(Item(item.id, item.name, call))
         relation = msgspec.structs.replace(relation, aggregates=tuple(aggregates))
     return relation if restriction is None else Filter(relation, restriction), _find_slots(added)
+
+
+def _restrict_locks(locking: AnalyzedLocking, readers: Sequence[_Read]) -> AnalyzedLocking:
+    """Keep a subquery in FROM from locking the rows that its reader's conditions drop."""
+    if not locking.takes_conditions or locking.bounds is not None:
+        return locking
+    candidates = _drop_unwanted_rows(locking.candidates, [read.scan for read in readers])
+    return msgspec.structs.replace(locking, candidates=candidates)
 
 
 def _drop_unwanted_rows(query: Relation, scans: Sequence[MaterializedScan]) -> Relation:

@@ -24,8 +24,10 @@ from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.cluster.commands import PutObjects
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_secrets
+from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.plans import (
+    MATERIALIZED_FOR_STEPS,
     UNSHARED,
     CommandPlan,
     CreateTableAsPlan,
@@ -41,15 +43,26 @@ from cratepy.model.plan.plans import (
     QueryPlan,
     Recheck,
     RewritePlan,
+    RowLocking,
     SessionCallsPlan,
     SubPlan,
     UpdatePlan,
     direct_leaf,
     list_usual_parts,
 )
-from cratepy.model.plan.relations import ExternalScan, OutputColumn, Project, Relation, Scan, output_columns
+from cratepy.model.plan.relations import (
+    ExternalScan,
+    Limit,
+    OutputColumn,
+    Project,
+    Relation,
+    Scan,
+    Values,
+    output_columns,
+)
 from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.row_conversions import RowConversion, RowUpdate
+from cratepy.model.plan.row_locks import CANDIDATE_COUNT
 from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try, run_path
 from cratepy.model.settings.session_settings import TRANSACTIONS
@@ -59,6 +72,7 @@ from cratepy.resources.work_budget import count_steps_apart
 from cratepy.sql.analyzed_statements import (
     SEQ_NO_USAGE,
     SESSION_CALLS,
+    Analysis,
     AnalyzedCopyFrom,
     AnalyzedCopyTo,
     AnalyzedCreateTableAs,
@@ -68,6 +82,7 @@ from cratepy.sql.analyzed_statements import (
     AnalyzedExplain,
     AnalyzedHistoryChange,
     AnalyzedInsert,
+    AnalyzedLocking,
     AnalyzedMultiStep,
     AnalyzedQuery,
     AnalyzedSessionCalls,
@@ -131,12 +146,13 @@ class PlannerContext:
             relation, self.fold, self.paths, self.estimates, has_positions=has_positions, first_slot=first_slot
         )
 
-    def with_materialized(self, queries: tuple[Relation, ...]) -> PlannerContext:
-        """Return a copy of the context for a statement with these materialized WITH queries."""
-        if not queries:
+    def with_materialized(self, analysis: Analysis) -> PlannerContext:
+        """Return a copy of the context with the materialized queries of a statement."""
+        if not (queries := analysis.materialized):
             return self
         estimates = self.estimates.with_materialized(enumerate(queries))
-        return replace(self, materialized=tuple(map(Definition, queries)), estimates=estimates)
+        definitions = (Definition(query, locking=analysis.lockings.get(number)) for number, query in enumerate(queries))
+        return replace(self, materialized=tuple(definitions), estimates=estimates)
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,9 +285,35 @@ def _plan_with_materialized(
         return _plan_phases(with_query, context, may_be_direct=False, is_for_change=False, first_slot=first_slot).plan
 
     subplans = plan_materialized(
-        query.relation, planned.plan, context.materialized, plan_with_query, is_step=context.is_step
+        query.relation,
+        planned.plan,
+        context.materialized,
+        plan_with_query,
+        partial(_plan_locking, context),
+        is_step=context.is_step,
     )
     return replace(planned, plan=msgspec.structs.replace(planned.plan, subplans=subplans))
+
+
+def _plan_locking(context: PlannerContext, number: int, locking: AnalyzedLocking) -> SubPlan:
+    """Plan a query with a locking clause. Its rows are kept, so that a recheck of a write locks no others."""
+    rows = {**context.estimates.materialized_rows, **{given.slot: 1 for given in locking.inputs}}
+    context = replace(context, estimates=replace(context.estimates, materialized_rows=rows))
+
+    def plan(relation: Relation, within: PlannerContext) -> QueryPlan:
+        query = AnalyzedQuery(relation=relation, columns=output_columns(relation))
+        return _plan_phases(query, within, may_be_direct=True, is_for_change=False).plan
+
+    bounds: tuple[Expression, ...] | QueryPlan = ()
+    if locking.bounds is not None:
+        is_constant = isinstance(locking.bounds.child, Values)
+        bounds = (
+            tuple(item.expression for item in locking.bounds.items) if is_constant else plan(locking.bounds, context)
+        )
+    search = plan(Limit(locking.candidates, CANDIDATE_COUNT) if bounds else locking.candidates, context)
+    recheck = plan(locking.recheck, replace(context, paths=PlanningScope(context.paths.settings, {})))
+    planned = RowLocking(inputs=locking.inputs, recheck=recheck, bounds=bounds, is_ordered=locking.is_ordered)
+    return SubPlan(slot=number, kind=MATERIALIZED_FOR_STEPS, plan=search, locking=planned)
 
 
 def _share_sums(query: AnalyzedQuery, context: PlannerContext) -> tuple[AnalyzedQuery, PlannerContext]:

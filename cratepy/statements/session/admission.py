@@ -63,6 +63,8 @@ def admit(
     settings = session.settings
     if settings.is_read_only and bound.is_change:
         raise ReadOnlyTransaction(f"cannot execute {compiled.tag.removesuffix(' 0')} in a read-only transaction")
+    if settings.is_read_only and bound.locks_rows:
+        raise ReadOnlyTransaction("cannot execute SELECT FOR UPDATE or FOR SHARE in a read-only transaction")
     needs_refresh = bool(bound.scanned_tables)
     if session.transaction.is_enabled and type(compiled.plan) is not plans.TransactionPlan:
         _check_transaction(session, compiled, bound)

@@ -79,6 +79,7 @@ from cratepy.sql.analyze.query.record_functions import expand_records, makes_rec
 from cratepy.sql.analyze.query.sampling import analyze_sample
 from cratepy.sql.analyze.query.scope import (
     DerivedSource,
+    FromItem,
     MergedColumn,
     Scope,
     Source,
@@ -227,6 +228,10 @@ def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> Rel
             return _analyze_join(context, table, scope)
     _check_alias(scope, source)
     scope.sources.append(source)
+    if context.from_items is not None:
+        source.find_system("_id")  # It becomes the first column of a scan.
+        is_with_query = isinstance(table, tree.TableName) and not table.parts[1:] and table.parts[0] in scope.with_names
+        context.from_items.append(FromItem(table, source, context.catalog, is_with_query))
     if isinstance(source, DerivedSource):
         note_scales(context, source.relation())
     if isinstance(table, tree.TableName) and table.sample is not None:
@@ -488,6 +493,9 @@ def _analyze_derived_table(context: Context, table: tree.DerivedTable, scope: Sc
     result = analyze_query(
         context, table.query, parent=scope if table.is_lateral else scope.parent, with_names=scope.with_names
     )
+    if id(table.query) in context.locking_numbers:
+        number, _ = context.locking_numbers[id(table.query)]
+        context.lockings[number] = replace(context.lockings[number], takes_conditions=True)
     return _make_derived_source(result.relation, result.columns, table.alias, None, table.columns)
 
 

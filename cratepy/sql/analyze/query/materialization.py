@@ -147,13 +147,17 @@ def evaluate_once(context: Context, relation: Relation, construct: str) -> Relat
     return Project(rows, tuple(Item(old.id, old.name, reference(new)) for old, new in pairs))
 
 
-def read_materialized(context: Context, number: int, name: str, columns: Sequence[OutputColumn]) -> Relation:
+def read_materialized(
+    context: Context, number: int, name: str, columns: Sequence[OutputColumn], *, keeps_ids: bool = False
+) -> Relation:
     """Return a relation that reads the rows of a materialized WITH query, in that query's order if it has one."""
     scanned = [
-        ScanColumn(context.next_id(), column.name, column.type, str(index)) for index, column in enumerate(columns)
+        ScanColumn(column.id if keeps_ids else context.next_id(), column.name, column.type, str(index))
+        for index, column in enumerate(columns)
     ]
     scan = MaterializedScan(table=RelationName("", name), columns=tuple(scanned), number=number)
-    if not is_sorted(context.materialized[number]):
+    locking = context.lockings.get(number)
+    if not (locking.is_ordered if locking else is_sorted(context.materialized[number])):
         return scan
     position = ScanColumn(context.next_id(), ROW_POSITION, BIGINT, ROW_POSITION)
     key = SortKey(Column(position.id, position.name, BIGINT), False, False)

@@ -81,6 +81,11 @@ def analyze_query(
     """Analyze a query. ``parent`` is the scope of the enclosing query, and ``with_names`` has the
     visible WITH queries.
     """
+    if query.has_locks and context.enforces_row_locks:
+        from cratepy.sql.analyze.query.row_locks import analyze_locking_query  # avoids an import cycle
+
+        locked = analyze_locking_query(context, query, parent=parent, with_names=with_names)
+        return QueryRelation(ignore_padding(context, locked.relation), locked.columns)
     names = bind_with(query, with_names, parent, WithReaders(query)) if query.with_items else with_names
     body = query.body
     if isinstance(body, tree.Select):
@@ -120,6 +125,8 @@ def analyze_body(
     """Analyze a query body: a nested query, a SELECT, VALUES or a set operation."""
     match body:
         case tree.Query():
+            if body.has_locks and context.enforces_row_locks:
+                raise UnsupportedFeature("FOR UPDATE and FOR SHARE are not allowed with UNION/INTERSECT/EXCEPT")
             return analyze_query(context, body, parent=parent, with_names=with_names)
         case tree.Select():
             return analyze_query(context, tree.Query(body), parent=parent, with_names=with_names)
@@ -325,8 +332,8 @@ def apply_order_by(context: Context, result: QueryRelation, order_by: tuple[tree
 def apply_limit(context: Context, result: QueryRelation, query: tree.Query, scope: Scope) -> QueryRelation:
     """Add the query's LIMIT and OFFSET to the analyzed relation, if it has either."""
     a = ExpressionAnalyzer(context, scope, clause="LIMIT")
-    limit = _analyze_limit_value(a, query.limit)
-    offset = _analyze_limit_value(a, query.offset)
+    limit = analyze_limit_value(a, query.limit)
+    offset = analyze_limit_value(a, query.offset)
     if limit is None and offset is None and not query.keeps_ties:
         return result
     relation = result.relation
@@ -352,7 +359,7 @@ def _add_limit(a: ExpressionAnalyzer, rows: Relation, count: Expression | None, 
     return with_output(Sort(kept, keys) if keys else kept, output_columns(rows))
 
 
-def _analyze_limit_value(a: ExpressionAnalyzer, node: tree.Node | None) -> Expression | None:
+def analyze_limit_value(a: ExpressionAnalyzer, node: tree.Node | None) -> Expression | None:
     """Analyze a LIMIT or OFFSET value as a bigint. Return None if it is absent or NULL."""
     if node is None or isinstance(node, tree.NullLiteral):
         return None

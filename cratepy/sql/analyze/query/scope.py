@@ -42,7 +42,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import column_ids, identity_items, map_child_expressions
-from cratepy.sql.analyze.catalog import SystemTable
+from cratepy.sql.analyze.catalog import CatalogView, SystemTable
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.scales import has_derived_scale
 from cratepy.sql.analyze.query.materialization import WithReaders
@@ -225,6 +225,16 @@ class TableSource:
                 partition_columns=self.partition_columns,
             )
         return SystemScan(table=self.definition.name, columns=columns)
+
+
+@dataclass(frozen=True, slots=True)
+class FromItem:
+    """An item of FROM that a locking clause may apply to, with the catalog of the user or view that names it."""
+
+    node: tree.TableNode
+    source: TableSource | DerivedSource
+    catalog: CatalogView
+    is_with_query: bool
 
 
 @dataclass(slots=True)

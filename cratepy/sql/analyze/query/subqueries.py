@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Column, Expression, Literal
 from cratepy.model.plan.relations import Aggregation, Item, OutputColumn, Project, Relation, output_columns
@@ -45,7 +47,10 @@ def analyze_subquery(
             relation, column = _single_column(a, node.query)
             return _add_pending_apply(a, "array", relation, output_name(node), array_of(column.type), syntax=node)
         case tree.ExistsNode():
-            relation, _ = _analyze_inner_query(a, node.query)
+            query = node.query
+            if query.locks and query.limit is None and a.context.enforces_row_locks:
+                query = msgspec.structs.replace(query, limit=tree.NumberLiteral("1"))  # Only that row is locked.
+            relation, _ = _analyze_inner_query(a, query)
             return _add_pending_apply(a, "exists", relation, output_name(node), BOOLEAN, syntax=node)
         case tree.InSubquery():
             found = _compare_with_subquery(a, "any", "=", node.operand, node.query, format_syntax_node(node))

@@ -15,7 +15,7 @@ from cratepy.sql.parse.grammar.expressions import (
     starts_query,
 )
 from cratepy.sql.parse.grammar.function_calls import parse_sort_items, parse_window
-from cratepy.sql.parse.grammar.unenforced import take_row_lock
+from cratepy.sql.parse.grammar.unenforced import parse_row_lock
 from cratepy.sql.parse.tokens import FUNCTION_WORDS, NO_IMPLICIT_ALIAS, QUOTED, Cursor
 from cratepy.sql.parse.tree import Node, Query, QueryBody, SelectItem, TableNode
 
@@ -44,8 +44,7 @@ def parse_query(cursor: Cursor) -> Query:
     if cursor.key == "order":
         cursor.advance()
         cursor.expect("by")
-    limit, offset, keeps_ties = _parse_limit(cursor)
-    return Query(body, tuple(with_items), is_recursive, order_by, limit, offset, keeps_ties)
+    return Query(body, tuple(with_items), is_recursive, order_by, *_parse_limit(cursor))
 
 
 def parse_with_head(cursor: Cursor) -> tuple[str, tuple[str, ...], bool]:
@@ -76,13 +75,14 @@ def parse_names(cursor: Cursor) -> tuple[str, ...]:
     return names
 
 
-def _parse_limit(cursor: Cursor) -> tuple[Node | None, Node | None, bool]:
-    """Parse LIMIT, OFFSET, FETCH and row-locking clauses in any order. Return the limit, the offset and WITH TIES.
+def _parse_limit(cursor: Cursor) -> tuple[Node | None, Node | None, bool, tuple[tree.LockClause, ...]]:
+    """Parse LIMIT, OFFSET, FETCH and locking clauses in any order. Return the limit, offset, WITH TIES and locks.
 
-    A count is None if its clause is absent; LIMIT ALL gives a NULL literal. Row locks are only recorded as unenforced.
+    A count is None if its clause is absent; LIMIT ALL gives a NULL literal.
     """
     limit = offset = None
     keeps_ties = False
+    locks: tuple[tree.LockClause, ...] = ()
     while True:
         if cursor.key == "limit" and limit is None:
             cursor.advance()
@@ -105,8 +105,10 @@ def _parse_limit(cursor: Cursor) -> tuple[Node | None, Node | None, bool]:
                 cursor.expect("only")
         elif cursor.take_words("for", "read", "only"):
             cursor.new_syntax.append("FOR READ ONLY")
-        elif cursor.key != "for" or not take_row_lock(cursor):
-            return limit, offset, keeps_ties
+        elif cursor.key == "for" and (lock := parse_row_lock(cursor)):
+            locks += (lock,)
+        else:
+            return limit, offset, keeps_ties, locks
 
 
 def _parse_row_count(cursor: Cursor) -> Node:

@@ -7,15 +7,19 @@ from typing import Final
 from cratepy.model.catalog.dump_hints import UNENFORCED_HINT
 from cratepy.model.catalog.foreign_keys import ACTIONS
 from cratepy.model.catalog.schema import NO_ACTION
+from cratepy.model.plan.transactions import LockMode, WaitPolicy
 from cratepy.sql.parse.statement_tree import ForeignKeyNode
 from cratepy.sql.parse.tokens import Cursor
+from cratepy.sql.parse.tree import LockClause
 
 UNSUPPORTED_UNIQUE_INDEX: Final = "UNIQUE INDEX is not enforced: this form of the statement is not supported"
+#: How the message about a lock ends. It applies only to sessions without transactions.
+NO_LOCKS: Final = "is not enforced: there are no locks; compare _seq_no and _primary_term instead"
 
 
 def record_unenforced_lock(cursor: Cursor, what: str) -> None:
     """Add a message to ``cursor.unenforced`` that the locking clause or statement ``what`` is not enforced."""
-    cursor.unenforced.append(f"{what} is not enforced: there are no locks; compare _seq_no and _primary_term instead")
+    cursor.unenforced.append(f"{what} {NO_LOCKS}")
 
 
 def parse_column_list(cursor: Cursor) -> list[str]:
@@ -81,13 +85,17 @@ def parse_foreign_key(cursor: Cursor, name: str | None) -> ForeignKeyNode | None
     )
 
 
-def take_row_lock(cursor: Cursor) -> bool:
-    """Skip a row-locking clause such as ``FOR UPDATE`` and record it as unenforced. Return False if there is none."""
-    for strength in ("update", "no key update", "share", "key share"):
-        if cursor.take_words("for", *strength.split()):
-            if cursor.take("of"):
-                _parse_separated_words(cursor, ",")
-            _ = cursor.take("nowait") or cursor.take_words("skip", "locked")
-            record_unenforced_lock(cursor, f"FOR {strength.upper()}")
-            return True
-    return False
+def parse_row_lock(cursor: Cursor) -> LockClause | None:
+    """Parse a row-locking clause such as ``FOR UPDATE``, if there is one. It is unenforced without transactions."""
+    for mode in LockMode:
+        if cursor.take_words("for", *mode.name.lower().split("_")):
+            tables = _parse_separated_words(cursor, ",") if cursor.take("of") else ()
+            policy: WaitPolicy = "wait"
+            if cursor.take("nowait"):
+                policy = "nowait"
+            elif cursor.take_words("skip", "locked"):
+                policy = "skip"
+            clause = LockClause(mode, policy, tuple(tables))
+            record_unenforced_lock(cursor, clause.name)
+            return clause
+    return None

@@ -1,0 +1,219 @@
+"""Runs a query with a locking clause as PostgreSQL does under READ COMMITTED.
+
+The search returns *candidates* from the statement's views. Their rows are locked in that order, but only for as many
+candidates as the result still lacks. One whose rows have changed since is computed again from their newest versions
+(``sql.analyze.query.lock_inputs``). If it no longer matches, it keeps its locks, and the next one takes its place.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import aclosing
+from typing import Final, NamedTuple
+
+import trio
+from msgspec.structs import replace
+
+from cratepy.errors import BadRequest, UnsupportedFeature
+from cratepy.execution.batches import reserve_for_rows
+from cratepy.execution.column_values import evaluate_constants
+from cratepy.execution.locking.table_rows import LockServices, SeenRow, TableRows
+from cratepy.execution.results import Result
+from cratepy.execution.rows.executor import rows_of_batch
+from cratepy.execution.scan.materialized_rows import MaterializedRows
+from cratepy.execution.scan.row_reader import Row
+from cratepy.model.plan.plans import QueryPlan, RowLocking, StatementContext
+from cratepy.model.plan.relations import ALL_ROWS
+from cratepy.model.plan.row_locks import CANDIDATE_COUNT
+from cratepy.model.plan.transactions import LockMode
+from cratepy.runtime.tasks import run_in_thread
+from cratepy.shards.transactions.handler import get_transaction
+
+#: The first search returns this many candidates beyond the LIMIT, and each further one so many times as many as before.
+_SPARE_CANDIDATES: Final = 32
+_SEARCH_GROWTH: Final = 8
+#: The candidates that are handled in one turn of the event loop.
+_TURN_ROWS: Final = 256
+#: After this many rounds in which it has lost a candidate, SKIP LOCKED looks at the next ones all together.
+_LOST_ROUNDS: Final = 3
+
+#: Runs a query of the statement, which can read these further materialized rows.
+RunPart = Callable[[QueryPlan, StatementContext, dict[int, MaterializedRows]], Awaitable[Result]]
+
+
+class _Candidate(NamedTuple):
+    """A row of the search, and the stored row that it has of each locked table."""
+
+    values: Row
+    rows: tuple[SeenRow, ...]
+
+
+class LockingQuery:
+    """One execution of a query with a locking clause."""
+
+    def __init__(
+        self, services: LockServices, search: QueryPlan, locking: RowLocking, context: StatementContext, run: RunPart
+    ) -> None:
+        self._search = search
+        self._locking = locking
+        self._context = context
+        self._run = run
+        self._tables = [TableRows(services, given, given.table) for given in locking.inputs if given.table]
+        self._width = len(locking.recheck.columns)
+        self._locked: list[Row] = []
+
+    async def run(self) -> MaterializedRows:
+        """Lock the rows of the result, including those that OFFSET skips, and return it. Raises CrateError."""
+        if get_transaction() is None:
+            raise UnsupportedFeature("This statement cannot lock rows, because it runs outside of transactions")
+        count, offset = await self._evaluate_bounds()
+        wanted = count and count + offset
+        size = wanted + _SPARE_CANDIDATES
+        tried: list[Row] = []
+        while len(self._locked) < wanted:
+            found = await self._find(min(size, ALL_ROWS.value))
+            new = await run_in_thread(_list_untried, found, tried, self._width) if tried else found
+            await self._take(await self._locate(new, takes_all=len(found) <= wanted), wanted)
+            if len(found) < size:
+                break
+            tried += new
+            size *= _SEARCH_GROWTH
+        return MaterializedRows.from_rows(self._locking.recheck.columns, self._locked[offset:])
+
+    async def _evaluate_bounds(self) -> tuple[int, int]:
+        bounds = self._locking.bounds
+        if isinstance(bounds, QueryPlan):
+            ((count, offset),) = await _read_rows(await self._run(bounds, self._context, {}))
+        else:
+            count, offset = evaluate_constants(bounds, self._context) if bounds else (None, None)
+        for word, value in (("LIMIT", count), ("OFFSET", offset)):
+            if value is not None and value < 0:
+                raise BadRequest(f"invalid {word}: value must be >= 0; got: {value}")
+        return ALL_ROWS.value if count is None else count, offset or 0
+
+    async def _find(self, size: int) -> list[Row]:
+        context = self._context
+        types = (*context.parameter_types, CANDIDATE_COUNT.type)
+        context = replace(context, parameters=(*context.parameters, size), parameter_types=types)
+        return await _read_rows(await self._run(self._search, context, {}))
+
+    async def _locate(self, found: list[Row], *, takes_all: bool) -> deque[_Candidate]:
+        candidates: list[_Candidate] = []
+        for start in range(0, len(found), _TURN_ROWS):
+            if start:
+                await trio.lowlevel.checkpoint()
+            part = found[start : start + _TURN_ROWS]
+            candidates += map(_Candidate, part, zip(*[await table.locate(part) for table in self._tables], strict=True))
+        if self._locking.is_ordered or not takes_all:
+            return deque(candidates)
+        if len(candidates) > _TURN_ROWS:
+            return await run_in_thread(_sort_like_writes, candidates)
+        return _sort_like_writes(candidates)
+
+    async def _take(self, pending: deque[_Candidate], wanted: int) -> None:
+        """Lock candidates until the result has enough rows."""
+        lost_rounds = 0
+        while pending and (lacking := wanted - len(self._locked)):
+            if lost_rounds >= _LOST_ROUNDS and lacking < min(len(pending), _TURN_ROWS):
+                pending.extendleft(reversed(await self._drop_taken(_pop_first(pending, _TURN_ROWS))))
+                lost_rounds = 0
+            chosen = _pop_first(pending, min(lacking, _TURN_ROWS))
+            rows = await self._read_newest(await self._lock(chosen))
+            lost_rounds += len(rows) < len(chosen)
+            self._locked += rows
+            if len(chosen) == _TURN_ROWS:
+                await trio.lowlevel.checkpoint()
+
+    async def _drop_taken(self, candidates: list[_Candidate]) -> list[_Candidate]:
+        """Drop what SKIP LOCKED may skip. A worker that tried each row could fall behind the others for ever.
+
+        That includes a changed row, which its writer has held during this statement, unless KEY SHARE could share it.
+        """
+        for number, table in enumerate(self._tables):
+            if table.table.policy == "skip":
+                rows = [candidate.rows[number] for candidate in candidates]
+                taken = await table.list_held(rows)
+                if table.table.mode > LockMode.KEY_SHARE:
+                    taken |= await table.list_changed([row for row in rows if row.id not in taken])
+                candidates = [candidate for candidate in candidates if candidate.rows[number].id not in taken]
+        return candidates
+
+    async def _lock(self, candidates: list[_Candidate]) -> list[_Candidate]:
+        """Return the candidates that have got all their locks. Neighbours in one shard share a request."""
+        locks = [
+            (number, row.shard_key, row.id, index)
+            for index, candidate in enumerate(candidates)
+            for number, row in enumerate(candidate.rows)
+        ]
+        if not (self._locking.is_ordered and any(table.table.policy == "wait" for table in self._tables)):
+            locks.sort()
+        lost: set[int] = set()
+        for (number, shard_key), group in itertools.groupby(locks, lambda lock: lock[:2]):
+            ids = {index: row_id for _, _, row_id, index in group if index not in lost}
+            refused = await self._tables[number].lock(shard_key, list(ids.values()))
+            lost.update(index for index, row_id in ids.items() if row_id in refused)
+        return [candidate for index, candidate in enumerate(candidates) if index not in lost]
+
+    async def _read_newest(self, candidates: list[_Candidate]) -> list[Row]:
+        """Return the result rows of those locked candidates that still match."""
+        changed: dict[int, dict[int, Row | None]] = {}
+        for number, table in enumerate(self._tables):
+            ids = await table.list_changed([candidate.rows[number] for candidate in candidates])
+            changed |= {index: {} for index, candidate in enumerate(candidates) if candidate.rows[number].id in ids}
+        for number, table in enumerate(self._tables):
+            newest = await table.read([candidates[index].rows[number] for index in changed], table.table.sources)
+            for by_slot, row in zip(changed.values(), newest, strict=True):
+                by_slot[table.input.slot] = row
+        results = []
+        for index, candidate in enumerate(candidates):
+            if index not in changed:
+                results.append(candidate.values[: self._width])
+            elif None not in changed[index].values():
+                results += await self._recheck(candidate.values, changed[index])
+        return results
+
+    async def _recheck(self, values: Row, newest: dict[int, Row | None]) -> list[Row]:
+        await trio.lowlevel.checkpoint()
+        inputs = {}
+        for given in self._locking.inputs:
+            row = newest.get(given.slot) or values[given.start : given.end]
+            inputs[given.slot] = MaterializedRows.from_rows(given.columns, [] if row[0] is None else [row])
+        return (await _read_rows(await self._run(self._locking.recheck, self._context, inputs)))[:1]
+
+
+def _pop_first(pending: deque[_Candidate], count: int) -> list[_Candidate]:
+    return [pending.popleft() for _ in range(min(count, len(pending)))]
+
+
+def _sort_like_writes(candidates: list[_Candidate]) -> deque[_Candidate]:
+    """Sort by shard and id, so that a query without ORDER BY does not deadlock with another or with an UPDATE."""
+    return deque(sorted(candidates, key=lambda candidate: candidate.rows))
+
+
+def _list_untried(found: Sequence[Row], tried: Sequence[Row], width: int) -> list[Row]:
+    """Return the candidates that no earlier search has returned. Ties may have come in another order there."""
+    counts = Counter(repr(row[width:]) for row in tried)
+    new = []
+    for row in found:
+        counts[key := repr(row[width:])] -= 1
+        if counts[key] < 0:
+            new.append(row)
+    return new
+
+
+async def _read_rows(result: Result) -> list[Row]:
+    """Read a whole result. Raises CircuitBreaking if the node lacks the memory."""
+    if result.rows is not None:
+        return result.rows
+    rows: list[Row] = []
+    size_bytes = 0
+    async with aclosing(result):
+        while (batch := await result.receive()) is not None:
+            size_bytes += reserve_for_rows("the rows to lock", batch, kept_bytes=size_bytes)
+            if batch.num_rows > _TURN_ROWS:
+                rows += await run_in_thread(rows_of_batch, batch, result.columns or ())
+            else:
+                rows += rows_of_batch(batch, result.columns or ())
+    return rows

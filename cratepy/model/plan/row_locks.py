@@ -1,0 +1,43 @@
+"""Describes the inputs of a query with FOR UPDATE or another locking clause. ``plans.RowLocking`` has the rest."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.plan.expressions import Parameter
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.plan.transactions import LockMode, WaitPolicy
+from cratepy.types.data_types import BIGINT
+
+VERSION_SOURCES: Final = ("_seq_no", "_primary_term")
+#: The number of candidates that a search is to return. It is appended to the statement's parameters.
+CANDIDATE_COUNT: Final = Parameter(-1, BIGINT)
+#: The slots of a recheck's inputs count down from here, far from those that the planner gives out.
+FIRST_INPUT_SLOT: Final = -(2**24)
+
+
+class LockedTable(msgspec.Struct, frozen=True, kw_only=True):
+    """A table whose rows are locked. A candidate has a row's ``_id``, its version and its ``placing`` columns."""
+
+    uuid: str
+    name: RelationName
+    mode: LockMode
+    policy: WaitPolicy
+    #: What the recheck reads of a row.
+    sources: tuple[str, ...]
+    #: The columns that tell a row's shard if no primary key does, with their oids as ids.
+    placing: tuple[OutputColumn, ...]
+
+
+class LockInput(msgspec.Struct, frozen=True, kw_only=True):
+    """A leaf of a locking query's joins. The recheck reads its one row, with these ``columns``, from ``slot``."""
+
+    slot: int
+    columns: tuple[OutputColumn, ...]
+    #: Where a candidate has its values. Without a ``table``, those are the ``columns``, or NULLs if it has no row.
+    start: int
+    end: int
+    table: LockedTable | None
