@@ -204,7 +204,7 @@ class ExecutionService:
         self._engine = engine
         self.ingest_counts = IngestCounts(clock)
         self.load_history = LoadHistory(self._jobs.durations, clock)
-        self._admission = WriteAdmission(cluster=cluster, jobs=self._jobs)
+        self._admission = WriteAdmission(cluster=cluster, jobs=self._jobs, transactions=transactions)
         self.verifications = Verifications(cluster=cluster, clock=clock)
         self._duplicates = DuplicateSearch(cluster=cluster, store=store, durability=shards.durability)
         self.killer = KillExecutor(cluster=cluster, jobs=self._jobs)

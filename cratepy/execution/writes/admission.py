@@ -3,7 +3,8 @@
 Just before a rewritten table replaces the old one, new statements wait here while the master waits for the running ones
 (:mod:`cratepy.shards.primary.write_barrier`). The waiting statements are then compiled again.
 
-A *stream*, such as COPY FROM STDIN, runs one job for each batch of rows. It is admitted once for all of them.
+A *stream*, such as COPY FROM STDIN, runs one job for each batch of rows. It is admitted once for all of them. So
+is a transaction, which counts as running until it ends.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from cratepy.model.plan.plans import CompiledStatement, CopyFromPlan, DeletePlan
 from cratepy.shards.primary.primary_routing import wait_for_routing
 from cratepy.shards.primary.write_barrier import EARLIER_WRITES, EarlierWrites, WritesEnded
 from cratepy.shards.transactions.handler import get_transaction
+from cratepy.shards.transactions.service import Transactions
 from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
@@ -45,9 +47,10 @@ class _Stream:
 class WriteAdmission:
     """Holds writes back while their table is being replaced, and records which tables the running jobs write."""
 
-    def __init__(self, *, cluster: ClusterService, jobs: JobRegistry) -> None:
+    def __init__(self, *, cluster: ClusterService, jobs: JobRegistry, transactions: Transactions) -> None:
         self._cluster = cluster
         self._jobs = jobs
+        self._transactions = transactions
         self._streams: dict[int, list[_Stream]] = {}
 
     def register(self) -> None:
@@ -94,7 +97,7 @@ class WriteAdmission:
         if not is_admitted:
             job.written_tables = ()
             if not is_reader:
-                state = await self._wait_until_open(uuids)
+                state = await self._wait_until_open(tuple(uuid for uuid in uuids if not _is_in_transaction(uuid)))
         _check_plan(compiled, job.context.user, state)
         _record_in_transaction(uuids, state)
         job.record_writes(uuids, state_version=job.writes_since if job.written_tables else state.version)
@@ -108,6 +111,9 @@ class WriteAdmission:
         """
         state = self._cluster.state
         while _is_held(state, table_uuid := _follow_rewrites(state, table_uuid)):
+            running = self._transactions.running.values()
+            if any(other.session_id == session_id and table_uuid in other.tables for other in running):
+                break
             state = await self._wait_until_open((table_uuid,))
         stream = _Stream(session_id=session_id, table_uuid=table_uuid, state_version=state.version)
         streams = self._streams.setdefault(session_id, [])
@@ -132,7 +138,7 @@ class WriteAdmission:
                 raise ShardUnavailable(f"[{name}] is being rewritten, and no master has finished that")
         return state
 
-    def _on_earlier_writes(self, _source: str, request: EarlierWrites) -> WritesEnded:
+    def _on_earlier_writes(self, source: str, request: EarlierWrites) -> WritesEnded:
         """Reply whether this node has the cluster state, and runs no write to the table that it admitted before."""
         state = self._cluster.state
         wanted, running = state.current_uuid(request.table_uuid), self._jobs.list_written(request.state_version)
@@ -140,7 +146,21 @@ class WriteAdmission:
         if wanted in state.tables and state.tables[wanted].definition.rewrite is not None:
             streams = (stream for of_session in self._streams.values() for stream in of_session)
             running.update(stream.table_uuid for stream in streams if stream.state_version < request.state_version)
+        spared = request.session_id if source == self._cluster.node_id else None
+        for transaction in list(self._transactions.running.values()):
+            earlier = (uuid for uuid, version in transaction.tables.items() if version < request.state_version)
+            if transaction.failure is None and transaction.session_id != spared:
+                if wanted in map(state.current_uuid, earlier):
+                    running.add(wanted)
+                    if request.is_overdue:
+                        self._transactions.fail(transaction, "a change of one of its tables has waited too long for it")
         return WritesEnded(state.version >= request.state_version and wanted not in map(state.current_uuid, running))
+
+
+def _is_in_transaction(table_uuid: str) -> bool:
+    """Return True if the statement's transaction has written the table, so that a rewrite is waiting for it."""
+    transaction = get_transaction()
+    return transaction is not None and table_uuid in transaction.tables
 
 
 def _record_in_transaction(uuids: tuple[str, ...], state: ClusterState) -> None:
