@@ -346,7 +346,7 @@ def test_the_timeout_applies_to_a_cursor(connect):
 def test_the_error_in_a_block_names_the_changes_that_stay(connect):
     session = connect()
     session.execute("BEGIN; CREATE TABLE migrated (n int); DELETE FROM salaries WHERE id = -1")
-    with pytest.raises(errors.DivisionByZero, match=r"no transactions: the changes to doc\.migrated stay"):
+    with pytest.raises(errors.DivisionByZero, match=r"transactions are off: the changes to doc\.migrated stay"):
         session.execute("SELECT 1 / 0")
     session.execute("ROLLBACK")
     assert len(session.warnings) == 1
