@@ -311,6 +311,44 @@ def test_a_rolling_upgrade_from_a_release_keeps_queries_and_ddl_working(tmp_path
                 _changes_a_table(asked, f"made_{step}_{number}")
 
 
+def test_transactions_are_refused_during_a_rolling_upgrade_and_work_on_old_tables_afterwards(tmp_path):
+    sums = "SELECT sum(v), sum(abs(v)) FROM accounts"
+    with written_cluster(LATEST_RELEASE, tmp_path, f"path.repo={tmp_path / 'repos'}") as (cluster, goes_on):
+        first, _, last = cluster.nodes
+        release = last.prefix
+        first.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        first.sql("CREATE TABLE accounts (id int PRIMARY KEY, v int) CLUSTERED INTO 3 SHARDS")
+        first.sql("INSERT INTO accounts SELECT g, 0 FROM generate_series(1, 20) g")
+        for step, node in enumerate(cluster.nodes[:2], 1):
+            wait_for(first, "green")
+            upgrade(cluster, [node])
+            with psycopg.connect(node.dsn, autocommit=True) as client:
+                for setting in ("transactions = on", "profile = 'postgres'"):
+                    with pytest.raises(psycopg.Error, match="until all nodes of the cluster are upgraded"):
+                        client.execute(f"SET {setting}")
+            # These wait for transactions, of which the older nodes know nothing.
+            node.sql(f"ALTER TABLE accounts ADD CONSTRAINT small_{step} CHECK (v < 100)")
+            node.sql(f"ALTER TABLE accounts SET (number_of_shards = {6 * step})")
+            node.sql(f"CREATE SNAPSHOT r.mixed_{step} ALL WITH (wait_for_completion = true)")
+        wait_for(first, "green")
+        upgrade(cluster, [last])
+        goes_on()
+        for commits, node in enumerate(cluster.nodes, 1):
+            with psycopg.connect(node.dsn, autocommit=True) as client:
+                client.execute("SET transactions = on")
+                for is_undone in (True, False):
+                    with client.transaction(force_rollback=is_undone):
+                        client.execute("UPDATE accounts SET v = v - 1 WHERE id <= 10")
+                        client.execute("UPDATE accounts SET v = v + 1 WHERE id > 10")
+                assert client.execute(sums).fetchone() == (0, 20 * commits)
+        assert first.sql("SELECT state FROM sys.snapshots")["rows"] == [["SUCCESS"]] * 2
+        assert "uses features of a later version" in _downgrade(last, release)
+        last.prefix = ()
+        last.start()
+        cluster.wait_ready()
+        wait_for(first, "green")
+
+
 def test_upgraded_nodes_keep_conditions_and_fresh_keys_beside_older_ones(tmp_path):
     increments = (
         "UPDATE counts SET n = n + 1 WHERE id = ?",

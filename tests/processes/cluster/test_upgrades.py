@@ -48,6 +48,8 @@ All fixtures were made by killing the nodes.
   keeps a copy with a row that the first lost with an older image of its disk.
 - ``nodes_30``: a full-text index of release 0.5.0, a rebuilt one, and new ones with analyzers of version 2, synonyms
   and a search analyzer; and vectors with the measure cosine.
+- ``nodes_31``: a commit to three tables that only ``applied`` has written. The commit table still has all three parts,
+  of which one is a single row, and one has several rows and a delete.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -794,6 +796,21 @@ def test_both_versions_of_analyzers_and_the_measure_of_vectors_outlast_an_upgrad
         for index, text in (*searches.items(), ("body", "புத்தகம்")):
             assert find("shops", index, text) == [[1]], index
         assert node.sql("SELECT id FROM shops WHERE knn_match(v, [1, 0], 1)")["rows"] == [[1]]
+
+
+def test_a_commit_that_was_decided_before_an_upgrade_is_applied_once(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_31.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    with cluster, psycopg.connect(cluster.nodes[0].dsn, autocommit=True) as client:
+        wait_until_green(cluster.nodes[0])
+        client.execute("SET transactions = on")
+        for table, rows in {
+            "applied": [(1, "new", 2), (2, "old", 1)],
+            "single": [(1, "old", 1), (2, "old", 1), (3, "new", 1)],
+            "several": [(1, "new", 2), (3, "new", 1)],
+        }.items():
+            assert client.execute(f"SELECT id, v, _version FROM {table} ORDER BY id").fetchall() == rows
+            assert client.execute(f"DELETE FROM {table}").rowcount == len(rows)
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
