@@ -462,6 +462,11 @@ class ShardStore:
         """Return True if :meth:`list_deleted_files` would find any."""
         return self._files.has_deleted
 
+    @property
+    def has_dropped_drafts(self) -> bool:
+        """Return True if the caches may have rows of drafts for :meth:`release_deleted_files` to drop."""
+        return self._cache.has_retired_keys
+
     def release_deleted_files(self) -> None:
         """Drop the references to replaced segments that do not belong to a reader. Call on a worker thread."""
         with self._lock:

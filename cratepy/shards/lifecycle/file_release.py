@@ -39,7 +39,7 @@ class FileReleaser:
 
     async def release(self) -> None:
         """Run one round."""
-        if self._store.has_deleted_files:
+        if self._store.has_deleted_files or self._store.has_dropped_drafts:
             await trio.to_thread.run_sync(self._release)
 
     def _release(self) -> None:

@@ -52,6 +52,8 @@ class ColumnCache:
         self.remove: Callable[[Any], None] = self._entries.remove
         #: The keys of entries that hold the memory of an evicted unpacked chunk, until the next chunk is unpacked.
         self.released: list[object] = []
+        #: True if :meth:`drop_retired` is due although no file may have been deleted.
+        self.has_retired_keys = False
         self._lock = threading.Lock()
         self._scheduled_builds: dict[Any, Callable[[], tuple[Any, int]]] = {}
         #: Called on any thread when a build is scheduled and the queue was empty.
@@ -120,6 +122,10 @@ class ColumnCache:
         for cache in (self, self.indexes, self.unpacked):
             cache.drop(lambda key: key[0] in keys)
 
+    def retire_later(self, key: SegmentKey) -> None:
+        """Leave a segment's entries to the next :meth:`drop_retired`. Unlike :meth:`retire`, this takes no time."""
+        key.is_retired = self.has_retired_keys = True
+
     def clear(self) -> None:
         """Remove all entries. They refer to this cache, so their files would stay mapped until a garbage collection."""
         for cache in (self, self.indexes, self.unpacked):
@@ -127,6 +133,7 @@ class ColumnCache:
 
     def drop_retired(self) -> None:
         """Remove the entries that scans have added for segments after those were retired."""
+        self.has_retired_keys = False
         for cache in (self, self.indexes, self.unpacked):
             cache.drop(lambda key: isinstance(key[0], SegmentKey) and key[0].is_retired)
 

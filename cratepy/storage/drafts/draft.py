@@ -270,7 +270,8 @@ class Draft:
         self.revision += 1
         self._refund(self._entries)
         self._entries = []
-        _retire(self._ranges)
+        for live in self._ranges:
+            self._cache.retire_later(live.segment.key)
 
     def _refund(self, entries: Iterable[_Entry]) -> None:
         size_bytes = rows = 0
@@ -294,10 +295,5 @@ class Draft:
         before, self._ranges = self._ranges, ranges
         if before or ranges:
             kept = set() if self.is_dropped else {live.segment.key for live in ranges}
-            _retire(live for live in (*before, *ranges) if live.segment.key not in kept)
-
-
-def _retire(ranges: Iterable[LiveRange]) -> None:
-    """Let the next sweep of the node's caches remove what scans have derived from these ranges."""
-    for live in ranges:
-        live.segment.key.is_retired = True
+            for key in {live.segment.key for live in (*before, *ranges)} - kept:
+                self._cache.retire_later(key)

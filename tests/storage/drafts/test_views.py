@@ -16,6 +16,7 @@ def test_the_cache_forgets_a_dropped_draft(tmp_path):
         scanned(block.open_view())
     assert shard.cache.cached_bytes
     block.end()
+    assert shard.cache.has_retired_keys
     shard.cache.drop_retired()
     assert not shard.cache.cached_bytes
 
