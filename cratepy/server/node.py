@@ -500,7 +500,6 @@ class _Node:
     async def _join_machine(self, nursery: trio.Nursery, supervised: SupervisedProcess) -> None:
         """Connect this process with the others of its machine, and serve clients once they have joined."""
         assignment, cluster, psql = supervised.assignment, self._cluster, self._ports.psql
-        self._statements.for_sessions.sessions.signals.connect(cluster)
         metrics = MachineMetrics(self._metrics, cluster, number=assignment.number, count=assignment.count)
         if assignment.first is None:
             supervised.report(

@@ -203,6 +203,7 @@ class StatementServices:
         self.audit = AuditWriter(cluster, self.for_sessions, self.execution.jobs, saved_entries)
         self.execution.audit_problems = self.audit.problems.list_all
         self.execution.sessions = self.for_sessions.sessions.entries
+        self.for_sessions.sessions.signals.connect(cluster)
         self.execution.lock_reports.list_sessions = partial(list_possible_holders, self.for_sessions.sessions)
         self.execution.killer.kill_holders = partial(kill_holders, self.for_sessions.sessions)
         cluster.add_applier(partial(self.for_sessions.sessions.detach_dropped_users, self.execution))

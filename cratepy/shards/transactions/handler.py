@@ -35,8 +35,6 @@ class Transaction:
         self.failure: CrateError | None = None
         self.is_committing = False
         self.has_successor = False
-        #: The start of the statement that first wrote or locked.
-        self.started_ms = 0
 
     def check(self) -> None:
         """Raise the error of a transaction that has been rolled back."""

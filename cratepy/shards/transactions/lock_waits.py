@@ -7,7 +7,7 @@ and only the victim acts, so no node has to coordinate that.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Final, TypeVar
 
 import trio
@@ -117,7 +117,8 @@ async def wait_for_rows(
                 return reply.refused
 
     timeout_s = None if statement is None else statement.context.lock_timeout_s
-    refused = await limit_wait(cluster, session, ask, timeout_s) if policy == "wait" else await ask()
+    with nullcontext() if statement is None else statement.context.tally.count_lock_wait("transactionid"):
+        refused = await limit_wait(cluster, session, ask, timeout_s) if policy == "wait" else await ask()
     if transaction is not None and blocker.mode is not None and policy != "probe" and len(refused) < len(ids):
         transaction.confirm(shard, target)
     return refused

@@ -100,8 +100,6 @@ class Transactions:
         if (transaction := self.running.get(context.transaction_id)) is None:
             raise make_abort_error("its session has ended it")
         transaction.check()
-        if not transaction.contacted:
-            transaction.started_ms = context.now_ms
         return transaction
 
     def begin_successor(self, transaction: Transaction) -> Transaction:

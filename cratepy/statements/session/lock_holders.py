@@ -22,7 +22,7 @@ _IDLE: Final = {"I": "idle", "T": "idle in transaction", "E": "idle in transacti
 def describe_state(session: Session) -> str:
     """Return the ``state`` of ``pg_stat_activity``. Any thread may call this."""
     transaction = session.transaction.current
-    if session.running_job_id or (transaction is not None and transaction.is_committing):
+    if session.running_job_id:
         return "active"
     has_failed = session.transaction_status == "T" and transaction is not None and transaction.failure is not None
     return _IDLE["E" if has_failed else session.transaction_status]
@@ -63,7 +63,7 @@ def kill_holders(sessions: Iterable[Session], request: KillJobs) -> Killed:
         execution, transaction = session.services.execution, session.transaction.current
         if transaction is not None:
             is_open = bool(transaction.contacted) if is_all else find_transaction_start_ms(session) is not None
-            if not is_open or transaction.is_committing or request.job_id not in (None, transaction.id):
+            if not is_open or request.job_id not in (None, transaction.id):
                 transaction = None
         holder = execution.transactions.advisory.holders.get(session.id)
         loses_lock = holder is not None and any(

@@ -52,14 +52,14 @@ class _Session(Protocol):
 
 
 class SessionSignals:
-    """Delivers signals to the sessions of this node and, after :meth:`connect`, of the machine's other processes."""
+    """Delivers signals to the sessions of this node and, after :meth:`connect`, of the others."""
 
     def __init__(self, sessions: Iterable[_Session]) -> None:
         self._sessions = sessions
         self._cluster: ClusterService | None = None
 
     def connect(self, cluster: ClusterService) -> None:
-        """Exchange signals with the other processes of the machine from now on."""
+        """Exchange signals with the other nodes from now on."""
         self._cluster = cluster
         cluster.transport.register(_SIGNAL_ACTION, SessionSignal, lambda _, signal: self._deliver(signal))
 

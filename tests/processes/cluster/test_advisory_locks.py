@@ -16,6 +16,14 @@ from tests.processes.connections import with_asyncpg
 from tests.processes.waiting import wait_for
 
 WAITERS = "SELECT count(*) FROM sys.locks WHERE NOT granted"
+#: The last statement commits the row early.
+MIGRATION = [
+    "BEGIN",
+    "SELECT pg_advisory_xact_lock(1)",
+    "CREATE TEMP TABLE migrated (id INT)",
+    "INSERT INTO migrated VALUES (1)",
+    "ALTER TABLE migrated ADD CONSTRAINT positive CHECK (id > 0)",
+]
 
 
 def connect(node: Node) -> psycopg.Connection:
@@ -68,7 +76,9 @@ def test_a_waiter_is_passed_only_by_holders(cluster: Cluster, sessions) -> None:
         (["BEGIN", "SELECT pg_advisory_xact_lock(1)", "SELECT pg_advisory_unlock_all()"], False),
         (["BEGIN", "SELECT pg_advisory_xact_lock(1)", "COMMIT"], True),
         (["BEGIN", "SELECT pg_advisory_xact_lock(1)", "ROLLBACK"], True),
-        (["BEGIN", "SELECT pg_advisory_xact_lock(1)", "CREATE TEMP TABLE migrated (id INT)"], False),
+        (MIGRATION, False),
+        ([*MIGRATION, "SAVEPOINT s", "ROLLBACK TO s"], False),
+        ([*MIGRATION, "COMMIT"], True),
         (["BEGIN", "SAVEPOINT s", "SELECT pg_advisory_xact_lock(1)", "ROLLBACK TO s"], True),
         (["BEGIN", *["SAVEPOINT s", "SELECT pg_advisory_xact_lock(1)"] * 2, "ROLLBACK TO s"], False),
         (["BEGIN", "SELECT pg_advisory_xact_lock(1), pg_advisory_lock(1)", "ROLLBACK"], False),
