@@ -96,7 +96,7 @@ def analyze(
                 context.semantics = context.semantics.for_stored_sql(Stored.MATERIALIZED_VIEW, parsed.text)
             context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
-                if not (context.enforces_row_locks and reason.startswith("FOR ") and reason.endswith(NO_LOCKS)):
+                if not (context.enforces_row_locks and reason.endswith(NO_LOCKS)):
                     context.report_unenforced(reason)
             warn_of_collations(context, parsed.collations)
             context.require(parsed)

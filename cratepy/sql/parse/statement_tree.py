@@ -427,12 +427,22 @@ class ExplainStatement(msgspec.Struct, frozen=True, kw_only=True):
     is_json: bool = False
 
 
+class TableLocks(msgspec.Struct, frozen=True):
+    """What LOCK TABLE asks for. ``mode`` is in lower case."""
+
+    names: tuple[tuple[str, ...], ...]
+    mode: str
+    is_nowait: bool
+
+
 class NoOperation(msgspec.Struct, frozen=True):
     """A statement accepted without effect; ``tag`` is its command tag."""
 
     tag: str
     rowcount: int = 0
     notice: str | None = None
+    #: Set for LOCK TABLE, which does have an effect with transactions.
+    locks: TableLocks | None = None
 
 
 class LoginClauses(msgspec.Struct, frozen=True, kw_only=True):

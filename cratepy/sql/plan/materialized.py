@@ -19,9 +19,29 @@ from dataclasses import replace
 
 import msgspec
 
-from cratepy.model.plan.expressions import Aggregate, Expression, OuterColumn, Parameter, SubqueryValue, conjuncts
+from cratepy.model.plan.expressions import (
+    Aggregate,
+    Expression,
+    Literal,
+    OuterColumn,
+    Parameter,
+    SubqueryValue,
+    conjuncts,
+)
 from cratepy.model.plan.plans import GUARD, MATERIALIZED, MATERIALIZED_FOR_STEPS, SHARED, QueryPlan, SubPlan
-from cratepy.model.plan.relations import Aggregation, Filter, Item, MaterializedScan, Project, Relation, output_columns
+from cratepy.model.plan.relations import (
+    ROW_POSITION,
+    Aggregation,
+    Filter,
+    Item,
+    Limit,
+    MaterializedScan,
+    Project,
+    Relation,
+    Sort,
+    Values,
+    output_columns,
+)
 from cratepy.model.plan.walk import (
     child_expressions,
     column_ids,
@@ -40,6 +60,7 @@ from cratepy.plan_analysis.repeatability import is_volatile_relation
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyzed_statements import AnalyzedLocking
 from cratepy.support.records import dataclass
+from cratepy.types.data_types import BIGINT
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,8 +133,12 @@ def plan_materialized(
         if (number := earlier.pop()) not in reads:
             continue
         definition, readers = definitions[number], reads[number]
-        if definition.locking is not None:
-            subplans.append(locked := plan_locking(number, _restrict_locks(definition.locking, readers)))
+        if (locking := definition.locking) is not None:
+            if locking.bounds is None:
+                locking = _restrict_locks(
+                    locking, readers, None if is_step else _find_count(reader, definitions, number)
+                )
+            subplans.append(locked := plan_locking(number, locking))
             assert locked.locking is not None
             for query in (locked.plan, *locked.locking.queries):
                 add_reads(definition.relation, query)
@@ -235,9 +260,27 @@ def _restrict(relation: Relation, wanted: Sequence[tuple[_Read, Expression | Non
     return relation if restriction is None else Filter(relation, restriction), _find_slots(added)
 
 
-def _restrict_locks(locking: AnalyzedLocking, readers: Sequence[_Read]) -> AnalyzedLocking:
-    """Keep a subquery in FROM from locking the rows that its reader's conditions drop."""
-    if not locking.takes_conditions or locking.bounds is not None:
+def _find_count(reader: Relation, definitions: Sequence[Definition], number: int) -> Expression | None:
+    """Return the LIMIT of a materialized relation's only reader, if that simply takes its first rows."""
+    trees = [reader, *(definition.relation for definition in definitions)]
+    scans = [scan for scan in _find_materialized_scans(trees) if scan.number == number]
+    positions = [reference(column) for scan in scans for column in scan.columns if column.source == ROW_POSITION]
+    for limit in operators(reader):
+        if type(limit) is Limit and limit.offset is None and isinstance(limit.count, Literal | Parameter):
+            step = limit.child
+            while isinstance(step, Project) or (isinstance(step, Sort) and step.keys[0].expression in positions):
+                step = step.child
+            if [step] == scans:
+                return limit.count
+    return None
+
+
+def _restrict_locks(locking: AnalyzedLocking, readers: Sequence[_Read], count: Expression | None) -> AnalyzedLocking:
+    """Keep a query without a limit from locking the rows that its reader's LIMIT or conditions drop."""
+    if count is not None:
+        items = Item(1, "count", count), Item(2, "offset", Literal(None, BIGINT))
+        return msgspec.structs.replace(locking, bounds=Project(Values(rows=((),), columns=()), items))
+    if not locking.takes_conditions:
         return locking
     candidates = _drop_unwanted_rows(locking.candidates, [read.scan for read in readers])
     return msgspec.structs.replace(locking, candidates=candidates)

@@ -37,6 +37,7 @@ from cratepy.sql.analyze.admin.job_filters import check_job_filter
 from cratepy.sql.analyze.admin.roles import check_role
 from cratepy.sql.analyze.admin.session_values import analyze_session_value
 from cratepy.sql.analyze.admin.settings import check_cluster_setting, expand_setting_prefix
+from cratepy.sql.analyze.admin.table_locks import plan_table_locks
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -111,6 +112,8 @@ def analyze_session_statement(context: Context, node: statement_tree.SessionStat
             return wrap_plan(ClosePlan(name=node.name), "CLOSE")
         case statement_tree.UnsupportedCopyNode():
             raise UnsupportedFeature(node.reason)
+        case statement_tree.NoOperation("LOCK TABLE") if context.enforces_row_locks:
+            return wrap_plan(plan_table_locks(context, node.locks), node.tag)
         case statement_tree.NoOperation():
             return wrap_plan(NoOperationPlan(rowcount=node.rowcount, notice=node.notice), node.tag)
         case _:

@@ -7,6 +7,7 @@ locks, and ``lock_inputs`` builds what ``execution.locking.queries`` runs.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -33,6 +34,9 @@ from cratepy.sql.analyze.query.selects import analyze_select
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import BIGINT
+
+#: The estimate for a LIMIT that is no literal. With it, the UPDATE of a queue reads its jobs by key.
+_LIKELY_LIMIT: Final = Literal(100, BIGINT)
 
 _FromLeaf = tree.TableName | tree.DerivedTable | tree.FunctionTable
 
@@ -71,7 +75,8 @@ def analyze_locking_query(
         raise UnsupportedFeature(f"{name} is not supported in a subquery that refers to an outer query")
     number = len(context.materialized)
     # The planner takes its estimates and the order of the materialized relations from this.
-    context.materialized.append(Limit(with_applies(result.relation, a.applies, ()), count))
+    likely_count = count if count is None or isinstance(count, Literal) else _LIKELY_LIMIT
+    context.materialized.append(Limit(with_applies(result.relation, a.applies, ()), likely_count))
     is_limited = count is not None or offset is not None
     context.lockings[number] = replace(locking, bounds=bounds if is_limited else None, columns=result.columns)
     context.locking_numbers[id(written)] = number, written

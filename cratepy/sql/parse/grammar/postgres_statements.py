@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.errors import UnsupportedFeature
+from cratepy.errors import ParsingError, UnsupportedFeature
 from cratepy.model.catalog.dump_hints import NO_OWNERS
 from cratepy.model.catalog.extensions import EXTENSIONS
 from cratepy.sql.parse import statement_tree, tree
@@ -12,7 +12,7 @@ from cratepy.sql.parse.grammar.expressions import parse_list
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.type_names import parse_type
 from cratepy.sql.parse.grammar.unenforced import UNSUPPORTED_UNIQUE_INDEX, record_unenforced_lock
-from cratepy.sql.parse.statement_tree import NoOperation, Statement
+from cratepy.sql.parse.statement_tree import NoOperation, Statement, TableLocks
 from cratepy.sql.parse.tokens import STRING, Cursor
 
 _MERGED: Final = "segments are merged in the background, or by OPTIMIZE TABLE"
@@ -69,9 +69,30 @@ def parse_no_op_statement(cursor: Cursor) -> Statement | None:
             return NoOperation("ALTER", notice=NO_OWNERS)
     if cursor.take("lock"):
         record_unenforced_lock(cursor, "LOCK TABLE")
+        locks = _parse_table_locks(cursor)
         cursor.skip_rest()
-        return NoOperation("LOCK TABLE")
+        return NoOperation("LOCK TABLE", locks=locks)
     return None
+
+
+def _parse_table_locks(cursor: Cursor) -> TableLocks | None:
+    """Parse what follows LOCK. Return None if it is malformed, which a session without transactions does not mind."""
+
+    def parse_name(cursor: Cursor) -> tuple[str, ...]:
+        cursor.take("only")
+        return parse_qualified_name(cursor)
+
+    cursor.take("table")
+    try:
+        names, words = cursor.parse_list(parse_name), ["access", "exclusive"]
+        if cursor.take("in"):
+            words = []
+            while not cursor.take("mode"):
+                words.append(cursor.any_word())
+    except ParsingError:
+        return None
+    locks = TableLocks(names, " ".join(words), cursor.take("nowait"))
+    return None if cursor.key else locks
 
 
 def _parse_built_in_extension(cursor: Cursor) -> Statement | None:

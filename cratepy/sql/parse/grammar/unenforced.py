@@ -14,7 +14,7 @@ from cratepy.sql.parse.tree import LockClause
 
 UNSUPPORTED_UNIQUE_INDEX: Final = "UNIQUE INDEX is not enforced: this form of the statement is not supported"
 #: How the message about a lock ends. It applies only to sessions without transactions.
-NO_LOCKS: Final = "is not enforced: there are no locks; compare _seq_no and _primary_term instead"
+NO_LOCKS: Final = "is not enforced: there are no locks without SET transactions = on"
 
 
 def record_unenforced_lock(cursor: Cursor, what: str) -> None:
