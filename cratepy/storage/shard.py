@@ -519,7 +519,7 @@ class Shard:
         self, ids: Sequence[str], sources: Sequence[str], bytes_max: int | None = None
     ) -> list[tuple[Any, ...] | None] | None:
         """Return what :meth:`get` does, or None if that needs a worker thread: the copy is idle, or the rows cold."""
-        if self._transaction_id and (self.drafts.is_recovering or self.drafts.list_committing(ids)):
+        if self._transaction_id and self.drafts.may_lack_commit(ids):
             return None
         return None if self._core.is_idle else run_if_warm(self.get, ids, sources, bytes_max)
 

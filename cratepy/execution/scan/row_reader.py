@@ -80,6 +80,8 @@ class ShardRead:
         """Return what :meth:`read` does, or None if that would hold the event loop for too long."""
         if len(self.ids) > limits.GET_INLINE_KEYS:
             return None
+        if self.for_change and not self.pinned_job and copy.drafts.may_lack_commit(self.ids):
+            return None
         rows = copy.get_nowait(self.ids, self.sources, self.bytes_max)
         return None if rows is None else self._with_positions(copy, rows)
 
@@ -184,10 +186,10 @@ class RowReader:
         )
 
     async def open_view(
-        self, copy: Shard, ids: Sequence[str], stamp: TransactionStamp | None, pinned_job: str = ""
+        self, copy: Shard, ids: Sequence[str], stamp: TransactionStamp | None, pinned_job: str = "", *, for_change: bool
     ) -> Shard:
-        """Return a local primary as a reader sees it. A transaction first waits for the rows' running commits."""
-        if stamp is not None and self.transactions is not None and not pinned_job:
+        """Return a local primary as a reader sees it. Transactions and writers wait for the rows' commits."""
+        if (for_change or stamp is not None) and self.transactions is not None and not pinned_job:
             await self.transactions.drafts.wait_for_commits(copy, ids)
         return self._get_view(copy, stamp, pinned_job)
 
@@ -340,7 +342,9 @@ class RowReader:
                 copy = self._local_primary(definition, shard)
                 if copy is None:
                     return await self._read_remote(primary_of(state, definition.uuid, shard, definition.name), wanted)
-                copy = await self.open_view(copy, wanted.ids, wanted.transaction, wanted.pinned_job)
+                copy = await self.open_view(
+                    copy, wanted.ids, wanted.transaction, wanted.pinned_job, for_change=wanted.for_change
+                )
                 rows, unsynced = wanted.read_nowait(copy) or await run_in_thread(wanted.read, copy)
                 await self._durability.wait(unsynced)
                 return rows
@@ -446,7 +450,9 @@ class RowReader:
                 return ShardRows(status="stale")
         if copy.is_sealed:
             return ShardRows(status="stale")
-        copy = await self.open_view(copy, request.ids, request.transaction, request.pinned_job)
+        copy = await self.open_view(
+            copy, request.ids, request.transaction, request.pinned_job, for_change=request.for_change
+        )
         wanted = _shard_read_of(copy, request)
         rows, unsynced = wanted.read_nowait(copy) or await run_in_thread(wanted.read, copy)
         await self._durability.wait(unsynced)

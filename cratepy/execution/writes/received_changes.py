@@ -99,8 +99,8 @@ class ChangeReceiver:
         write = request.write
         if (change := self._bind(request, copy)) is None:
             return _UNDECIDED
-        if write.transaction is not None:
-            copy = await self._reader.open_view(copy, write.ids, write.transaction)
+        if write.transaction is not None or copy.drafts.is_active:
+            copy = await self._reader.open_view(copy, write.ids, write.transaction, for_change=True)
         found = copy.get_nowait(write.ids, change.sources)
         (stored,) = found or await run_in_thread(copy.get, write.ids, change.sources, None)
         if copy.definition.version != write.definition_version:

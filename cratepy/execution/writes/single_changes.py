@@ -154,7 +154,9 @@ class SingleRowChanges:
             # The update needs the lock whatever the row holds, so computing it now would be in vain.
             if queued := self._router.queue_for_row(copy, row_id, context.transaction_id, primary_term=term):
                 return queued
-        if copy is None or (rows := copy.get_nowait((row_id,), change.sources)) is None:
+        if copy is None or copy.drafts.may_lack_commit((row_id,)):
+            return MUST_WAIT
+        if (rows := copy.get_nowait((row_id,), change.sources)) is None:
             return MUST_WAIT
         (stored,) = rows
         version = None if stored is None else (stored[-2], stored[-1])

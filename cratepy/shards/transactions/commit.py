@@ -80,11 +80,13 @@ class Committer:
                 if not (parts := await self._prepare(transaction, state.version)):
                     return len(transaction.nodes) == 1
                 check_transaction_size(sum(len(part.changes) for part in parts))
-                unmarked = {part.shard[0] for part in parts}.difference(state.transactional_tables)
+                written = [part.shard for part in parts]
+                locked = sorted(transaction.primaries.keys() - written)
+                unmarked = {uuid for uuid, _ in written + locked}.difference(state.transactional_tables)
                 if unmarked or ticket is None:
                     await self._set_up(sorted(unmarked))
-                elif (order := await self._decide(parts, ticket)) is not None:
-                    await self._apply(transaction, order, [part.shard for part in parts])
+                elif (order := await self._decide(parts, locked, ticket)) is not None:
+                    await self._apply(transaction, order, written)
                     return True
         except (*PASSING_ERRORS, NoMaster, PublicationTimeout) as error:
             raise make_abort_error(f"its commit could not begin ({error})") from error
@@ -130,10 +132,14 @@ class Committer:
             return await retry_through_failover(ask, self._cluster)
         return False
 
-    async def _decide(self, parts: list[Part], ticket: Ticket) -> int | None:
+    async def _decide(self, parts: list[Part], locked: list[ShardId], ticket: Ticket) -> int | None:
         """Store the parts, and return their order, or None if the ticket is outdated."""
         request = Decide(
-            parts=parts, ticket=ticket, request_id=self._clock.new_id(), state_version=self._cluster.state.version
+            parts=parts,
+            locked=locked,
+            ticket=ticket,
+            request_id=self._clock.new_id(),
+            state_version=self._cluster.state.version,
         )
         first_sent: float | None = None
 

@@ -19,7 +19,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CommitUnknown, StaleRouting
+from cratepy.errors import CommitUnknown, OutcomeUnknown, StaleRouting
 from cratepy.model.catalog.names import COMMIT_TABLE
 from cratepy.model.cluster.state import ClusterState
 from cratepy.runtime.clock import Clock
@@ -103,8 +103,8 @@ class _Epoch:
     def ticket(self) -> Ticket:
         return Ticket(self.id, self.questions)
 
-    def accepts(self, ticket: Ticket, parts: Sequence[Part]) -> bool:
-        return ticket.epoch == self.id and all(self.asked.get(part.shard, 0) <= ticket.questions for part in parts)
+    def accepts(self, ticket: Ticket, shards: Iterable[ShardId]) -> bool:
+        return ticket.epoch == self.id and all(self.asked.get(shard, 0) <= ticket.questions for shard in shards)
 
 
 class CommitTable:
@@ -142,7 +142,7 @@ class CommitTable:
         async with self._pauses.take_turn(self._lock, parts):
             epoch = await self._get_epoch()
             order = self._find_earlier_attempt(epoch, request)
-            if order is None and epoch.accepts(request.ticket, parts):
+            if order is None and epoch.accepts(request.ticket, [*(part.shard for part in parts), *request.locked]):
                 ids = [make_part_id(part.transaction_id, part.shard) for part in parts]
                 order = await self._write(epoch, "insert", ids, texts, request.request_id)
                 epoch.pending[parts[0].transaction_id] = {part.shard for part in parts}
@@ -168,7 +168,7 @@ class CommitTable:
         async with self._lock:
             epoch = await self._get_epoch()
             decided = Decided([key for key in request.ids if key in epoch.pending], epoch.last_order, epoch.ticket)
-        if decided.ids:
+        if request.ids:  # The next primary must not give a later commit a place up to ``last_order``.
             await self._wait_durable(epoch)
         return decided
 
@@ -210,11 +210,12 @@ class CommitTable:
 
     async def forget_dropped_tables(self) -> None:
         """Delete the parts for which no primary will ever ask, if this node has the table's primary."""
-        if (epoch := self._epoch) is None:
-            return
-        if find_local_primary(self._cluster, self._store, (epoch.copy.table_uuid, 0)) is not epoch.copy:
+        table = self._cluster.state.table(COMMIT_TABLE)
+        if table is None or find_local_primary(self._cluster, self._store, (table.definition.uuid, 0)) is None:
             self._epoch = None
             return
+        async with self._lock:
+            epoch = await self._get_epoch()
         tables = self._cluster.state.tables
         pairs = ((key, shard) for key, shards in epoch.pending.items() for shard in sorted(shards))
         if ids := [make_part_id(key, shard) for key, shard in pairs if shard[0] not in tables]:
@@ -252,8 +253,15 @@ class CommitTable:
         if texts is not None:
             rows = pa.RecordBatch.from_arrays([pa.array(texts, pa.string())], [_get_source(epoch.copy)])
         batch = WriteBatch(kind=kind, ids=ids, rows=rows, primary_term=epoch.term, operation=request_id)
-        with trio.CancelScope(shield=True):  # The epoch has to learn of every row.
-            result = await self._writer.write(epoch.copy, batch)
+        seq_no = epoch.copy.last_seq_no
+        try:
+            with trio.CancelScope(shield=True):  # The epoch has to learn of every row.
+                result = await self._writer.write(epoch.copy, batch)
+        except Exception as error:
+            if epoch.copy.last_seq_no == seq_no:
+                raise
+            self._epoch = None  # The flush after a large record can fail, and the next epoch reads the rows.
+            raise OutcomeUnknown(f"{COMMIT_TABLE} has failed after a write: {error}") from error
         return result.first_seq_no
 
     async def _wait_durable(self, epoch: _Epoch) -> None:

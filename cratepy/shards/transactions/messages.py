@@ -135,6 +135,8 @@ class Decide(msgspec.Struct, frozen=True, kw_only=True):
     """Asks the commit table to store all parts of a transaction, which were prepared after the ticket was issued."""
 
     parts: list[Part]
+    #: The shards on which it only holds locks. They give those up after a question, just as they would give up rows.
+    locked: list[ShardId]
     ticket: Ticket
     request_id: str
     state_version: int

@@ -88,6 +88,11 @@ class LocalPins:
                 if self._by_job.get(pin.request.job_id) is pin:
                     del self._by_job[pin.request.job_id]
 
+    def cancel_unopened(self, shard: ShardId) -> None:
+        """End the pins that may still need the drafts of a primary, which is giving those up."""
+        opened = set(self._by_job.values())
+        self.unpin([key for key, pin in self.pins.items() if shard in pin.copies and pin not in opened])
+
     async def hold_commit(self, local: LocalTransaction, state_version: int) -> None:
         """Tell the pins of a transaction that has just been prepared, and wait for those that must not contain it."""
         self._commit_state_version = max(self._commit_state_version, state_version)
@@ -109,6 +114,9 @@ class LocalPins:
     async def _on_pin(self, _source: str, request: Pin) -> Pinned:
         self._drafts.find(request.transaction)
         copies = {shard: await self._wait_readable(shard) for shard in request.shards}
+        for shard, copy in copies.items():
+            if copy.drafts.is_recovering:  # It has changed its role during the wait for another shard.
+                self._check_current(shard, copy)
         committing = [
             local
             for local in self._drafts.transactions.values()
@@ -154,7 +162,7 @@ class LocalPins:
     def _check_current(self, shard: ShardId, copy: Shard | None) -> Shard:
         """Return the copy unless another may have newer rows. Raises StaleRouting."""
         if copy is not None and copy is find_local_primary(self._cluster, self._store, shard) and not copy.is_sealed:
-            if copy.global_checkpoint is None or self._cluster.may_read_by_key:
+            if (copy.global_checkpoint is None or self._cluster.may_read_by_key) and not copy.drafts.is_recovering:
                 return copy
         raise StaleRouting(f"{describe_shard(self._cluster.state, shard)} has no primary on this node")
 
@@ -176,13 +184,14 @@ class LocalPins:
 
     async def _open_views(self, pin: LocalPin, decided: Decided | None) -> None:
         assert pin.views is not None
-        for shard, copy in pin.copies.items():
-            self._check_current(shard, copy)
         included = [local for local in pin.commits.values() if _has_committed(local, decided)]
         pin.commits = {}
         unsynced = []
         for shard, view in pin.views.items():
-            committed = [local.drafts[shard].draft for local in included if shard in local.drafts]
+            self._check_current(shard, pin.copies[shard])
+            drafts = [local.drafts[shard].draft for local in included if shard in local.drafts]
+            # A draft that was dropped unwritten has changed nothing, or else the primary has recovered its rows.
+            committed = [draft for draft in drafts if not draft.is_dropped or draft.applied_seq_no is not None]
             uncommitted = self._find_draft(pin.request.transaction, shard)
             if committed or uncommitted:
                 add = partial(view.add_drafts, committed, uncommitted)
@@ -191,8 +200,9 @@ class LocalPins:
             if view.in_doubt_seq_no is not None or any(local.order == -1 for local in included):
                 unsynced.append((pin.copies[shard], view.position))
         await self._durability.wait(unsynced)
-        if pin.request.pin_id in self.pins:
-            self._by_job[pin.request.job_id] = pin
+        if pin.request.pin_id not in self.pins:
+            raise StaleRouting("a primary has changed while it was pinned")
+        self._by_job[pin.request.job_id] = pin
 
     def _find_draft(self, stamp: TransactionStamp, shard: ShardId) -> Draft | None:
         local = self._drafts.find(stamp)

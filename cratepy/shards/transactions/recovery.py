@@ -115,6 +115,7 @@ class TransactionRecovery:
             self._state_changed.set()
 
     def _give_up(self, local: LocalTransaction, held: HeldDraft) -> None:
+        self._pins.cancel_unopened(held.shard)
         self._drafts.give_up(
             local, held, f"the primary of [{held.copy.definition.name}][{held.copy.shard}] has changed"
         )
@@ -175,7 +176,8 @@ class TransactionRecovery:
             await self._is_urgent.wait()
         self._is_urgent = trio.Event()
         applied = self._applied[: limits.WRITE_BATCH_ROWS]
-        current = [held for held in applied if self._is_primary(held)]  # A successor finds the others itself.
+        # A successor finds the others itself. So does a copy that is the primary again, and may have lost the rows.
+        current = [held for held in applied if self._is_primary(held) and not held.copy.drafts.is_recovering]
         try:
             await self._durability.wait(
                 [(copy, copy.position) for copy in dict.fromkeys(held.copy for held in current)]

@@ -129,6 +129,10 @@ class ShardDrafts:
             if any(draft.bases[row_id] is None for row_id in draft.bases.keys() & ids):
                 raise RowLocked(Blocker(None, draft.transaction_id, draft.revision))
 
+    def may_lack_commit(self, ids: Collection[str]) -> bool:
+        """Return True if one of these rows may have a committed version that the shard has not written yet."""
+        return self.is_active and (self.is_recovering or bool(self.list_committing(ids)))
+
     def list_committing(self, ids: Collection[str]) -> list[Draft]:
         """Return the drafts that may have committed a newer version of one of these rows."""
         return [draft for draft in self.by_id.values() if draft.is_prepared and not draft.bases.keys().isdisjoint(ids)]

@@ -42,7 +42,11 @@ def check_locks(
     else:
         # As in PostgreSQL, a row that is not committed yet does not exist for an UPDATE or a DELETE.
         missing = {row for row, reason in decision.failures if reason == "missing"}
-        ids = [row_id for row, row_id in enumerate(ids) if row not in missing] if missing else ids
+        if missing:
+            # Once its commit has begun, the statement may have seen it.
+            for draft in drafts.list_committing([ids[row] for row in missing]):
+                raise RowLocked(Blocker(None, draft.transaction_id, draft.revision))
+            ids = [row_id for row, row_id in enumerate(ids) if row not in missing]
         drafts.check_rows(ids, _choose_mode(batch), writer)
     if batch.kind == "delete":
         drafts.check_deletes(ids)
