@@ -76,6 +76,8 @@ class PostgresReply:
 
     rows: list[list[str | None]] = field(default_factory=list)
     copied: bytes = b""
+    #: The last command tag, such as ``UPDATE 1``.
+    tag: str = ""
 
 
 class PostgresClient:
@@ -117,6 +119,8 @@ class PostgresClient:
                     self.connection.send(_encode(b"d", copy_data) + _encode(b"c", b""))
                 case b"d":
                     reply.copied += body
+                case b"C":
+                    reply.tag = body[:-1].decode()
                 case b"D":
                     reply.rows.append(_decode_row(body))
                 case b"E":

@@ -1,0 +1,1 @@
+"""Transactions on whole simulated nodes, with faults that aim at their commits."""
