@@ -65,6 +65,7 @@ from cratepy.functions.scalar.numbers import (
 from cratepy.functions.scalar.text import (
     code_points,
     formatting,
+    hashing,
     like,
     patterns,
     quoting,
@@ -144,6 +145,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     # Strings
     *code_points.DECLARATIONS,
     *formatting.DECLARATIONS,
+    *hashing.DECLARATIONS,
     *like.DECLARATIONS,
     *patterns.DECLARATIONS,
     *quoting.DECLARATIONS,

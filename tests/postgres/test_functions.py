@@ -81,6 +81,7 @@ QUERIES = (
     "SELECT json_object('{a,1,b,2}'), jsonb_object('{a,b}', '{1,2}'), jsonb_object(ARRAY[ARRAY['a', '1']])",
     "SELECT array_to_json(ARRAY[1, 2], true)::text, row_to_json(r, true)::text FROM (SELECT 1 AS a, 2 AS b) r",
     "SELECT (sind(30) = 0.5 AND cosd(60) = 0.5 AND tand(45) = 1 AND asind(0.5) = 30 AND acosd(-0.5) = 120)",
+    "SELECT n, hashtext(left(repeat('näme ', 9), n)) FROM generate_series(0, 40) AS lengths (n) ORDER BY n",
     "SELECT gcd(1.5, 2.5), lcm(id, 6), div(-9.5, 4), to_hex(-id), cbrt(27), log10(1000) FROM compared ORDER BY 2, 4",
     "SELECT bit_xor(id), bit_xor(DISTINCT id / 2), bit_xor(id) FILTER (WHERE id > 5) FROM compared",
     "SELECT id / 2, bit_xor(id) FROM compared GROUP BY 1 ORDER BY 1",

@@ -39,7 +39,7 @@ const VIEWS = [
 ];
 
 async function fetchUser() {
-  const privileges = [...new Set(["jobs_log", "materialized_views", ...VIEWS.flatMap((view) => view[2])])].map(
+  const privileges = [...new Set(["jobs_log", "locks", "materialized_views", ...VIEWS.flatMap((view) => view[2])])].map(
     (table) => `has_table_privilege('sys.${table}', 'select') AS "${table}"`,
   );
   const [{ name, ...reads }] = await select(`SELECT current_user AS name, ${privileges}`);

@@ -43,6 +43,7 @@ const ADVICE = {
     139: "Drop the index, or remove the costly rows and run REINDEX.",
     140: "Set number_of_shards = 1 for the table and for each of its partitions, and run REINDEX TABLE.",
     141: "Find the duplicates with GROUP BY, delete them, and run REINDEX TABLE.",
+    150: "Start a node that has a copy. If all copies are lost, allocate an empty primary with ALTER TABLE … REROUTE.",
   },
   node: {
     5: DISK,

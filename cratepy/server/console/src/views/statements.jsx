@@ -1,9 +1,10 @@
-// The Statements view: running, recent and slow statements, and the shapes that cost the most.
+// The Statements view: running, recent and slow statements, locks, and the shapes that cost the most.
 import { useState } from "preact/hooks";
 import { NOT_FROM_CONSOLE, run, useRows } from "../api.js";
 import { Bar, ErrorMessage, numeric, Section, Table } from "../components.jsx";
 import { formatNumber, formatTime } from "../format.js";
 
+const LOCK_ROWS = 200;
 const LOG_ROWS = 50;
 const LOG_POLL_MS = 10_000;
 const LOG_ORDERS = { "Most recent": "ended DESC", Slowest: "ms DESC" };
@@ -92,20 +93,53 @@ function Finished() {
   );
 }
 
+function kill(noun, { id, text }, setError) {
+  // The user confirms the statement, because the list may have changed just before the click.
+  if (confirm(`Kill this ${noun}?\n\n${text}`))
+    run("KILL ?", [id]).then(
+      ({ rowcount }) =>
+        setError(rowcount ? null : new Error(`The ${noun} has already ended, or belongs to another user.`)),
+      setError,
+    );
+}
+
+function Locks() {
+  const [error, setError] = useState();
+  const locks = useRows(
+    `SELECT kill_id AS id, ${JOB}, pid, state, granted, mode, blocked_by, row_count,
+      coalesce(table_schema || '.' || table_name || ', shard ' || shard_id, 'key ' || array_to_string(advisory_key, ', ')) AS target
+    FROM sys.locks ORDER BY granted, pid LIMIT ${LOCK_ROWS}`,
+  );
+  if (!locks.rows?.length && !locks.error) return null;
+  return (
+    <>
+      <ErrorMessage error={error} />
+      <Section
+        name="Locks"
+        {...locks}
+        columns={{
+          Lock: (lock) => lock.target,
+          Mode: (lock) => lock.mode,
+          Rows: numeric((lock) => (lock.row_count == null ? "" : formatNumber(lock.row_count))),
+          Pid: (lock) => lock.pid,
+          State: (lock) =>
+            lock.granted ? lock.state : `waits for ${lock.blocked_by.filter(Boolean).join(", ") || "another session"}`,
+          ...JOB_COLUMNS,
+          Action: (lock) =>
+            lock.id && (
+              <button onClick={() => kill(lock.granted ? "holder" : "statement", lock, setError)}>Kill</button>
+            ),
+        }}
+      />
+    </>
+  );
+}
+
 function Running() {
   const [error, setError] = useState();
   const jobs = useRows(
     `SELECT id, ${JOB}, now()::bigint - started::bigint AS ms, progress FROM sys.jobs WHERE ${NOT_FROM_CONSOLE} ORDER BY started`,
   );
-  function kill(job) {
-    // The user confirms the statement, because the list may have changed just before the click.
-    if (confirm(`Kill this statement?\n\n${job.text}`))
-      run("KILL ?", [job.id]).then(
-        ({ rowcount }) =>
-          setError(rowcount ? null : new Error("The statement has already ended, or belongs to another user.")),
-        setError,
-      );
-  }
   return (
     <>
       <ErrorMessage error={error} />
@@ -121,7 +155,7 @@ function Running() {
               {progress && <Bar fraction={progress.bytes / progress.bytes_total} />}
             </>
           ),
-          Action: (job) => <button onClick={() => kill(job)}>Kill</button>,
+          Action: (job) => <button onClick={() => kill("statement", job, setError)}>Kill</button>,
         }}
       />
     </>
@@ -131,6 +165,7 @@ function Running() {
 export const Statements = ({ user }) => (
   <>
     <Running />
+    {user.reads.locks && <Locks />}
     <Costliest />
     {user.reads.jobs_log && <Finished />}
   </>
