@@ -3,5 +3,7 @@
 On the client's node, `handler` keeps a transaction's state, `commit` commits it, and `lock_waits` waits for locks. On
 the nodes of its primaries, `participant` keeps its drafts, `lock_queues` grants locks, `pins` gives statements their
 views, and `recovery` ends what a failure has left open. `commit_table` decides, and `service` wires them together.
+
+`barriers`, `draining`, `evictions` and `commit_pauses` serve the work that moves, freezes or saves shards.
 `advisory_locks` takes the advisory locks of sessions from the master's `advisory_keeper`.
 """

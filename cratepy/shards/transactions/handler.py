@@ -29,7 +29,7 @@ class Transaction:
         self.nodes: tuple[str, ...] = ()
         #: The last step in which each node was sent a write or a lock, whatever has become of that.
         self.contacted: dict[str, int] = {}
-        #: The tables that it has written, each with the version of the cluster state that admitted the first write.
+        #: The tables that it has written or locked, each with the version of the cluster state that admitted it.
         self.tables: dict[str, int] = {}
         #: The error of all further statements, once the database has rolled it back.
         self.failure: CrateError | None = None

@@ -66,6 +66,11 @@ async def lock_rows(
             return ids
         if entry.uuid not in cluster.state.tables:
             return None
+        if (transaction := get_transaction()) is not None and table.uuid not in transaction.tables:
+            # A rewrite treats a first lock like a first write: it either holds that back or waits for the transaction.
+            if (resize := cluster.state.tables[entry.uuid].definition.resize) is not None and resize.holds_writes:
+                raise StaleRouting(f"{table.name} is being rewritten")
+            transaction.tables[table.uuid] = cluster.state.version
         if (target := find_primary(cluster.state, (entry.uuid, number))) is None:
             raise StaleRouting(f"[{table.name}][{number}] has no primary")
         return await wait_for_rows(cluster, clock, (entry.uuid, number), target, ids, Blocker(mode), policy)

@@ -101,7 +101,11 @@ async def transferring(node):
             await client.query("BEGIN")
             for statement in TRANSFER:
                 for account in sorted(chance.sample(range(1, ACCOUNTS + 1), 2)):
-                    await client.query(f"{statement} WHERE id = {account}")
+                    condition = f"WHERE {chance.choice(('id', 'id + 0'))} = {account}"
+                    if number % 2:
+                        await client.query(f"SELECT v FROM {statement.split()[1]} {condition} FOR UPDATE")
+                        await trio.sleep(0.04)
+                    await client.query(f"{statement} {condition}")
                     await trio.sleep(0.04)
             await client.query("COMMIT")
             done.append(number)

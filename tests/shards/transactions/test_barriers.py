@@ -1,10 +1,15 @@
 """Tests what another session's changes of a table do to an open transaction and to a commit that has begun."""
 
+from unittest import mock
+
 import pytest
 import trio
 
-from cratepy.errors import CrateError
+from cratepy.errors import CommitUnknown, CrateError
+from cratepy.shards.transactions.commit import Committer
+from cratepy.shards.transactions.recovery import TransactionRecovery
 from tests.shards.transactions.bank import TRANSFER, begin, commit, run_bank, slow_commit, sum_up
+from tests.simulation.nodes.scenarios import wait_all_started, wait_members
 
 WAIT = "WITH (wait_for_completion = true)"
 #: Changes of table b, where its amounts are afterwards, and the error of a block that was open.
@@ -144,5 +149,58 @@ def test_rows_expire_beside_a_transaction(layout, has_rollup, is_prepared):
         assert await sum_up(node, "a", "b") == ([-8, 8] if is_prepared else [0, 0])
         if has_rollup:
             assert await sum_up(node, "m") == [20 if is_prepared else 1]
+
+    run_bank(script)
+
+
+@pytest.mark.parametrize("is_prepared", [False, True], ids=["open", "prepared"])
+def test_a_partition_that_is_dropped_and_restored_gets_no_row_of_an_earlier_transaction(is_prepared):
+    async def script(node):
+        async def replace_partition():
+            await node.sql("DELETE FROM t WHERE day = 0")
+            await node.sql(f"RESTORE SNAPSHOT r.s TABLE t PARTITION (day = 0) {WAIT}")
+
+        client = await create_old_rows(node, "PARTITIONED BY (day)")
+        await node.sql(f"CREATE SNAPSHOT r.s ALL {WAIT}")
+        if is_prepared:
+            async with slow_commit(client):
+                await replace_partition()
+        else:
+            await replace_partition()
+            assert await commit(client) == "40001"
+        assert await sum_up(node, "a", "b", "t") == ([-8, 8, 1] if is_prepared else [0, 0, 1])
+
+    run_bank(script)
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        "ALTER TABLE b SET (number_of_shards = 4)",
+        f"CREATE SNAPSHOT r.s TABLE b {WAIT}; DROP TABLE b; RESTORE SNAPSHOT r.s ALL {WAIT}",
+    ],
+)
+def test_a_restarted_primary_is_not_copied_before_it_has_its_parts(statements):
+    async def script(node):
+        world, recover = node.world, TransactionRecovery._recover
+
+        async def recover_late(*arguments):
+            await trio.sleep(3)
+            await recover(*arguments)
+
+        client = await begin(node, *TRANSFER)
+        with mock.patch.object(Committer, "_apply", side_effect=CommitUnknown("the node is lost")):
+            assert await commit(client) == "40003"
+        world.crash(node.name, is_power_cut=True)
+        await trio.sleep(1)
+        with mock.patch.object(TransactionRecovery, "_recover", recover_late):
+            world.start(node.name)
+            await wait_members(world, 1)
+            await wait_all_started(world)
+            (node,) = world.living
+            assert await sum_up(node, "b") == [0]
+            for statement in statements.split("; "):
+                await node.sql(statement)
+        assert await sum_up(node, "b") == [8]
 
     run_bank(script)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests import effort
 from tests.shards.transactions.bank import TRANSFER, begin, commit, run_bank, sum_up, transferring
 from tests.simulation.nodes.scenarios import find_table, wait_until
 
@@ -32,12 +33,13 @@ async def relocate(node):
 
 
 @pytest.mark.parametrize("change", [resize, rewrite, constrain, relocate])
-def test_short_transactions_are_not_rolled_back(change):
+@pytest.mark.parametrize("seed", effort.seeds(short=1, long=20))
+def test_short_transactions_are_not_rolled_back(change, seed):
     async def script(node):
         async with transferring(node):
             await change(node)
 
-    run_bank(script, nodes=3)
+    run_bank(script, nodes=3, seed=seed)
 
 
 @pytest.mark.parametrize("change", [resize, rewrite, constrain, relocate])

@@ -27,6 +27,17 @@ def test_transfers_go_on_during_a_snapshot():
     run_bank(script, nodes=3)
 
 
+def test_the_snapshot_of_a_policy_has_whole_commits():
+    async def script(node):
+        async with slow_commit(await begin(node, *TRANSFER), seconds=15, halfway=True):
+            await node.sql("CREATE SNAPSHOT POLICY hourly REPOSITORY r ALL WITH (schedule = '1 hour')")
+            await node.cluster.wait_for(lambda state: bool(state.snapshots), timeout_s=10)
+        await node.sql(RESTORE.replace("r.s", f'r."{(await wait_for_snapshot(node)).name}"'))
+        assert await sum_up(node, "old_a", "old_b") == [-8, 8]
+
+    run_bank(script)
+
+
 def test_a_shard_that_lacks_its_part_is_not_taken_for_unchanged():
     async def script(node):
         await node.sql("CREATE SNAPSHOT r.first ALL WITH (wait_for_completion = true)")
