@@ -114,7 +114,7 @@ class CrateError(Exception):
     @property
     def is_fault_of_data(self) -> bool:
         """False if a valid row can get this error, because of a lock, a limit or a failure."""
-        return self.http_status < 500 and not self.sqlstate.startswith(("40", "5"))
+        return not self.sqlstate.startswith(("40", "5", "XX"))
 
     def copy(self) -> Self:
         """Return an equal error without a traceback or causes, which can be kept while this one is still raised."""

@@ -39,6 +39,8 @@ from cratepy.statements.session.signals import SessionSignal
 PG_STARTUP_TIMEOUT_S: Final = 30.0
 #: How long a stopping node gives idle clients to read the shutdown message.
 GOODBYE_S: Final = 0.1
+#: How long a commit goes on without its client. If it is interrupted, its rows stay locked for a few seconds.
+ORPHANED_COMMIT_S: Final = 1.0
 
 
 class PostgresServer(ClientListener):
@@ -123,7 +125,9 @@ class PostgresServer(ClientListener):
 
                 def hang_up() -> None:
                     connection.is_gone = True
-                    if connection.is_running:
+                    if connection.session.transaction.is_committing:
+                        scope.deadline = trio.current_time() + ORPHANED_COMMIT_S
+                    elif connection.is_running:
                         scope.cancel()
 
                 client.when_hung_up(hang_up)

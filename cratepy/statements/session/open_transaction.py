@@ -6,7 +6,7 @@ written nor locked a row is simply kept for the next statements, so that reads n
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cratepy.errors import CommitUnknown, CrateError, InFailedTransaction, UnsupportedFeature, upgrade_needed
 from cratepy.execution.bound_statement import BoundStatement, StatementKind
@@ -18,6 +18,9 @@ from cratepy.statements.session.transaction_block import TransactionBlock
 
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
+
+#: The SQLSTATEs of a missing node or shard.
+_OUTAGES: Final = ("57P", "58")
 
 
 class Savepoint(NamedTuple):
@@ -40,6 +43,7 @@ class OpenTransaction:
         #: The epochs of the latest rollback, whose cursors and portals may show rows that do not exist.
         self.undone_epochs = range(0)
         self.is_in_schema_change = False
+        self.is_committing = False
         #: If this is set, it says why the session cannot have a transaction that outlasts a request.
         self.block_refusal = ""
         self._first_epoch = 0
@@ -95,7 +99,7 @@ class OpenTransaction:
         if isinstance(outcome, CrateError) and outcome.sqlstate == CommitUnknown.sqlstate:
             self._session.services.execution.transactions.fail(self.current, "a node did not confirm one of its writes")
         elif isinstance(outcome, BaseException):
-            if not isinstance(outcome, CrateError) or outcome.http_status < 500:
+            if not isinstance(outcome, CrateError) or not outcome.sqlstate.startswith(_OUTAGES):
                 return
         self.current.check()
 
@@ -188,7 +192,11 @@ class OpenTransaction:
     async def commit(self) -> None:
         """End the transaction. Raises CommitUnknown, or another CrateError if it has been rolled back instead."""
         if (transaction := self._take()) is not None:
-            await self._session.services.execution.transactions.commit(transaction)
+            self.is_committing = True
+            try:
+                await self._session.services.execution.transactions.commit(transaction)
+            finally:
+                self.is_committing = False
             for table_uuid in transaction.tables:  # Sessions without transactions refresh these before they scan.
                 self._session.services.committed.add(table_uuid)
 
