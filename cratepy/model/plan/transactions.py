@@ -39,3 +39,5 @@ class TransactionStamp(msgspec.Struct, frozen=True, array_like=True):
     step: int
     #: The nodes that have confirmed a write or a lock. If one of them does not know the transaction, it has lost those.
     nodes: tuple[str, ...]
+    #: The wall time at which it began. Only the order of waiting depends on it.
+    began_ms: int = 0

@@ -150,6 +150,8 @@ class RemoteWrites:
                 raise StaleRouting(f"{copy} has been replaced")
             decision = await decide(copy)
             if not isinstance(decision, WriteBatch):
+                if request.transaction is not None:  # After any reply, its handler node expects a draft here.
+                    self._primary.open_draft(copy, request.transaction)
                 # The refusal may depend on a row that is not durable yet, so the reply waits for that too.
                 return WriteResult(copy.position, [(0, decision)], 0, [0], request.primary_term)
             (result,) = await self._primary.write_in_turn([(copy, decision)])

@@ -18,10 +18,11 @@ from cratepy.shards.transactions.primaries import PrimaryTarget, describe_shard,
 class Transaction:
     """Where a transaction has drafts, and whether it can still commit. Change it only on the event loop."""
 
-    def __init__(self, transaction_id: str, session_id: int, cluster: ClusterService) -> None:
+    def __init__(self, transaction_id: str, session_id: int, cluster: ClusterService, began_ms: int) -> None:
         self.id = transaction_id
         self.session_id = session_id
         self._cluster = cluster
+        self._began_ms = began_ms
         #: See :class:`TransactionStamp`.
         self.step = 0
         #: The primaries that have confirmed a write or a lock, and their nodes.
@@ -44,7 +45,7 @@ class Transaction:
     def make_stamp(self) -> TransactionStamp:
         """Return the stamp for a read. Raises the error of :meth:`check`."""
         self.check()
-        return TransactionStamp(self.id, self._cluster.node_id, self.session_id, self.step, self.nodes)
+        return TransactionStamp(self.id, self._cluster.node_id, self.session_id, self.step, self.nodes, self._began_ms)
 
     def contact(self, node_id: str) -> TransactionStamp:
         """Return the stamp for a write or a lock on a node, which will be told of the transaction's end."""

@@ -112,7 +112,7 @@ class LocalDrafts:
                     "ASYNC. Change that to REQUEST, or SET transactions = off"
                 )
             held = local.drafts[shard] = HeldDraft(copy.without_view(), Draft(stamp.id, local.budget, copy.cache))
-            held.draft.first_step = local.first_step
+            held.draft.first_step, held.draft.began_ms = local.first_step, stamp.began_ms
             with copy.drafts_lock:
                 copy.drafts.add(held.draft)
             held.draft.is_held_back = True

@@ -26,7 +26,14 @@ from cratepy.storage.store import ShardStore
 
 #: A request is answered after this time, well within its timeout, and is sent again if its statement still waits.
 LOCK_REQUEST_S: Final = 5.0
-#: How often a waiter looks at a reserved row, whose writer may be on a thread and wakes nobody.
+#: How long free rows are kept for a writer without a transaction that has queued for them, and more for each row.
+RESERVED_ROWS_S: Final = 0.25
+RESERVED_EXTRA_ROW_S: Final = 0.000_05
+#: While such a writer waits for several rows, later transactions stay away from them for this much of each request.
+#: The rest of the time ends any deadlock that this causes.
+HELD_BACK_S: Final = 4.0
+#: How often a waiter looks at a reserved row, whose writer may be on a thread and wakes nobody. The pause
+#: grows to a tenth of the time that it has waited.
 RESERVED_ROW_POLL_S: Final = 0.005
 
 
@@ -99,7 +106,15 @@ class LockQueues:
         shard = waiter.request.shard
         queue = self._queues.setdefault(shard, [])
         bisect.insort(queue, waiter, key=lambda queued: queued.request.since_ms)
-        deadline = trio.current_time() + LOCK_REQUEST_S
+        started, drafts, held_back = trio.current_time(), waiter.copy.drafts, None
+        deadline = started + LOCK_REQUEST_S
+        if waiter.draft is None and len(waiter.ids) > 1:
+            # Earlier transactions must be able to finish, since the writer may be waiting for them.
+            with waiter.copy.drafts_lock:
+                newest_ms = max(
+                    [waiter.request.since_ms, *(draft.began_ms for draft in drafts.by_id.values() if draft.locks)]
+                )
+                held_back = drafts.reserve(waiter.ids, HELD_BACK_S, spares_until_ms=newest_ms)
         try:
             while waiter.outcome is None and (now := trio.current_time()) < deadline:
                 waiter.woken = trio.Event()
@@ -107,9 +122,11 @@ class LockQueues:
                     with trio.move_on_at(deadline):
                         await waiter.woken.wait()
                 else:
-                    await trio.sleep_until(now + RESERVED_ROW_POLL_S)
+                    await trio.sleep(max(RESERVED_ROW_POLL_S, (now - started) / 10))
                     self._serve(shard)
         finally:
+            if held_back is not None:
+                held_back.ids.clear()
             queue.remove(waiter)
             if not queue:
                 del self._queues[shard]
@@ -158,6 +175,12 @@ def _lock_free_rows(waiter: _Waiter, mode: LockMode) -> None:
     """Lock the rows up to the first that is held. Two statements that list rows in one order thus never deadlock."""
     request, drafts, ids = waiter.request, waiter.copy.drafts, waiter.ids
     held = list(drafts.list_holders(ids, mode, waiter.draft))
+    if waiter.draft is None or request.transaction is None:  # It can hold no lock, so it needs all rows free at once.
+        waiter.holders = [draft.transaction_id for _, draft in held[:1]]
+        if not held:
+            drafts.reserve(ids, RESERVED_ROWS_S + RESERVED_EXTRA_ROW_S * len(ids))
+            waiter.outcome = LockReply(is_done=True, refused=waiter.deleted)
+        return
     blocked = {row_id for row_id, _ in held}
     if request.policy == "wait":
         blocked.update(drafts.list_reserved(ids, waiter.draft))
@@ -167,9 +190,7 @@ def _lock_free_rows(waiter: _Waiter, mode: LockMode) -> None:
         free, waiter.ids = [], []
     else:
         free, waiter.ids = [row_id for row_id in ids if row_id not in blocked], []
-    if waiter.draft is None or request.transaction is None:
-        drafts.reserve(request.ids[: len(request.ids) - len(waiter.ids)] if free else ())
-    elif new := [row_id for row_id in free if waiter.draft.locks.get(row_id, 0) < mode]:
+    if new := [row_id for row_id in free if waiter.draft.locks.get(row_id, 0) < mode]:
         waiter.draft.add(request.transaction.step, new, mode)
     if waiter.ids:
         waiter.holders = [draft.transaction_id for row_id, draft in held if row_id == waiter.ids[0]]

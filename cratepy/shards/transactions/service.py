@@ -88,7 +88,7 @@ class Transactions:
 
     def begin(self, session_id: int) -> Transaction:
         """Return a new transaction. No other node learns of it before it writes or locks a row."""
-        transaction = Transaction(self._clock.new_id(), session_id, self._cluster)
+        transaction = Transaction(self._clock.new_id(), session_id, self._cluster, self._clock.wall_ms())
         self.running[transaction.id] = transaction
         return transaction
 

@@ -119,6 +119,7 @@ class Draft:
 
     def __init__(self, transaction_id: str, budget: DraftBudget, cache: ColumnCache) -> None:
         self.transaction_id = transaction_id
+        self.began_ms = 0
         #: Requests of earlier steps have been rolled back, and are refused if they arrive late.
         self.first_step = 0
         #: Rises whenever the draft gives up locks.

@@ -7,6 +7,7 @@ Nothing waits here. A write that meets a lock raises :class:`RowLocked` without 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -18,8 +19,6 @@ from cratepy.storage.drafts.draft import Draft, KeyClaim
 
 #: Uncommitted rows get sequence numbers from here on, so that none is taken for the version of a committed row.
 FIRST_DRAFT_SEQ_NO: Final = 2**52
-#: How long transactions leave a row to a writer without one that has queued for it, unless it writes the row earlier.
-RESERVED_ROW_S: Final = 0.25
 
 
 class Blocker(msgspec.Struct, frozen=True, array_like=True):
@@ -40,6 +39,16 @@ class RowLocked(StaleRouting):
         self.blocker = blocker
 
 
+@dataclass(frozen=True, slots=True, eq=False)
+class Reservation:
+    """Rows that transactions leave to a writer without one, until it has written them or the time is over."""
+
+    ids: set[str]
+    until: float
+    #: Transactions that began up to this time may still lock them.
+    spares_until_ms: int
+
+
 class ShardDrafts:
     """The drafts of one primary. Change them only under its write lock."""
 
@@ -57,8 +66,7 @@ class ShardDrafts:
         #: False if no insert or update can have to wait, which is the only test that those pay for.
         self.is_active = False
         self.next_seq_no = FIRST_DRAFT_SEQ_NO
-        #: The end of each row's ``RESERVED_ROW_S``.
-        self._reserved: dict[str, float] = {}
+        self._reserved: list[Reservation] = []
 
     def add(self, draft: Draft) -> None:
         self.by_id = {**self.by_id, draft.transaction_id: draft}
@@ -75,10 +83,10 @@ class ShardDrafts:
         self._update_activity()
 
     def _update_activity(self) -> None:
-        self.is_active = self.is_recovering or bool(self.by_id)
         if self._reserved:
             now = self._clock.monotonic()
-            self._reserved = {row_id: end for row_id, end in self._reserved.items() if end > now and self.by_id}
+            self._reserved = [reserved for reserved in self._reserved if reserved.ids and reserved.until > now]
+        self.is_active = self.is_recovering or bool(self.by_id or self._reserved)
 
     def get_open(self, stamp: TransactionStamp) -> Draft:
         """Return the draft for a request. Raises TransactionAborted."""
@@ -101,16 +109,26 @@ class ShardDrafts:
         if writer is None or not self._reserved:
             return []
         now = self._clock.monotonic()
-        reserved = self._reserved.keys() & ids
-        return [row_id for row_id in reserved if self._reserved[row_id] > now and row_id not in writer.locks]
+        return [
+            row_id
+            for reserved in self._reserved
+            if reserved.until > now and writer.began_ms > reserved.spares_until_ms
+            for row_id in reserved.ids.intersection(ids)
+            if row_id not in writer.locks
+        ]
 
-    def reserve(self, ids: Sequence[str]) -> None:
-        """Keep transactions from locking free rows for a moment, or a writer without one could wait for ever."""
-        self._reserved.update(dict.fromkeys(ids, self._clock.monotonic() + RESERVED_ROW_S))
+    def reserve(self, ids: Sequence[str], duration_s: float, *, spares_until_ms: int = -1) -> Reservation:
+        """Keep transactions from locking rows for a while, or a writer without one could wait for ever."""
+        reserved = Reservation(set(ids), self._clock.monotonic() + duration_s, spares_until_ms)
+        self._reserved, self.is_active = [*self._reserved, reserved], True
+        return reserved
 
     def end_reservations(self, ids: Collection[str]) -> None:
-        for row_id in self._reserved.keys() & ids if self._reserved else ():
-            del self._reserved[row_id]
+        """Record that a writer without a transaction has had its turn with these rows."""
+        for reserved in self._reserved:
+            if reserved.spares_until_ms < 0:
+                reserved.ids.difference_update(ids)
+        self._update_activity()
 
     def check_rows(self, ids: Collection[str], mode: LockMode, writer: Draft | None) -> None:
         """Raise RowLocked unless the writer may change these existing rows."""
