@@ -233,5 +233,6 @@ def is_atomic_alone(plan: plans.Plan, bound: BoundStatement) -> bool:
     if bound.kind is not StatementKind.DIRECT_WRITE:
         return False
     if isinstance(plan, plans.InsertPlan):
-        return len(plan.rows or ()) == 1
+        # The condition of DO UPDATE is tested under a lock.
+        return len(plan.rows or ()) == 1 and (plan.conflict is None or plan.conflict.condition is None)
     return isinstance(plan, plans.UpdatePlan | plans.DeletePlan) and not needs_pin(plan.find)
