@@ -87,7 +87,7 @@ class AdvisoryKeeper:
         if old.coordination.term != new.coordination.term:
             self.claims, self._queues = {}, {}
             self._term_began_at = trio.current_time()
-            self._may_have_old_holders = self._has_had_peers and new.version > 1
+            self._may_have_old_holders = self._has_had_peers
 
     def _check_in_charge(self) -> None:
         if not self.is_in_charge:

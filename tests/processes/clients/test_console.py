@@ -10,6 +10,7 @@ from datetime import datetime
 from pathlib import Path
 from urllib.parse import parse_qs, urlencode
 
+import psycopg
 import pytest
 from playwright.sync_api import expect
 
@@ -294,6 +295,18 @@ def test_a_statement_can_be_cancelled_or_killed(page, node):
     press(page, "Kill")
     press(page, "SQL", "link")
     sees(page, "Job killed")
+
+
+def test_an_idle_holder_of_a_lock_can_be_killed(page, node):
+    with psycopg.connect(node.dsn, autocommit=True, options="-c transactions=on") as holder:
+        holder.execute("SELECT pg_advisory_lock(4, 2)")
+        page.goto(f"{node.url}/#statements")
+        sees(page, "key 4, 2", "locks")
+        page.once("dialog", lambda dialog: dialog.accept())
+        press(page, "Kill")
+        expect(page.get_by_role("group", name="Locks")).to_have_count(0)
+        with pytest.raises(psycopg.errors.AdminShutdown):
+            holder.execute("SELECT 1")
 
 
 def test_a_user_sees_only_permitted_views_and_tables(page, node):

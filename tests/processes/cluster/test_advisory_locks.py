@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -106,7 +107,7 @@ def test_keys_can_be_parameters(cluster: Cluster, sessions) -> None:
         await connection.execute("SET transactions = on")
         got = [await connection.fetchval("SELECT pg_try_advisory_lock($1)", key) for key in (-(2**62), 5)]
         got.append(await connection.fetchval("SELECT pg_try_advisory_xact_lock($1, $2)", 1, 2))
-        await connection.reset()
+        await connection.execute("SELECT pg_advisory_unlock_all()")
         return [*got, call(a, "pg_try_advisory_lock(5)")]
 
     assert with_asyncpg(cluster.node(0), work) == [False, True, False, True]
@@ -182,6 +183,11 @@ def test_a_holder_is_disconnected_when_its_lock_passes_on(tmp_path: Path) -> Non
         call(c, "pg_advisory_lock(1)")
         with pytest.raises(errors.AdminShutdown):
             call(b, "1")
+
+        first.kill()  # The last node is cut off from any master, and has to tell its idle client.
+        assert select.select([c], [], [], 60)[0]
+        with pytest.raises(errors.AdminShutdown):
+            call(c, "1")
         for session in (a, b, c):
             session.close()
         cluster.discard()

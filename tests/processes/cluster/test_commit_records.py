@@ -51,7 +51,7 @@ def test_only_reports_of_health_show_the_table(tmp_path: Path) -> None:
             ):
                 with pytest.raises(SqlError, match=r"commit_records.* (is internal|unknown)"):
                     node.sql(statement)
-                with pytest.raises(psycopg.Error, match=r"unknown|privilege"):
+                with pytest.raises(psycopg.Error, match=r"unknown|privilege|may write files"):
                     app.execute(statement)
             with pytest.raises(psycopg.errors.UndefinedTable):
                 app.execute(f"ALTER TABLE {TABLE} REROUTE CANCEL SHARD 0 ON '{node.name}'")
