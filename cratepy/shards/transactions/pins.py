@@ -145,8 +145,13 @@ class LocalPins:
         for local in list(pin.commits.values()):
             if local.phase is not Phase.PREPARED:
                 continue
-            if local.is_alone and not pin.request.hold_s:
-                del pin.commits[local.id]  # No other node has a part of it, so nobody has seen it yet.
+            if (
+                local.is_alone
+                and len(self._cluster.state.nodes) == 1
+                and len(local.list_locking()) == len(local.drafts)
+            ):
+                # Nobody has seen it yet. A pin of several nodes, or a new primary, would have asked the commit table.
+                del pin.commits[local.id]
             elif all(uuid in self._cluster.state.transactional_tables for uuid in _list_written(local)):
                 undecided.append(local.id)
         return undecided

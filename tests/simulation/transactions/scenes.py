@@ -95,6 +95,22 @@ async def reads_between_applies(stage: Stage) -> None:
     await trio.sleep(_MOMENT_S)
 
 
+async def reads_before_the_only_apply(stage: Stage) -> None:
+    """What a pin of two nodes has seen, a pin of the transaction's only node has to see too."""
+    await stage.transfer()
+    teller, gate = stage.bank.make_teller(stage.handler), stage.hold(APPLY)
+
+    async def write_two_records() -> None:
+        async with teller.block() as change:
+            await teller.delete(stage.ledger.take_cheque(change, is_blank=True)[0])
+            await teller.add(change, 0, 0)
+
+    stage.start(write_two_records)
+    await gate.reached.wait()
+    await stage.audit()
+    await stage.audit(0, 2)
+
+
 async def commit_between_pins(stage: Stage, pause_s: float = PIN_HOLD_FIRST_S / 2) -> None:
     gate = stage.hold(PIN, ODD)
     stage.start(stage.audit)
@@ -227,6 +243,7 @@ SCENES: Final = (
     part_applied_again,
     decision_repeated,
     reads_between_applies,
+    reads_before_the_only_apply,
     commit_between_pins,
     commit_between_slow_pins,
     commit_forgotten_between_pins,
