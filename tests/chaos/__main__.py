@@ -6,7 +6,7 @@ materialized views follow the tables (:mod:`tests.chaos.views`). Other tables ar
 tables in an object store that fails, and another cluster subscribes to them. Every snapshot is restored into a fresh
 cluster (:mod:`tests.chaos.drills`). Partitions move to that store and back (:mod:`tests.chaos.cold`), and an agent
 sends samples (:mod:`tests.chaos.samples`). Workers compete for jobs, stock and counters (:mod:`tests.chaos.workers`),
-and other clients for unique names (:mod:`tests.chaos.logins`).
+and other clients for unique names (:mod:`tests.chaos.logins`). Tellers make transfers (:mod:`tests.transfers`).
 
 Every reply is recorded. Rows are checked two epochs after they were used and again at the end, and then all shard
 copies are compared. A failure prints the seed and the fault plan, and keeps the history and the logs. Requires root,
@@ -55,6 +55,7 @@ from tests.chaos.workers import CHECKS as WORKER_CHECKS
 from tests.chaos.workers import Workers
 from tests.netns.network import HARNESS_ADDRESS, Network, stop_on_signals, unavailable
 from tests.nightly.progress import report_progress
+from tests.transfers.real_nodes import Transfers
 
 NODES: Final = 5
 PROCESSES: Final = [2, 1]
@@ -64,6 +65,8 @@ ROUNDS_PER_EPOCH: Final = 4
 DISK_MB: Final = 256
 #: This many calls must succeed between two rounds.
 CALLS_BETWEEN: Final = 100
+#: The mean pause between two bursts of transfers.
+TRANSFER_PAUSE_S: Final = 1.0
 #: The mean pause between two added columns. Other operations are rarer.
 OPERATION_PAUSE_S: Final = 2.0
 #: The mean pauses between two rewrites, between two writes to the other tables, and between two looks at a copy.
@@ -166,6 +169,7 @@ class Run:
         self._samples = Samples(drills.counts)
         self._workers = Workers(drills.counts, drills.failures)
         self._logins = Logins(drills.counts)
+        self._transfers = Transfers(self._network.nodes, random.Random(seed))
         self._has_policy = "policy" not in without
         self._subscriber = None if "subscriber" in without else Subscriber(directory, [*REPLICAS], drills.failures)
         optional = (check for part, check in OPTIONAL.items() if part not in without)
@@ -175,6 +179,7 @@ class Run:
             *WORKER_CHECKS,
             *LOGIN_CHECKS,
             *LARGE_CHECKS,
+            "transfers",
             "rewrites",
             "scrapes",
             "grown tables",
@@ -194,6 +199,7 @@ class Run:
             Activity(self._archive.read, WATCH_PAUSE_S),
             Activity(self._archive.move, MOVE_PAUSE_S),
             Activity(self._logins.race, WORKER_PAUSE_S),
+            Activity(self._transfer, TRANSFER_PAUSE_S),
             *self._workers.list_activities(pause_s=WORKER_PAUSE_S, resize_pause_s=2 * REWRITE_PAUSE_S),
             *([Activity(self._bucket.watch, 4 * WATCH_PAUSE_S)] if self._has_policy else []),
         ]
@@ -227,6 +233,7 @@ class Run:
             self._samples.create(self._session, is_grouped=self._session.chance.random() < 1 / 2)
             self._workers.create(self._session)
             self._logins.create(self._session)
+            self._transfers.create("number_of_replicas = 1, \"unassigned.node_left.delayed_timeout\" = '5s'")
             self._bucket.create_repository(self._session)
             wait_green(network)
             if self._subscriber is not None:
@@ -243,6 +250,11 @@ class Run:
                     self._operations.wait_for_all_checks(self._checks)
                 self._recoveries.append(wait_green(network))
             self._check_end()
+
+    def _transfer(self, _session: Session, _number: int) -> None:
+        before = self._transfers.commits
+        self._transfers.run_burst()
+        self._drills.counts["transfers"] += self._transfers.commits - before
 
     def _list_saved_tables(self) -> dict[str, Check]:
         """Return the tables of the policy with their checks."""
@@ -314,6 +326,7 @@ class Run:
         self._check_copies()
         self._workers.finish(self._session)
         self._logins.check(self._session)
+        self._transfers.check()
         self._archive.finish(self._session, self._bucket.store)
         self._bucket.finish(self._session)
         self._raise_failures()

@@ -3,7 +3,8 @@
 Clients write over HTTP (single inserts, upserts, deletes, bulk). For each key, a client tracks the acknowledged value
 and the values that got no reply; after a restart the key must have one of them. A concurrent reader queries the keys
 being written, and any value it saw, or a later one, must survive too. Other clients append metrics
-(:mod:`tests.crash.appending`), in every second round with all access paths closed.
+(:mod:`tests.crash.appending`), in every second round with all access paths closed, or make transfers in transactions
+(:mod:`tests.transfers`).
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from typing import Any, Final
 from harness.processes import Cluster, SqlError, polls
 from tests.crash import appending
 from tests.crash.killing import strace_refusal
+from tests.transfers.real_nodes import Transfers
 
 _CLIENTS: Final = 3
 _KEYS: Final = 40
@@ -146,6 +148,8 @@ def serve_and_kill(rounds: int, seed: int, *, deadline: float = math.inf) -> Ser
             appending.Appender(number, node, random.Random(chance.random()), uses_http)
             for number, uses_http in enumerate(_APPENDERS)
         ]
+        transfers = Transfers([node], random.Random(seed))
+        transfers.create("number_of_replicas = 0")
         for number in range(rounds):
             is_over = threading.Event()
             threads = [
@@ -155,6 +159,7 @@ def serve_and_kill(rounds: int, seed: int, *, deadline: float = math.inf) -> Ser
             ]
             closed_paths = "all" if number % 2 else ""
             threads += [threading.Thread(target=one.run, args=(is_over, closed_paths)) for one in appenders]
+            threads.append(threading.Thread(target=_transfer_until, args=(is_over, transfers, wrong)))
             for thread in threads:
                 thread.start()
             for one in appenders:
@@ -171,10 +176,22 @@ def serve_and_kill(rounds: int, seed: int, *, deadline: float = math.inf) -> Ser
             appended = _read_table(cluster, "metrics", appending.SELECT)
             wrong += [line for client in clients for line in client.check(found)]
             wrong += [line for one in appenders for line in one.check(appended)]
+            try:
+                transfers.check()
+            except AssertionError as error:
+                wrong.append(repr(error))
             if wrong or time.monotonic() > deadline:
                 break
-    changes = sum(client.acknowledged for client in (*clients, *appenders))
+    changes = transfers.commits + sum(client.acknowledged for client in (*clients, *appenders))
     return ServerKills(kills=kills, changes=changes, reads=sum(client.reads for client in clients), wrong=wrong)
+
+
+def _transfer_until(is_over: threading.Event, transfers: Transfers, wrong: list[str]) -> None:
+    try:
+        while not is_over.is_set():
+            transfers.run_burst()
+    except Exception as error:  # The main thread reports it.
+        wrong.append(repr(error))
 
 
 def _read_table(cluster: Cluster, table: str, query: str) -> list[Any]:

@@ -1,4 +1,4 @@
-"""The quick version of ``make crash-kill``: a few kills at system calls and at random times, without a server."""
+"""The quick version of ``make crash-kill``: a few kills at system calls and at random times."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import pytest
 
 from tests import effort
 from tests.crash.killing import Chain, strace_refusal
+from tests.crash.serving import serve_and_kill
 
 
 @pytest.mark.parametrize("is_traced", [True, False])
@@ -17,3 +18,7 @@ def test_a_killed_process_loses_no_acknowledged_write(is_traced: bool) -> None:
     chain.run(effort.choose(short=4, long=8))
     assert chain.failures == []
     assert not is_traced or chain.points.total() > 0
+
+
+def test_a_killed_server_loses_no_write_and_splits_no_commit() -> None:
+    assert serve_and_kill(effort.choose(short=2, long=6), effort.seed(7)).wrong == []

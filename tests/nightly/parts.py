@@ -344,7 +344,7 @@ def _stress(run: Run) -> Iterator[Part]:
 def _simulations(run: Run) -> Iterator[Part]:
     """Yield the explorers, which repeat turns of the given scale until their time is over, and then the mutants."""
     for name, explorers, turn, deep_seconds, minutes in (
-        ("nodes", "nodes workers machines", 2, 360, Minutes(share=2.5, ending=0.4, deep=7)),
+        ("nodes", "nodes workers machines", 2, 240, Minutes(share=2.5, ending=0.4, deep=5)),
         ("coordination", "kernel cluster trio replication", 0.5, 240, Minutes(share=1.5, ending=0.4, deep=5)),
     ):
         # Shorter turns end closer to the deadline.
@@ -353,6 +353,8 @@ def _simulations(run: Run) -> Iterator[Part]:
         yield run.program(
             f"sim-{name}", command, minutes, at_least=2, deep_options=f"--seconds {run.count(deep_seconds)}"
         )
+    command = f"tests.simulation.transactions --seeds {run.count(240)}"
+    yield run.program("sim-transactions", command, Minutes(share=3, ending=0.1, deep=4), at_least=100, cores=1)
     checks = ("mutants", "nodes-mutants", "determinism")
     yield _slice_names(run, "sim-mutants", "tests.simulation", checks, Minutes(share=3.5, ending=0, deep=5))
 

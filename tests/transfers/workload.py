@@ -123,6 +123,11 @@ class Teller:
         statement = f"DELETE FROM {self._get_table(row)} WHERE {key} = ?"
         await self._ask(statement, row, count=1, has_transactions=has_transactions)
 
+    async def touch_accounts(self) -> None:
+        async with self.block() as change:
+            for row in ACCOUNTS:
+                await self.add(change, row, 0)
+
     async def _run_block(self) -> None:
         chance = self._chance
         async with self.block() as change:
@@ -154,6 +159,9 @@ class Teller:
             source, amount = cheque
             await self.delete(source, key=chance.choice(("id", "abs(id)")))
         else:
+            if chance.random() < 0.15:
+                query = f"{_SELECT} {self._get_table(source)} WHERE id = ? FOR UPDATE"
+                await self._ask(query, source, count=1)
             await self.add(change, source, -amount, shape=chance.choice(_APPENDS))
         target = self._ledger.tick() if chance.random() < 0.4 else target
         await self.add(change, target, amount, shape=chance.choice(_APPENDS))

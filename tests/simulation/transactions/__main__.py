@@ -11,15 +11,18 @@ import time
 import traceback
 from collections import Counter
 from contextlib import nullcontext
+from typing import Final
 
 from tests.nightly.progress import report_progress
 from tests.simulation.runs import cause_of
 from tests.simulation.transactions.history import explore, make_world
 from tests.simulation.transactions.mutants import MUTANTS, broken
 
+_COMMAND: Final = "python -m tests.simulation.transactions"
+
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.simulation.transactions", description=__doc__)
+    parser = argparse.ArgumentParser(prog=_COMMAND, description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="the first seed")
     parser.add_argument("--seeds", type=int, default=2000, help="the number of seeds")
     parser.add_argument("--seconds", type=float, default=math.inf, help="start no seed after this time")
@@ -42,7 +45,7 @@ def _explore_all(seeds: range, seconds: float) -> int:
             counts += explore(make_world(seed))
         except Exception as error:
             failed.append(seed)
-            print(f"FAILED --replay {seed}: {cause_of(error)!r:.300}", flush=True)
+            print(f"FAILED {cause_of(error)!r:.300}; again: {_COMMAND} --replay {seed}", flush=True)
         gc.collect()
         if done % 100 == 0:
             print(f"{done} seeds", flush=True)

@@ -24,7 +24,7 @@ from tests.simulation.nodes.node import ConnectionLost, Process
 from tests.simulation.nodes.scenarios import wait_members
 from tests.simulation.nodes.serving import ServingProcess
 from tests.simulation.nodes.world import World
-from tests.transfers.ledger import ACCOUNTS, Ledger
+from tests.transfers.ledger import Ledger
 from tests.transfers.workload import Teller
 
 #: The simulated time that a whole history may take, and that a healed cluster has to end all transactions.
@@ -108,18 +108,21 @@ class Bank:
         finally:
             LEDGER.accounts[Use.TRANSACTIONS].reserved_bytes = self._reserved_before
 
-    def make_teller(self, node: str = "", schema: str = "doc") -> Teller:
+    def make_teller(self, node: str = "") -> Teller:
         """Return a client of the named node, or of any."""
         self._tellers += 1
         name = f"teller {self._tellers}"
         chance = self.world.chance.stream(name)
-        return Teller(self.ledger, _Connection(self.world, name, chance, node), chance, schema)
+        return Teller(self.ledger, _Connection(self.world, name, chance, node), chance)
 
     async def touch_accounts(self) -> None:
-        teller = self.make_teller()
-        async with teller.block() as change:
-            for row in ACCOUNTS:
-                await teller.add(change, row, 0)
+        await self.make_teller().touch_accounts()
+
+    def cut_power(self, name: str, variant: int) -> None:
+        """Stop a node, whose disk keeps of its unsynced data what this variant of :mod:`tests.crash.disk` says."""
+        image = self.world.processes[name].disk.image().settled(variant, Random(self.world.now()))
+        self.world.crash(name, is_power_cut=True)
+        self.world.images[name] = image
 
     async def insist(self, attempt: Callable[[], Awaitable[Any]]) -> Any:
         for _ in range(_CALM_ATTEMPTS_MAX):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from random import Random
 from typing import Any, Final
 
 import trio
@@ -124,9 +123,7 @@ class Stage:
     async def cut_power(self, *names: str) -> None:
         """Restart nodes without anything that they have not synced."""
         for name in names:
-            image = self.world.processes[name].disk.image().settled(ALL_LOST, Random(0))
-            self.world.crash(name, is_power_cut=True)
-            self.world.images[name] = image
+            self.bank.cut_power(name, ALL_LOST)
         self.world.slow_syncs_s.clear()
         for name in names:
             self.world.start(name)
