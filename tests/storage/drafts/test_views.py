@@ -73,3 +73,17 @@ def test_a_draft_hides_rows_of_a_head_from_scans_and_searches(tmp_path):
     assert set(found(view, match(before[gone]))) == {row_id for row_id in left if left[row_id] == before[gone]}
     assert dict(scanned(shard, ("_id", "c2"))) == before
     block.end()
+
+
+def test_a_pin_leaves_a_copy_idle_until_it_has_a_draft(tmp_path):
+    shard = open_shard(tmp_path / "shard")
+    shard.write(insert({"a": (1, "text"), "b": (2, "text")}))
+    shard.optimize(1)
+    assert shard.make_idle()
+    assert shard.pin_rows().row_count() == 2
+    assert shard.is_idle
+    block = Block(shard)
+    block.write(delete("a"))
+    assert not shard.make_idle()
+    assert scanned(block.open_view(), ("_id",)) == [("b",)]
+    block.end()
