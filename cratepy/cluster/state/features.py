@@ -322,6 +322,7 @@ def find_reader_level(record: ClusterState | StateDiff) -> int:
             objects=record.objects,
             snapshot_policies=record.snapshot_policies,
             former_repositories=record.former_repositories or {},
+            transactional_tables=record.transactional_tables or (),
         )
     return max(
         (int(feature.capability) for feature in FEATURES if feature.marks_log and feature.is_in(record)), default=0

@@ -34,6 +34,7 @@ from cratepy.model.cluster.view_dependencies import find_rollups_above, list_mat
 from cratepy.model.plan.walk import item_reference
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.transactions.barriers import wait_for_table_commits
+from cratepy.shards.transactions.evictions import run_evicting
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.plan.rollups.definition import Rollup
 from cratepy.statements.session.session import SessionServices
@@ -298,7 +299,7 @@ class Downsampler:
     async def _delete_before(self, table: TableDefinition, boundary: Boundary) -> int:
         async with aclosing(MaintenanceSession(self._services, table, table.uuid)) as session:
             text = f"DELETE /* retention */ FROM {MAINTAINED_SQL} WHERE {_describe(table, boundary)}"
-            return max(0, (await session.run(text)).rowcount)
+            return max(0, (await run_evicting(self._cluster, session.id, lambda: session.run(text))).rowcount)
 
     # --- buckets -----------------------------------------------------------------------------------------------------
 

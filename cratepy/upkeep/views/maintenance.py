@@ -15,11 +15,10 @@ from cratepy.execution.results import Result
 from cratepy.model.catalog.materialized_views import MAINTAINED
 from cratepy.model.catalog.names import SUPERUSER, quoted_name
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.plan.plans import CompiledStatement, DeletePlan, RefreshPlan
+from cratepy.model.plan.plans import CompiledStatement, RefreshPlan
 from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, TIME_ZONE
 from cratepy.shards.primary.primary_routing import wait_until_reopened
-from cratepy.shards.transactions.evictions import run_evicting
 from cratepy.statements.session.session import Session, SessionServices
 from cratepy.types.arrow import from_arrow
 from cratepy.types.time_zones import UTC
@@ -42,6 +41,7 @@ class MaintenanceSession:
         user, work = (SUPERUSER, "retention") if record is None else (record.owner, "refresh")
         self._comment = f"\n/* {work} of {view.name} */"
         self._session = Session(services, user=user, aborts_transactions=False, protocol=work)
+        self.id = self._session.id
         self._session.maintained_uuid = target_uuid
         settings = self._session.settings
         settings.reset(None)  # The owner's own defaults, such as a statement timeout, are for interactive use.
@@ -83,10 +83,7 @@ class MaintenanceSession:
 
     async def execute(self, compiled: CompiledStatement, parameters: Sequence[Any] = ()) -> Result:
         """Run a compiled statement on the rows that are visible now."""
-        session = self._session
-        if not isinstance(compiled.plan, DeletePlan):
-            return await session.execute(compiled, parameters)
-        return await run_evicting(self._services.cluster, session.id, lambda: session.execute(compiled, parameters))
+        return await self._session.execute(compiled, parameters)
 
     async def refresh_tables(self, uuids: Sequence[str]) -> None:
         """Make all writes to these tables or partitions visible. Raises ShardUnavailable if a shard is not reached."""
