@@ -91,6 +91,7 @@ from cratepy.shards.primary.write_requests import (
     UpdateIndexes,
 )
 from cratepy.shards.primary.writer import PrimaryWriter
+from cratepy.shards.transactions.handler import ActiveStatement
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
@@ -267,10 +268,11 @@ class WriteService:
 
     async def write_rows(self, progress: WriteProgress, rows: Result, context: StatementContext) -> Result:
         """Write the rows that this node has found for another node's statement. Errors of rows go to ``progress``."""
-        if isinstance(progress.plan, InsertPlan):
-            await self._inserter.write_rows(progress.plan, rows, context, progress)
-        else:
-            await self._update_delete.write_rows(progress.plan, rows, context, progress)
+        with ActiveStatement(context, None):  # A wait for a lock belongs to the session, and obeys its timeout.
+            if isinstance(progress.plan, InsertPlan):
+                await self._inserter.write_rows(progress.plan, rows, context, progress)
+            else:
+                await self._update_delete.write_rows(progress.plan, rows, context, progress)
         return await progress.make_result(self._layout, self._engine, context)
 
     def needs_one_writer(self, plan: RowWrite) -> bool:

@@ -158,7 +158,8 @@ class ShardText:
         Raises the same errors as ``search``.
         """
         view = self._view_of(segments)
-        sources = (layout, scores_together, [(live.segment.key, live.generation) for live in (*segments, *ranges)])
+        rows = [(live.segment.key, live.generation) for group in (segments, ranges) for live in group]
+        sources = (layout, scores_together, rows)
         with self._extending_lock:
             if (known := self._extended) is None or known[0][0] is not layout or known[0][1:] != sources[1:]:
                 size_bytes = sum(buffer.ordinary_bytes for buffer in {live.buffer for live in ranges})

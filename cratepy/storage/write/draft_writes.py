@@ -38,7 +38,10 @@ def check_locks(
         raise RowLocked(Blocker())
     ids = list(batch.ids)
     if batch.kind == "insert":
-        drafts.check_keys(ids, (), writer)
+        # A row that meets another in the index of its ON CONFLICT is not inserted, whoever has its id.
+        arbiters = () if batch.rule is None else batch.rule.arbiters or ()
+        met = {row for row, reason in decision.failures if isinstance(reason, KeyRefusal) and reason.number in arbiters}
+        drafts.check_keys([row_id for row, row_id in enumerate(ids) if row not in met] if met else ids, (), writer)
     else:
         # As in PostgreSQL, a row that is not committed yet does not exist for an UPDATE or a DELETE.
         missing = {row for row, reason in decision.failures if reason == "missing"}
