@@ -45,7 +45,7 @@ def test_only_reports_of_health_show_the_table(tmp_path: Path) -> None:
                 f"ALTER TABLE {TABLE} CLOSE",
                 f"ALTER TABLE {TABLE} RENAME TO other",
                 f"ALTER CLUSTER SWAP TABLE t TO {TABLE}",
-                f"CREATE INDEX ON {TABLE} (changes)",
+                f"CREATE UNIQUE INDEX ON {TABLE} (changes)",
                 f"CREATE PUBLICATION p FOR TABLE {TABLE}",
                 f"CREATE SNAPSHOT r.named TABLE {TABLE}",
             ):
