@@ -111,8 +111,6 @@ class ChangeReceiver:
             proposed = decode_rows(write.rows) if write.schema is None else decode_tuple_row(write.rows, schema)
         row = change.apply_inline(stored, proposed, self._engine, request.context)
         if row is None and proposed is not None and (write.transaction is not None or copy.drafts.is_active):
-            return _UNDECIDED  # The WHERE of an upsert counts only once the row is locked.
-        if row is None and proposed is not None and (write.transaction is not None or copy.drafts.is_active):
             return _UNDECIDED  # An upsert waits for the conflicting row and locks it, even if its condition fails.
         if row is None or isinstance(row, Declined):
             return NO_MATCH if row is None else _UNDECIDED

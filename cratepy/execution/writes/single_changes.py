@@ -165,8 +165,6 @@ class SingleRowChanges:
         try:
             row = change.apply_inline(stored, proposed, self._engine, context)
             if row is None and proposed is not None and (context.transaction_id or copy.drafts.is_active):
-                return MUST_WAIT  # The WHERE of an upsert counts only once the row is locked.
-            if row is None and proposed is not None and (context.transaction_id or copy.drafts.is_active):
                 return MUST_WAIT  # An upsert waits for the conflicting row and locks it, even if its condition fails.
             if row is None:
                 nothing: RowAnswer = [] if plan.returning else 0
