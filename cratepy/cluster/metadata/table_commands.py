@@ -20,6 +20,7 @@ from cratepy.errors import (
     BadRequest,
     ColumnValidation,
     DiskFull,
+    OperationOnInaccessibleRelation,
     PartitionUnknown,
     RelationAlreadyExists,
     RelationUnknown,
@@ -158,6 +159,8 @@ def drop_tables(state: ClusterState, uuids: Collection[str]) -> ClusterState:
     identity counters.
     """
     definitions = [state.tables[uuid].definition for uuid in uuids]
+    if any(definition.name == COMMIT_TABLE for definition in definitions):
+        raise OperationOnInaccessibleRelation(f'The relation "{COMMIT_TABLE}" is internal, and cannot be dropped')
     claims = (definition.materialized.claim for definition in definitions if definition.materialized is not None)
     uuids = {*uuids, *(claim.staging_uuid for claim in claims if claim is not None and claim.staging_uuid)}
     uuids = {*uuids, *(definition.replacement_uuid for definition in definitions if definition.replacement_uuid)}

@@ -150,9 +150,10 @@ def test_a_wait_that_ends_leaves_the_queue(cluster: Cluster, sessions) -> None:
     wait_for(cluster.node(0), WAITERS, [[0]])
 
 
-def test_a_deadlock_with_a_row_lock_has_one_victim(sessions) -> None:
+def test_a_deadlock_with_a_row_lock_has_one_victim(cluster: Cluster, sessions) -> None:
     a, b, _ = sessions
     a.execute("CREATE TABLE advised (id INT PRIMARY KEY) CLUSTERED INTO 1 SHARDS")
+    cluster.node(0).wait_for_copies(60)
     a.execute("INSERT INTO advised VALUES (1)")
     steps = ["DELETE FROM advised WHERE id = 1", "SELECT pg_advisory_xact_lock(1)"]
     a.execute(f"BEGIN; {steps[0]}")

@@ -57,7 +57,8 @@ def test_only_reports_of_health_show_the_table(tmp_path: Path) -> None:
                 app.execute(f"ALTER TABLE {TABLE} REROUTE CANCEL SHARD 0 ON '{node.name}'")
             for report in ("health", "shards", "allocations"):
                 assert app.execute(f"SELECT 1 FROM sys.{report} WHERE table_name = 'commit_records'").rowcount == 1
-        node.sql(f"DROP TABLE IF EXISTS {TABLE}")
+        with pytest.raises(SqlError, match="cannot be dropped"):
+            node.sql(f"DROP TABLE IF EXISTS {TABLE}")
         node.sql("ANALYZE")
         node.sql("CREATE PUBLICATION everything FOR ALL TABLES")
         node.sql("CREATE SNAPSHOT r.everything ALL WITH (wait_for_completion = true)")
