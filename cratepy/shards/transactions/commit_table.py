@@ -210,7 +210,7 @@ class CommitTable:
 
     async def forget_dropped_tables(self) -> None:
         """Delete the parts for which no primary will ever ask, if this node has the table's primary."""
-        table = self._cluster.state.table(COMMIT_TABLE)
+        table = self._cluster.state.table(COMMIT_TABLE) if self._cluster.state.transactional_tables else None
         if table is None or find_local_primary(self._cluster, self._store, (table.definition.uuid, 0)) is None:
             self._epoch = None
             return
