@@ -68,7 +68,7 @@ class Identity(msgspec.Struct, frozen=True, gc=False):
 
 
 class ForeignKey(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """A foreign key as it was declared. Only the catalogs read it: nothing is checked, and no action is taken."""
+    """A foreign key as it was declared."""
 
     name: str
     columns: tuple[str, ...]
@@ -79,6 +79,10 @@ class ForeignKey(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defau
     on_delete: str = NO_ACTION
     #: The DEFERRABLE clause as PostgreSQL prints it, if there is one.
     deferral: str = ""
+    #: If this is False, only the catalogs read the key: nothing is checked, and no action is taken.
+    is_enforced: bool = False
+    #: True once all rows are known to satisfy an enforced key. Until then, older rows may lack their parents.
+    is_validated: bool = False
 
     @property
     def is_deferred(self) -> bool:

@@ -131,6 +131,9 @@ class Capability(IntEnum):
     PLACED_WRITES = 30  # Runs a phase that ends in a write.
     SHARED_FILES = 30  # Reads its part of a shared file, and exports its own shards.
     TRANSACTIONS = 31  # Keeps drafts and locks, and asks the commit table before a new primary serves.
+    FOREIGN_KEYS = 31  # Keeps and obeys ``ForeignKey.is_enforced``, and constraints that are not validated yet.
+    UNDONE_DDL = 31  # Keeps the inverses of a transaction's DDL in the cluster state, and applies them as master.
+    REPLACED_KEYS = 31  # Rewrites a table to remove or replace its primary key.
 
 
 #: The protocol level of this node.
