@@ -305,6 +305,12 @@ class InvalidTableDefinition(SQLParseError):
     sqlstate = "42P16"
 
 
+class InvalidForeignKey(SQLParseError):
+    """The columns that a foreign key refers to are no unique key, or differ in number from its own."""
+
+    sqlstate = "42830"
+
+
 class NotNullViolation(SQLParseError):
     sqlstate = "23502"
 

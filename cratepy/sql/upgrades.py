@@ -81,6 +81,7 @@ CONSTRUCTS: Final = {
     "Adding a key with a default, a constraint or a generation expression": Capability.KEY_RULES,
     "A unique constraint": Capability.UNIQUE_CONSTRAINTS,
     "A foreign key": Capability.DECLARED_SCHEMAS,
+    "An enforced foreign key": Capability.FOREIGN_KEYS,
     "Renaming a type": Capability.DECLARED_SCHEMAS,
     "A shape with heights": Capability.SHAPE_HEIGHTS,
     "The similarity {}": Capability.VECTOR_MEASURES,

@@ -15,6 +15,7 @@ from cratepy.cluster.metadata.segment_formats import has_format
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.functions.analysis.analyzers import has_log_words
 from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
+from cratepy.model.catalog.foreign_keys import list_enforced_keys
 from cratepy.model.catalog.key_rules import has_new_key_rules
 from cratepy.model.catalog.names import AUDIT_LOG
 from cratepy.model.catalog.retention import MAX_LOCAL_SIZE, MAX_SIZE
@@ -222,6 +223,11 @@ FEATURES: Final = (
         Capability.REPLICA_LABELS, "a replica label", lambda state: bool(state.setting(REPLICA_LABEL)), marks_log=False
     ),
     StateFeature(Capability.TRANSACTIONS, "transactions", lambda state: bool(state.transactional_tables)),
+    StateFeature(
+        Capability.FOREIGN_KEYS,
+        "enforced foreign keys",
+        lambda state: any(list_enforced_keys(table.definition) for table in state.tables.values()),
+    ),
     StateFeature(
         Capability.AUDIT_LOG,
         "the audit log",

@@ -32,8 +32,9 @@ from cratepy.types.temporal import MICROS
 
 #: The notice for OWNER TO, which a dump has for every object. Only views have owners.
 NO_OWNERS: Final = "OWNER TO has no effect: use GRANT to give privileges"
-#: Stands for NOT ENFORCED after a foreign key, which PostgreSQL reads only from version 18 on.
+#: These stand for [NOT] ENFORCED after a foreign key, which PostgreSQL reads only from version 18 on.
 UNENFORCED_HINT: Final = " /* cratepy constraint: NOT ENFORCED */"
+ENFORCED_HINT: Final = " /* cratepy constraint: ENFORCED */"
 
 _HINT: Final = re.compile(r" /\* cratepy (\w+): ([^*]*) \*/")
 #: The type that holds the values of each of our types that PostgreSQL lacks.

@@ -1,4 +1,4 @@
-"""Finds, changes and prints the foreign keys of tables, which are recorded for tools and never enforced.
+"""Finds, changes and prints the foreign keys of tables, whether they are enforced or only recorded.
 
 A key is stored with its first column, so every way of adding, copying or dropping that column takes the key along.
 """
@@ -20,6 +20,24 @@ ACTIONS: Final = {NO_ACTION: "a", "RESTRICT": "r", "CASCADE": "c", "SET NULL": "
 
 def list_foreign_keys(table: TableDefinition) -> list[ForeignKey]:
     return [key for column in table.columns for key in column.foreign_keys]
+
+
+def list_enforced_keys(table: TableDefinition) -> list[ForeignKey]:
+    return [key for column in table.columns for key in column.foreign_keys if key.is_enforced]
+
+
+def find_foreign_key(table: TableDefinition, name: str) -> ForeignKey | None:
+    return next((key for key in list_foreign_keys(table) if key.name == name), None)
+
+
+def replace_foreign_key(table: TableDefinition, changed: ForeignKey) -> TableDefinition:
+    """Return the table with ``changed`` in place of the key that has the same name."""
+    return change_foreign_keys(table, lambda key: changed if key.name == changed.name else key)
+
+
+def stop_enforcing(key: ForeignKey) -> ForeignKey:
+    """Return the key as one that is only recorded."""
+    return replace(key, is_enforced=False, is_validated=False)
 
 
 def resolve_foreign_keys(

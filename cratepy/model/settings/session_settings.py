@@ -181,6 +181,8 @@ DUMP: Final = "dump"
 #: The entry with the result of ``pg_export_snapshot()`` in the settings of a dump's statement. It cannot be set.
 DUMP_SNAPSHOT: Final = "dump snapshot"
 RESTORE: Final = "restore"
+#: The entry in the settings of a session whose transactions the script of a dump has switched off.
+HAD_TRANSACTIONS: Final = "had transactions"
 TIME_ZONE: Final = "timezone"
 SQL_DIALECT: Final = "sql_dialect"
 SQL_DIALECTS: Final = (

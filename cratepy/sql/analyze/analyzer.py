@@ -59,7 +59,7 @@ from cratepy.sql.analyzed_statements import (
     wrap_plan,
 )
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.sql.parse.grammar.unenforced import NO_LOCKS
+from cratepy.sql.parse.grammar.unenforced import NO_FOREIGN_KEYS, NO_LOCKS
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import BYTEA, TEXT, DataType, array_of, with_micros
@@ -96,7 +96,8 @@ def analyze(
                 context.semantics = context.semantics.for_stored_sql(Stored.MATERIALIZED_VIEW, parsed.text)
             context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
-                if not (context.enforces_row_locks and reason.endswith(NO_LOCKS)):
+                is_lock = reason.endswith(NO_LOCKS) and context.enforces_row_locks
+                if not is_lock and not (reason.endswith(NO_FOREIGN_KEYS) and context.enforces_foreign_keys):
                     context.report_unenforced(reason)
             warn_of_collations(context, parsed.collations)
             context.require(parsed)

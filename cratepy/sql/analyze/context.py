@@ -30,7 +30,7 @@ from cratepy.model.catalog.stored_compatibility import (
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
-from cratepy.model.settings.session_settings import DUMP_MODE, RESTORE, TRANSACTIONS, UNENFORCED
+from cratepy.model.settings.session_settings import DUMP_MODE, HAD_TRANSACTIONS, RESTORE, TRANSACTIONS, UNENFORCED
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyzed_statements import AnalyzedLocking
 from cratepy.sql.parse.grammar.unenforced import UNSUPPORTED_UNIQUE_INDEX
@@ -361,6 +361,12 @@ class Context:
         """True if locking clauses apply. Those of an earlier view do not while it serves another definition."""
         is_stored = self.session.maintained_uuid or (self.open_views and (self.is_ddl or not self.reads_rows))
         return self.session.settings.get(TRANSACTIONS) == "on" and not is_stored
+
+    @property
+    def enforces_foreign_keys(self) -> bool:
+        """True if new foreign keys are enforced: transactions are on, or were until the script of a dump began."""
+        settings = self.session.settings
+        return settings.get(TRANSACTIONS) == "on" or (self.dump_mode == RESTORE and HAD_TRANSACTIONS in settings)
 
     @property
     def accepts_unenforced(self) -> bool:

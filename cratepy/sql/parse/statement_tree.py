@@ -37,6 +37,12 @@ class ForeignKeyNode(msgspec.Struct, frozen=True, kw_only=True):
     on_update: str
     on_delete: str
     deferral: str
+    #: True for ENFORCED, and False for NOT ENFORCED. Without either, the session decides.
+    is_enforced: bool | None = None
+    #: False for NOT VALID.
+    is_valid: bool = True
+    #: For the key of a column, the offset of its first character, and the index of the token after it.
+    span: tuple[int, int] | None = None
 
 
 class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):

@@ -28,6 +28,7 @@ from cratepy.model.settings.session_settings import (
     DEFINITIONS,
     DUMP,
     DUMP_MODE,
+    HAD_TRANSACTIONS,
     HIGHER_ISOLATION_LEVELS,
     IDLE_BLOCK_TIMEOUT,
     ISOLATION,
@@ -191,6 +192,7 @@ class SessionSettings:
             self._values |= _DUMP_MODE_SETTINGS.get(text, {})
             if text == RESTORE and self.uses_transactions:
                 self._values[TRANSACTIONS] = "off"  # A table may be larger than any transaction.
+                self._values[HAD_TRANSACTIONS] = "on"
             if text in _DUMP_MODE_SETTINGS:
                 self._values.pop(SQL_DIALECT, None)  # The user may have a dialect, but a dump is PostgreSQL's SQL.
         elif name in _DUMP_MODE_MARKERS and self._has_empty_search_path and DUMP_MODE not in self._values:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 import msgspec
 
 from cratepy.errors import Fault, OperationOnInaccessibleRelation, SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.foreign_keys import change_foreign_keys, list_foreign_keys
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS, may_hold_conflicts
 from cratepy.model.catalog.names import RelationName, check_column_name, check_relation_name
@@ -104,6 +105,10 @@ def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Comman
             return _plan_add_columns(context, node, table)
         case "add_foreign_key":
             changed = with_foreign_keys(context, table, (), node.foreign_keys)
+            known = list_foreign_keys(table)
+            changed = change_foreign_keys(
+                changed, lambda key: key if key in known else msgspec.structs.replace(key, is_validated=False)
+            )
             return NoOperationPlan() if changed == table else ChangeTable(definition=changed)
         case "add_unique":
             return add_unique(context, node, table)

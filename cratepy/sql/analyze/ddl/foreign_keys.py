@@ -1,6 +1,8 @@
-"""Records the foreign keys of CREATE TABLE and ALTER TABLE, so that migration tools find what they have declared.
+"""Analyzes the foreign keys of CREATE TABLE and ALTER TABLE.
 
-A key checks nothing, so a wrong one never fails its statement. It is left out with a warning.
+With transactions on, a key is *enforced*, and a wrong one fails with PostgreSQL's SQLSTATE. Any other is only
+*recorded*, so that migration tools find what they have declared. It checks nothing, so a wrong one never fails its
+statement, and is left out with a warning.
 """
 
 from __future__ import annotations
@@ -10,11 +12,22 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import CrateError, SQLParseError
+from cratepy.errors import (
+    CrateError,
+    DuplicateObject,
+    InvalidForeignKey,
+    InvalidTableDefinition,
+    OperationOnInaccessibleRelation,
+    ResourceUnknown,
+    SQLParseError,
+    UnsupportedFeature,
+)
 from cratepy.model.catalog.cut_keys import WarningText
-from cratepy.model.catalog.foreign_keys import change_foreign_keys, list_foreign_keys
+from cratepy.model.catalog.foreign_keys import change_foreign_keys, list_foreign_keys, stop_enforcing
 from cratepy.model.catalog.index_text import list_indexes
-from cratepy.model.catalog.schema import ForeignKey, TableDefinition
+from cratepy.model.catalog.key_targets import check_key_columns
+from cratepy.model.catalog.names import AUDIT_LOG, BLOB_SCHEMA
+from cratepy.model.catalog.schema import NO_ACTION, ForeignKey, TableDefinition
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.index_names import choose_name
 from cratepy.sql.analyze.context import Context
@@ -28,9 +41,17 @@ TABLE_FOREIGN_KEYS_MAX: Final = 256
 def with_foreign_keys(
     context: Context, table: TableDefinition, columns: Sequence[ColumnDef], others: Sequence[ForeignKeyNode] = ()
 ) -> TableDefinition:
-    """Return the table with the keys that its new top-level columns declare, and with some others."""
-    of_columns = (replace(key, columns=(c.name,)) for c in columns if not c.path for key in c.foreign_keys)
-    for written in (*of_columns, *others):
+    """Return the table with the keys that its new top-level columns declare, and with some others.
+
+    Enforced keys count as validated, so the caller has to check the rows that the table may have.
+    """
+    for column in columns:
+        if column.path and any(is_enforced(context, key) for key in column.foreign_keys):
+            raise UnsupportedFeature("A foreign key on a key of an object is not supported")
+    for written in (*list_column_keys(columns), *others):
+        if is_enforced(context, written):
+            table = _append_key(table, define_enforced_key(context, table, written))
+            continue
         try:
             context.require("A foreign key")
             table = _add_key(table, _resolve(context, table, written), may_replace=not columns)
@@ -38,6 +59,79 @@ def with_foreign_keys(
             context.catalog.note_tolerated(error)
             context.notices.append(WarningText(f"The foreign key is not recorded: {error.message}"))
     return table
+
+
+def list_column_keys(columns: Sequence[ColumnDef]) -> list[ForeignKeyNode]:
+    """Return the keys that top-level columns declare, each with its column."""
+    return [replace(key, columns=(c.name,)) for c in columns if not c.path for key in c.foreign_keys]
+
+
+def is_enforced(context: Context, written: ForeignKeyNode) -> bool:
+    return context.enforces_foreign_keys if written.is_enforced is None else written.is_enforced
+
+
+def define_enforced_key(context: Context, table: TableDefinition, written: ForeignKeyNode) -> ForeignKey:
+    """Return a new enforced key of a table, with its name. Raise PostgreSQL's error if it is wrong."""
+    taken = _list_constraint_names(table)
+    if written.name in taken:
+        raise DuplicateObject(f'constraint "{written.name}" for relation "{table.name.name}" already exists')
+    parent = find_parent(context, table, written.target)
+    columns = tuple(column_at(table, (name,)).name for name in written.columns)
+    referenced = tuple(column_at(parent, (name,)).name for name in written.target_columns) or parent.primary_key
+    if not referenced:
+        raise ResourceUnknown(f'there is no primary key for referenced table "{parent.name.name}"')
+    if len(referenced) != len(columns):
+        raise InvalidForeignKey("number of referencing and referenced columns for foreign key disagree")
+    key = ForeignKey(
+        name=written.name or choose_name(table.name.name, "_".join(columns), "fkey", taken),
+        columns=columns,
+        target=parent.name,
+        target_columns=referenced,
+        is_full_match=written.is_full_match,
+        on_update=written.on_update,
+        on_delete=written.on_delete,
+        deferral=written.deferral,
+        is_enforced=True,
+        is_validated=True,
+    )
+    check_enforceable_key(context, table, key, parent)
+    return key
+
+
+def find_parent(context: Context, table: TableDefinition, parts: tuple[str, ...]) -> TableDefinition:
+    """Return the table that an enforced key refers to. That may be ``table``, which the catalog may not have yet.
+
+    A key keeps rows of its parent from being deleted, so it takes the privilege DDL there.
+    """
+    for name in context.catalog.candidates(parts):
+        if name == table.name:
+            return table
+        if context.catalog.find((name.schema, name.name)) is not None:
+            break
+    found = context.catalog.relation(parts, permission="DDL")
+    is_internal = found.name == AUDIT_LOG or found.name.schema == BLOB_SCHEMA
+    if not isinstance(found, TableDefinition) or found.materialized is not None or is_internal:
+        raise OperationOnInaccessibleRelation(f'referenced relation "{found.name.name}" is not a table')
+    return found
+
+
+def check_enforceable_key(context: Context, table: TableDefinition, key: ForeignKey, parent: TableDefinition) -> None:
+    """Raise an error if the definitions of its two tables keep a key from being enforced.
+
+    The master also checks their settings and partitions (:mod:`cratepy.cluster.metadata.enforced_keys`).
+    """
+    context.require("An enforced foreign key")
+    if table.materialized is not None:
+        raise OperationOnInaccessibleRelation(f'"{table.name.name}" is a materialized view, and has no foreign keys')
+    if is_temporary(table.name.schema) != is_temporary(parent.name.schema):
+        kind = "temporary" if is_temporary(table.name.schema) else "permanent"
+        raise InvalidTableDefinition(f"constraints on {kind} tables may reference only {kind} tables")
+    if any(parent.column(name) is None for name in key.target_columns):
+        raise UnsupportedFeature("A foreign key that refers to a key of an object is not supported")
+    if any(column_at(table, (name,)).generated_sql is not None for name in key.columns):
+        if key.on_update not in (NO_ACTION, "RESTRICT") or key.on_delete.startswith("SET"):
+            raise SQLParseError("invalid action for foreign key constraint containing generated column")
+    check_key_columns(table, key, parent)
 
 
 def _resolve(context: Context, table: TableDefinition, written: ForeignKeyNode) -> ForeignKey:
@@ -76,15 +170,27 @@ def _find_target(context: Context, table: TableDefinition, parts: tuple[str, ...
 def _add_key(table: TableDefinition, key: ForeignKey, *, may_replace: bool) -> TableDefinition:
     """Add a key unless the table has an equal one, so that a migration which has failed halfway can add it again."""
     known = list_foreign_keys(table)
-    if any(replace(key, name=key.name or other.name) == other for other in known):
+    if any(replace(key, name=key.name or other.name) == stop_enforcing(other) for other in known):
         return table
-    taken = {*(check.name for check in table.checks), *(index.name.name for index in list_indexes(table))}
-    if key.name in taken or (not may_replace and any(other.name == key.name for other in known)):
+    taken = _list_constraint_names(table)
+    replaceable = {other.name for other in known if may_replace and not other.is_enforced}
+    if key.name in taken - replaceable:
         raise SQLParseError(f'the table has another constraint named "{key.name}"')
-    if len(known) >= TABLE_FOREIGN_KEYS_MAX:
-        raise SQLParseError(f"a table has at most {TABLE_FOREIGN_KEYS_MAX} foreign keys")
-    taken.update(other.name for other in known)
     name = key.name or choose_name(table.name.name, "_".join(key.columns), "fkey", taken)
     table = change_foreign_keys(table, lambda other: None if other.name == name else other)
+    return _append_key(table, replace(key, name=name))
+
+
+def _append_key(table: TableDefinition, key: ForeignKey) -> TableDefinition:
+    if len(list_foreign_keys(table)) >= TABLE_FOREIGN_KEYS_MAX:
+        raise SQLParseError(f"a table has at most {TABLE_FOREIGN_KEYS_MAX} foreign keys")
     first = column_at(table, key.columns[:1])
-    return with_column(table, replace(first, foreign_keys=(*first.foreign_keys, replace(key, name=name))))
+    return with_column(table, replace(first, foreign_keys=(*first.foreign_keys, key)))
+
+
+def _list_constraint_names(table: TableDefinition) -> set[str]:
+    return {
+        *(check.name for check in table.checks),
+        *(index.name.name for index in list_indexes(table)),
+        *(key.name for key in list_foreign_keys(table)),
+    }

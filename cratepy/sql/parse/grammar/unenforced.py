@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
-from cratepy.model.catalog.dump_hints import UNENFORCED_HINT
+from cratepy.model.catalog.dump_hints import ENFORCED_HINT, UNENFORCED_HINT
 from cratepy.model.catalog.foreign_keys import ACTIONS
 from cratepy.model.catalog.schema import NO_ACTION
 from cratepy.model.plan.transactions import LockMode, WaitPolicy
@@ -15,6 +16,12 @@ from cratepy.sql.parse.tree import LockClause
 UNSUPPORTED_UNIQUE_INDEX: Final = "UNIQUE INDEX is not enforced: this form of the statement is not supported"
 #: How the message about a lock ends. It applies only to sessions without transactions.
 NO_LOCKS: Final = "is not enforced: there are no locks without SET transactions = on"
+#: How the message about a foreign key ends. It too applies only to sessions without transactions.
+NO_FOREIGN_KEYS: Final = "is not enforced: rows of two tables are never written atomically"
+_KEY_ATTRIBUTES: Final = (
+    "initially deferred", "initially immediate", "not deferrable", "deferrable", "not valid", "not enforced",
+    "enforced",
+)  # fmt: skip
 
 
 def record_unenforced_lock(cursor: Cursor, what: str) -> None:
@@ -42,16 +49,28 @@ def take_deferral(cursor: Cursor) -> str:
     """Parse optional DEFERRABLE, INITIALLY and NOT VALID clauses. Return the deferral as PostgreSQL prints it."""
     timings = ("initially deferred", "initially immediate")
     clauses = (*timings, "not deferrable", "deferrable", *timings, "not valid")
-    found = [words for words in clauses if cursor.take_words(*words.split())]
-    if "initially deferred" in found:
+    return format_deferral([words for words in clauses if cursor.take_words(*words.split())])
+
+
+def parse_key_attributes(cursor: Cursor) -> tuple[str, ...]:
+    """Parse the clauses of a foreign key such as DEFERRABLE and NOT VALID, in any order, and return their words."""
+    found: list[str] = []
+    while words := next((words for words in _KEY_ATTRIBUTES if cursor.take_words(*words.split())), ""):
+        found.append(words)
+    return tuple(found)
+
+
+def format_deferral(attributes: Collection[str]) -> str:
+    """Return the deferral that some clauses of a constraint mean, as PostgreSQL prints it."""
+    if "initially deferred" in attributes:
         return "DEFERRABLE INITIALLY DEFERRED"
-    return "DEFERRABLE" if "deferrable" in found else ""
+    return "DEFERRABLE" if "deferrable" in attributes else ""
 
 
 def parse_foreign_key(cursor: Cursor, name: str | None) -> ForeignKeyNode | None:
     """Parse ``[FOREIGN KEY (…)] REFERENCES table …``, or return None if it is not there.
 
-    A key that says NOT ENFORCED itself promises nothing, so any session accepts it.
+    Any session accepts a key that says ENFORCED or NOT ENFORCED itself.
     """
     start, columns = cursor.start, []
     if cursor.take_words("foreign", "key"):
@@ -68,11 +87,14 @@ def parse_foreign_key(cursor: Cursor, name: str | None) -> ForeignKeyNode | None
         actions[event] = next((action for action in ACTIONS if cursor.take_words(*action.lower().split())), "")
         if not actions[event]:
             raise cursor.error("expecting {'CASCADE', 'RESTRICT', 'SET', 'NO'}")
-    deferral = take_deferral(cursor)
-    if not cursor.take_words("not", "enforced") and not cursor.snippet(start, cursor.index).endswith(UNENFORCED_HINT):
-        cursor.unenforced.append(
-            f"REFERENCES {'.'.join(target)} is not enforced: rows of two tables are never written atomically"
-        )
+    attributes = parse_key_attributes(cursor)
+    text, is_enforced = cursor.snippet(start, cursor.index), None
+    if "not enforced" in attributes or text.endswith(UNENFORCED_HINT):
+        is_enforced = False
+    elif "enforced" in attributes or text.endswith(ENFORCED_HINT):
+        is_enforced = True
+    else:
+        cursor.unenforced.append(f"REFERENCES {'.'.join(target)} {NO_FOREIGN_KEYS}")
     return ForeignKeyNode(
         name=name or "",
         columns=tuple(columns),
@@ -81,7 +103,9 @@ def parse_foreign_key(cursor: Cursor, name: str | None) -> ForeignKeyNode | None
         is_full_match=is_full_match,
         on_update=actions["update"],
         on_delete=actions["delete"],
-        deferral=take_deferral(cursor) or deferral,
+        deferral=format_deferral(attributes),
+        is_enforced=is_enforced,
+        is_valid="not valid" not in attributes,
     )
 
 

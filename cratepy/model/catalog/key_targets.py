@@ -1,0 +1,66 @@
+"""Decides whether the columns that a foreign key names allow it to be enforced."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from cratepy.errors import InvalidForeignKey, TypeMismatch
+from cratepy.model.catalog.schema import ForeignKey, TableDefinition
+from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
+from cratepy.model.catalog.unique_placement import list_key_columns
+from cratepy.types.data_types import CHARACTER_KINDS, DataType, TypeKind
+
+_FLOAT_KINDS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
+
+
+def is_primary_key(table: TableDefinition, columns: Sequence[str]) -> bool:
+    """Return True if these are the columns of the primary key, in any order."""
+    return sorted(columns) == sorted(table.primary_key)
+
+
+def find_unique_index(table: TableDefinition, columns: Sequence[str]) -> SortedIndexDefinition | None:
+    """Return a unique index of exactly these columns, in any order, that is known to hold for all rows."""
+    for index in table.unique_indexes:
+        holds = index.condition is None and table.is_verified(index) and not index.may_have_duplicates
+        if holds and len(index.keys) == len(columns) and sorted(list_key_columns(table, index)) == sorted(columns):
+            return index
+    return None
+
+
+def is_unique_key(table: TableDefinition, columns: Sequence[str]) -> bool:
+    """Return True if a foreign key may refer to these columns."""
+    return is_primary_key(table, columns) or find_unique_index(table, columns) is not None
+
+
+def check_key_columns(child: TableDefinition, key: ForeignKey, parent: TableDefinition) -> None:
+    """Raise InvalidForeignKey unless a key refers to a unique key, and TypeMismatch unless their types compare."""
+    if len(set(key.target_columns)) < len(key.target_columns):
+        raise InvalidForeignKey("foreign key referenced-columns list must not contain duplicates")
+    if not is_unique_key(parent, key.target_columns):
+        raise InvalidForeignKey(
+            f'there is no unique constraint matching given keys for referenced table "{parent.name.name}"'
+        )
+    check_key_types(child, key, parent)
+
+
+def check_key_types(child: TableDefinition, key: ForeignKey, parent: TableDefinition) -> None:
+    """Raise TypeMismatch unless each column of a key can be compared with the one that it refers to."""
+    for name, target_name in zip(key.columns, key.target_columns, strict=True):
+        column, target = child.column(name), parent.column(target_name)
+        if column is not None and target is not None and not _may_refer(column.type, target.type):
+            raise TypeMismatch(
+                f'foreign key constraint "{key.name}" cannot be implemented: key columns "{name}" and '
+                f'"{target_name}" are of incompatible types: {column.type.name} and {target.type.name}'
+            )
+
+
+def _may_refer(child: DataType, parent: DataType) -> bool:
+    """Apply PostgreSQL's rule, except that dates and times need the same kind, so that no time zone matters."""
+    if child.element is not None or parent.element is not None or child.named is not None:
+        return child == parent
+    if child.kind == parent.kind or (child.kind in CHARACTER_KINDS and parent.kind in CHARACTER_KINDS):
+        return True
+    if parent.kind in _FLOAT_KINDS:
+        return child.is_numeric
+    return child.is_integer and parent.is_numeric
