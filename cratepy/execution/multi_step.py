@@ -24,6 +24,7 @@ from cratepy.errors import (
 from cratepy.execution.later_queries import find_source_query
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import rows_of_batch
+from cratepy.execution.writes.followed_rows import FollowedRows
 from cratepy.execution.writes.routing.reserving import LostRounds, RowReserver
 from cratepy.model.plan.plans import (
     DeletePlan,
@@ -46,11 +47,17 @@ STEP_BYTES_MAX: Final = 18 * limits.MIB
 RunStep = Callable[[Plan, StatementContext], Awaitable[Result]]
 #: Runs a query now, and keeps its rows for the step that is going to ask for them.
 RunEarly = Callable[[QueryPlan, StatementContext], Awaitable[None]]
+FollowRows = Callable[[str, StatementContext], FollowedRows | None]
 _Rows = list[tuple[Any, ...]]
 
 
 async def run_multi_step(
-    plan: MultiStepPlan, context: StatementContext, run: RunStep, run_early: RunEarly, reserver: RowReserver
+    plan: MultiStepPlan,
+    context: StatementContext,
+    run: RunStep,
+    run_early: RunEarly,
+    reserver: RowReserver,
+    follow: FollowRows,
 ) -> Result:
     """Run the steps in order, passing the rows of each step to later steps as an extra parameter.
 
@@ -69,8 +76,9 @@ async def run_multi_step(
         if plan.merge is not None:
             changed_before = steps.changed
             last = plan.steps[-1]  # It is the join if every branch does nothing.
-            with reserver.count_lost_rounds("" if isinstance(last, QueryPlan) else last.table_uuid) as lost:
-                await _run_merge(plan, context, steps, run_early, lost)
+            table_uuid = "" if isinstance(last, QueryPlan) else last.table_uuid
+            with reserver.count_lost_rounds(table_uuid) as lost:
+                await _run_merge(plan, context, steps, run_early, lost, follow(table_uuid, context))
             return Result(rowcount=steps.changed - changed_before, warnings=steps.warnings)
     except (CrateError, StaleRouting) as error:
         if not steps.changed:
@@ -100,7 +108,12 @@ class _Steps:
 
 
 async def _run_merge(
-    plan: MultiStepPlan, context: StatementContext, steps: _Steps, run_early: RunEarly, lost: LostRounds
+    plan: MultiStepPlan,
+    context: StatementContext,
+    steps: _Steps,
+    run_early: RunEarly,
+    lost: LostRounds,
+    followed: FollowedRows | None,
 ) -> None:
     """Join a MERGE's source to its target and run its branches, again for the rows that other writers have changed."""
     match, *branches = plan.steps[plan.merge :]
@@ -127,6 +140,8 @@ async def _run_merge(
             return
         if plan.rematch is None:
             break
+        if followed is not None:
+            await followed.check_unmoved([row[0] for row in rows])  # The next round would take them for deleted.
         await lost.record([row[0] for row in rows])
         _, rows = await steps.run(plan.rematch, _with_rows(context, rows, match.columns))
     if rows:

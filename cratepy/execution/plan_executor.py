@@ -420,7 +420,9 @@ class PlanExecutor:
                 self._run_query(step, given) if isinstance(step, QueryPlan) else self.execute(step, compiled, given)
             )
 
-        return await run_multi_step(plan, context, run, self._run_early, self._writes.reserver)
+        return await run_multi_step(
+            plan, context, run, self._run_early, self._writes.reserver, self._writes.follow_rows
+        )
 
     async def _truncate(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Delete every row written so far, refreshing before and after so that queries see the effect immediately."""

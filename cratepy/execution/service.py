@@ -228,7 +228,11 @@ class ExecutionService:
         )
         self._placed_writes.writes = self._writes
         self._queries.lock_services = LockServices(
-            cluster=cluster, clock=clock, reader=reader, find_shards=self._writes.find_shards
+            cluster=cluster,
+            clock=clock,
+            reader=reader,
+            find_shards=self._writes.find_shards,
+            follow_rows=self._writes.follow_rows,
         )
         self._doubts = DoubtfulReads(cluster)
         self._fast_path = FastPath(

@@ -116,7 +116,9 @@ class AnalyzedUpdate(msgspec.Struct, frozen=True, kw_only=True):
     returning: tuple[Item, ...]
     expects_version: bool
     columns: tuple[OutputColumn, ...] | None
-    #: Set if the statement changes primary keys, which a rewrite of the table has to do.
+    moves_rows: bool = False
+    returns_old_ids: bool = False
+    #: Set if the statement changes primary keys without a transaction, which a rewrite of the table has to do.
     key_update: RowUpdate | None = None
 
 

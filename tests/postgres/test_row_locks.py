@@ -1,13 +1,13 @@
 """Compares FOR UPDATE and the other locking clauses with PostgreSQL: the rows, the waits, and what ends up locked."""
 
 import itertools
-from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import ExitStack, closing
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
 
 from tests import effort
+from tests.postgres.session_steps import play, run
 
 SETUP = """
 CREATE TABLE jobs (id int PRIMARY KEY, n int, owner int);
@@ -52,48 +52,15 @@ def compare(open_session, shared_postgres):
         return psycopg.connect(shared_postgres.dsn, autocommit=True, options="-c search_path=row_locks")
 
     def compare_steps(*steps):
-        expected = play(open_postgres, steps)
-        assert list(zip(steps, play(open_session, steps), strict=True)) == list(zip(steps, expected, strict=True))
+        expected = play(open_postgres, steps, RESET)
+        assert list(zip(steps, play(open_session, steps, RESET), strict=True)) == list(
+            zip(steps, expected, strict=True)
+        )
         return expected
 
     with open_postgres() as session:
         session.execute(f"CREATE SCHEMA row_locks; {SETUP}")
     return compare_steps
-
-
-def run(session, statement):
-    try:
-        cursor = session.execute(statement)
-    except psycopg.Error as error:
-        print(statement, error)
-        return error.sqlstate
-    return cursor.fetchall() if cursor.description else max(cursor.rowcount, 0)
-
-
-def play(connect, steps):
-    """Run steps such as ``a: SELECT 1``. The sessions a and b are in blocks. ``b waits: …`` ends with the next step."""
-    with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
-        sessions = {name: stack.enter_context(closing(connect())) for name in "abc"}
-        for name, session in sessions.items():
-            session.execute("SET lock_timeout = '20s'")
-            session.execute(RESET if name == "c" else "BEGIN")
-        outcomes, waiting = [], None
-        for step in steps:
-            name, statement = step.split(": ", 1)
-            if name.endswith("waits"):
-                waiting = pool.submit(run, sessions[name[0]], statement)
-                while not (wait([waiting], 0.01).done or is_any_waiting(sessions["c"])):
-                    pass
-                assert not waiting.done(), waiting.result()
-                continue
-            outcome = run(sessions[name], statement)
-            outcomes += [waiting.result(), outcome] if waiting else [outcome]
-            waiting = None
-        return outcomes
-
-
-def is_any_waiting(session):
-    return bool(session.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchall())
 
 
 @pytest.mark.parametrize(
@@ -262,7 +229,7 @@ def test_rows_are_locked_wherever_their_table_places_them(open_session, layout):
         "b waits: SELECT n, owner FROM placed WHERE n < 31 ORDER BY n FOR UPDATE",
         "a: COMMIT",
     ]
-    assert play(open_session, steps)[1:3] == [[(10,), (40,), (50,)], [(10, 1), (21, 1)]]
+    assert play(open_session, steps, RESET)[1:3] == [[(10,), (40,), (50,)], [(10, 1), (21, 1)]]
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,8 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import ColumnValidation, DuplicateKey
 from cratepy.execution.commands.resizes import run_rewrite
 from cratepy.execution.results import Result
-from cratepy.execution.writes.block_writer import DUPLICATE_KEY_MESSAGE
 from cratepy.execution.writes.rows.conversion import encode_conversion
+from cratepy.execution.writes.unique_conflicts import DUPLICATE_KEY_MESSAGE
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.limits import MIB
 from cratepy.model.plan.plans import KeyUpdatePlan, Plan, RefreshPlan, StatementContext

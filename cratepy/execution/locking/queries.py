@@ -24,6 +24,7 @@ from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import rows_of_batch
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.row_reader import Row
+from cratepy.execution.statement_views import needs_pin
 from cratepy.model.plan.plans import QueryPlan, RowLocking, StatementContext
 from cratepy.model.plan.relations import ALL_ROWS
 from cratepy.model.plan.row_locks import CANDIDATE_COUNT
@@ -60,7 +61,7 @@ class LockingQuery:
         self._locking = locking
         self._context = context
         self._run = run
-        self._tables = [TableRows(services, given, given.table) for given in locking.inputs if given.table]
+        self._tables = [TableRows(services, context, given, given.table) for given in locking.inputs if given.table]
         self._width = len(locking.recheck.columns)
         self._locked: list[Row] = []
 
@@ -121,10 +122,19 @@ class LockingQuery:
                 lost_rounds = 0
             chosen = _pop_first(pending, min(lacking, _TURN_ROWS))
             rows = await self._read_newest(await self._lock(chosen))
-            lost_rounds += len(rows) < len(chosen)
+            if len(rows) < len(chosen):
+                lost_rounds += 1
+                await self._check_unmoved(chosen)
             self._locked += rows
             if len(chosen) == _TURN_ROWS:
                 await trio.lowlevel.checkpoint()
+
+    async def _check_unmoved(self, candidates: list[_Candidate]) -> None:
+        """Raise VersionConflict if a candidate has got another id, under which it may still match."""
+        if needs_pin(self._search):  # Otherwise the query names one key, which a moved row no longer has.
+            for number, table in enumerate(self._tables):
+                if table.followed is not None:
+                    await table.followed.check_unmoved([candidate.rows[number].id for candidate in candidates])
 
     async def _drop_taken(self, candidates: list[_Candidate]) -> list[_Candidate]:
         """Drop what SKIP LOCKED may skip. A worker that tried each row could fall behind the others for ever.

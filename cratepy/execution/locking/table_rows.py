@@ -8,9 +8,11 @@ from typing import NamedTuple
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import LockNotAvailable
 from cratepy.execution.scan.row_reader import Row, RowReader
+from cratepy.execution.writes.followed_rows import FollowedRows
 from cratepy.execution.writes.found_rows import FoundRows
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.row_locks import VERSION_SOURCES, LockedTable, LockInput
 from cratepy.model.plan.transactions import WaitPolicy
 from cratepy.runtime.clock import Clock
@@ -28,6 +30,7 @@ class LockServices:
     clock: Clock
     reader: RowReader
     find_shards: Callable[[TableDefinition, FoundRows], Awaitable[list[int]]]
+    follow_rows: Callable[[str, StatementContext], FollowedRows | None]
 
 
 class SeenRow(NamedTuple):
@@ -41,12 +44,14 @@ class SeenRow(NamedTuple):
 class TableRows:
     """One locked input of one execution."""
 
-    def __init__(self, services: LockServices, given: LockInput, table: LockedTable) -> None:
+    def __init__(self, services: LockServices, context: StatementContext, given: LockInput, table: LockedTable) -> None:
         self.input = given
         self.table = table
         self._services = services
         self._definition = definition_of(services.cluster, table.uuid, table.name)
         self._locked: set[str] = set()
+        #: SKIP LOCKED may leave out a moved row, which its writer has held during this statement.
+        self.followed = None if table.policy == "skip" else services.follow_rows(table.uuid, context)
 
     async def locate(self, results: Sequence[Row]) -> list[SeenRow]:
         """Return this table's row for each of one or more rows of the search."""

@@ -31,7 +31,7 @@ from cratepy.errors import (
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.destinations import check_destinations
-from cratepy.execution.writes.new_partitions import create_partitions
+from cratepy.execution.writes.new_partitions import assign_shards
 from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.planned_keys import rename_taken
 from cratepy.execution.writes.refused_rows import find_refused_inserts, has_refusing_partition, raise_passing_refusal
@@ -46,7 +46,12 @@ from cratepy.execution.writes.rows.program import WriteProgram
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.steps import SequenceValuesNeeded, add_sequence_values
 from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of, preview_change
-from cratepy.execution.writes.unique_conflicts import describe_primary_key, make_insert_rule, make_key_error
+from cratepy.execution.writes.unique_conflicts import (
+    DUPLICATE_KEY_MESSAGE,
+    describe_primary_key,
+    make_insert_rule,
+    make_key_error,
+)
 from cratepy.execution.writes.updater import Candidates, Updater
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, Keys
 from cratepy.model.catalog.table_blocks import check_insert_need_not_wait
@@ -64,8 +69,6 @@ from cratepy.storage.rows.ids import IdArray, ids_at
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType
-
-DUPLICATE_KEY_MESSAGE = "A document with the same primary key exists already"
 
 #: Produces the target columns of a block on the thread that completes its rows, adding unreadable rows to its errors.
 #: It is called again if the schema has to change first. If it sets the block's ``series``, the values of the unread
@@ -277,12 +280,7 @@ class BlockWriter:
 
     async def _assign_shards(self, block: RowBlock) -> None:
         """Assign each valid row of a partitioned table to its shard, creating missing partitions."""
-        for _ in range(limits.DYNAMIC_ROUNDS_MAX):
-            missing = assign_partition_shards(block, self._cluster.state)
-            if not missing:
-                return
-            await create_partitions(self._cluster, block.layout.definition, missing, self._clock.new_id)
-        raise VersionConflict(f"Partitions of {block.layout.definition.name} were dropped by others again and again")
+        await assign_shards(self._cluster, block, self._clock.new_id)
 
     def _find_refused(
         self, blank: RowBlock, program: WriteProgram, read: ReadColumns, context: StatementContext, *, is_raw: bool

@@ -21,7 +21,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, PartitionUnknown, ShardFailed
-from cratepy.execution.writes.block_writer import DUPLICATE_KEY_MESSAGE, BlockOutcome, BlockWriter, first_error
+from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter, first_error
 from cratepy.execution.writes.routing.first_writer import may_be_dropped_by_another
 from cratepy.execution.writes.routing.router import WriteReport, WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites, ShardBatch
@@ -31,6 +31,7 @@ from cratepy.execution.writes.rows.program import RowInsert, compile_row_insert,
 from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS
+from cratepy.execution.writes.unique_conflicts import DUPLICATE_KEY_MESSAGE
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import resolve_shard_key

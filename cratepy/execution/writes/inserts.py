@@ -32,7 +32,6 @@ from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, NEEDS_CONVERSION, UnnestedArrays, as_unnested_arrays
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.block_writer import (
-    DUPLICATE_KEY_MESSAGE,
     BlockOutcome,
     BlockWriter,
     ReadColumns,
@@ -60,7 +59,7 @@ from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS, SingleRowChanges, count_unless_refused
-from cratepy.execution.writes.unique_conflicts import may_upsert_change_keys
+from cratepy.execution.writes.unique_conflicts import DUPLICATE_KEY_MESSAGE, may_upsert_change_keys
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Cast, Expression, Literal
 from cratepy.model.plan.parameter_columns import ParameterColumns

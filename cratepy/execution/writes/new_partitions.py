@@ -7,10 +7,13 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import BadRequest, CrateError, NoMaster, Obstacle, PublicationTimeout
+from cratepy.errors import BadRequest, CrateError, NoMaster, Obstacle, PublicationTimeout, VersionConflict
 from cratepy.execution.writes.replaced_tables import submit_for_table
 from cratepy.execution.writes.routing.write_group import SharedStep
+from cratepy.execution.writes.rows.identity import assign_partition_shards
+from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
 from cratepy.model.cluster.partitions import PartitionValues
@@ -26,6 +29,16 @@ class _Creation(NamedTuple):
 
 
 _CREATING: Final = SharedStep[_Creation]()
+
+
+async def assign_shards(cluster: ClusterService, block: RowBlock, new_id: Callable[[], str]) -> None:
+    """Assign each valid row of a partitioned table to its shard, creating missing partitions."""
+    for _ in range(limits.DYNAMIC_ROUNDS_MAX):
+        missing = assign_partition_shards(block, cluster.state)
+        if not missing:
+            return
+        await create_partitions(cluster, block.layout.definition, missing, new_id)
+    raise VersionConflict(f"Partitions of {block.layout.definition.name} were dropped by others again and again")
 
 
 async def create_partitions(

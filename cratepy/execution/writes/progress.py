@@ -13,8 +13,10 @@ from cratepy.execution.bound_statement import RowWrite
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import first_error
+from cratepy.execution.writes.followed_rows import FollowedRows
 from cratepy.execution.writes.replaced_tables import RestartGuard
 from cratepy.execution.writes.returning import WrittenRows, returning_result
+from cratepy.execution.writes.row_moves import PendingMoves
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.model.plan.plans import QueryPlan, StatementContext
@@ -40,6 +42,9 @@ class WriteProgress:
     writers: set[str] = field(default_factory=set)
     #: On those nodes, passes the rows with these ids on to the handler node, which can search for them again.
     hand_over: Callable[[Sequence[str]], Awaitable[None]] | None = None
+    #: The rows that an UPDATE moves, and the found rows that other statements may have moved.
+    moves: PendingMoves | None = None
+    followed: FollowedRows | None = None
 
     def add_batch(self, *, read: int, written: int, pieces: list[WrittenRows], errors: dict[int, CrateError]) -> None:
         self.pieces += [piece.shift_positions(self.read) for piece in pieces if piece.ids]

@@ -25,6 +25,7 @@ from cratepy.storage.unique.row_values import open_row
 from cratepy.types.arrow import from_arrow
 from cratepy.types.postgres_output import output_text
 
+DUPLICATE_KEY_MESSAGE: Final = "A document with the same primary key exists already"
 #: Roughly how long it takes to compare the keys of two rows.
 _COMPARED_ROW_NS: Final = 10_000
 
@@ -82,6 +83,11 @@ def make_key_error(refusal: KeyRefusal, layout: TableLayout, state: ClusterState
     )
     error.table = layout.definition.name.schema, layout.definition.name.name
     return error
+
+
+def make_duplicate_error(block: RowBlock, row: int, state: ClusterState, user: str) -> DuplicateKey:
+    """Return the error for a row whose primary key exists."""
+    return DuplicateKey(DUPLICATE_KEY_MESSAGE, detail=describe_primary_key(block, row, state, user))
 
 
 def describe_primary_key(block: RowBlock, row: int, state: ClusterState, user: str) -> str | None:

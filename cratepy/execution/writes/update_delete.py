@@ -41,6 +41,7 @@ from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.writes.batched_changes import BatchedChanges
 from cratepy.execution.writes.block_writer import first_error
 from cratepy.execution.writes.bulk_rows import bulk_values
+from cratepy.execution.writes.followed_rows import FollowedRows, keep_rows
 from cratepy.execution.writes.found_rows import (
     FoundRows,
     returning_rows_from_reread,
@@ -54,8 +55,10 @@ from cratepy.execution.writes.routing.pending import try_single_row_write
 from cratepy.execution.writes.routing.reserving import RowReserver
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
+from cratepy.execution.writes.row_moves import PendingMoves
 from cratepy.execution.writes.rows.assignments import is_constant, is_raw_target
 from cratepy.execution.writes.rows.column_changes import has_widened, restart_if_widened
+from cratepy.execution.writes.rows.key_change import find_single_key
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import update_changes
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, try_returning
@@ -83,6 +86,7 @@ from cratepy.model.plan.plans import DeletePlan, QueryPlan, StatementContext, Up
 from cratepy.model.plan.relations import Item, RowCount, Scan
 from cratepy.plan_analysis.partition_pruning import whole_partitions
 from cratepy.resources import bulk
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.storage.rows.ids import IdArray, ids_at
 from cratepy.storage.segment.shredding import shred
 from cratepy.types.arrow import from_arrow
@@ -145,6 +149,10 @@ class UpdateDeleteExecutor:
             elif plan.drops_partitions:
                 return await self._drop_partitions(plan, context)
             before = self._cluster.state
+            if isinstance(plan, UpdatePlan) and plan.moves_rows:
+                progress.moves = PendingMoves(returns_old_ids=plan.returns_old_ids)
+            if derive(plan, find_single_key) is None and not plan.expects_version:  # A moved row has another key.
+                progress.followed = self.follow_rows(plan.table_uuid, context)
             if key_read(plan.find) is None:
                 async with aclosing(await self._run_write_query(plan.find, context, progress)) as rows:
                     with progress.report_partial_write():
@@ -155,6 +163,7 @@ class UpdateDeleteExecutor:
                 while tuples and not progress.errors:
                     found, tuples = FoundRows.from_tuples(tuples[: sizer.rows], plan.find.columns), tuples[sizer.rows :]
                     await self._write_until_decided(plan, found, context, progress, sizer)
+            await self.finish_moves(plan, context, progress)
             if progress.errors:
                 error = first_error(dict(enumerate(progress.errors)))
                 if isinstance(plan, UpdatePlan) and guard.may_restart:
@@ -165,6 +174,33 @@ class UpdateDeleteExecutor:
             if progress.written or not self._lost_version_to_resize(plan, before):
                 return await progress.make_result(self._layout, self._engine, context)
         return await self.change(plan, context)
+
+    def follow_rows(self, table_uuid: str, context: StatementContext) -> FollowedRows | None:
+        """Return a record for the found rows of a statement, or None if nobody can have moved one of them."""
+        if (transactions := self._reader.transactions) is None:
+            return None
+        return FollowedRows(transactions.moves, self._cluster, table_uuid, context)
+
+    async def finish_moves(
+        self, plan: UpdatePlan | DeletePlan, context: StatementContext, progress: WriteProgress
+    ) -> None:
+        """Change the found rows that others have moved meanwhile, and insert those that this statement moves."""
+        followed, sizer = progress.followed, _make_sizer(plan)
+        try:
+            while followed is not None and not progress.errors and (ids := await followed.list_new_ids()):
+                async with aclosing(await self._search(plan.find, context)) as rows:
+                    while not progress.errors and (batch := await rows.receive()) is not None:
+                        if (kept := await run_in_thread(keep_rows, batch, ids)).num_rows:
+                            found = FoundRows.from_batch(kept, plan.find.columns)
+                            await self._write_until_decided(plan, found, context, progress, sizer)
+            if progress.moves is not None and not progress.errors:
+                await self._updater.mover.finish(progress.moves, context)
+        except CrateError as error:
+            progress.errors.append(error)
+        except StaleRouting as error:
+            if progress.guard.may_restart:
+                raise
+            progress.errors.append(ShardUnavailable(str(error)))
 
     async def count_matches(self, plan: UpdatePlan, context: StatementContext) -> int:
         """Return the number of rows that an UPDATE would change."""
@@ -204,6 +240,8 @@ class UpdateDeleteExecutor:
                     else:
                         outcome = await self._delete_found(plan, part, context, progress.guard)
                     written = len(outcome.written)
+                    if progress.followed is not None:
+                        progress.followed.record(part.ids, outcome.written)
                     progress.add_batch(
                         read=len(part.ids), written=written, pieces=outcome.pieces, errors=outcome.errors
                     )
@@ -246,7 +284,13 @@ class UpdateDeleteExecutor:
                 return UpdateOutcome(written={0})
         progress.guard.may_have_written |= len(found.ids) > 1
         outcome = await self._updater.update(
-            candidates, update_changes(plan), context, wants_rows=bool(plan.returning), sizer=sizer, scope="all"
+            candidates,
+            update_changes(plan),
+            context,
+            wants_rows=bool(plan.returning),
+            sizer=sizer,
+            scope="all",
+            moves=progress.moves,
         )
         outcome.pieces = [piece.keep_columns_of(plan.returning) for piece in outcome.pieces]
         return outcome

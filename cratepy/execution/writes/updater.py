@@ -49,6 +49,7 @@ from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.reserving import RowReserver
 from cratepy.execution.writes.routing.router import WriteReport, WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
+from cratepy.execution.writes.row_moves import PendingMoves, RowMover
 from cratepy.execution.writes.rows.assignments import apply_changes
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import Changes
@@ -224,7 +225,9 @@ class Updater:
         growth: SchemaEvolution,
         conflicts: ConflictCounts,
         run_query: RunQuery,
+        mover: RowMover,
     ) -> None:
+        self.mover = mover
         self._run_query = run_query
         self._cluster = cluster
         self._engine = engine
@@ -248,6 +251,7 @@ class Updater:
         stops_at_error: bool = False,
         sizer: bulk.BatchSizer | None = None,
         scope: FailureScope = "row",
+        moves: PendingMoves | None = None,
     ) -> UpdateOutcome:
         """Apply the changes to all candidates, and return the outcome of each.
 
@@ -256,8 +260,10 @@ class Updater:
         ``excluded`` columns of an upsert, and ``assigned`` the precomputed values of the assignments; their arrays have
         one entry per candidate. ``refused`` has the errors of rows that must not be changed. With ``stops_at_error``,
         no row after the first failure is changed. Each round takes as many rows as ``sizer`` says, and tells it their
-        size. ``scope`` says which rows fail along with one that violates a unique index.
+        size. ``scope`` says which rows fail along with one that violates a unique index. Rows that move are
+        inserted at the end, unless the caller passes ``moves`` and finishes those itself.
         """
+        own_moves = PendingMoves() if changes.moves_rows and moves is None else None
         outcome = UpdateOutcome(errors=dict(refused or {}))
         pending = [position for position in range(len(candidates.ids)) if position not in outcome.errors]
         others = {-oid: array for oid, array in (proposed or {}).items()} | dict(candidates.computed)
@@ -321,7 +327,9 @@ class Updater:
                     sizer.record(rows=batch.num_rows, size_bytes=size_bytes)
                 with LEDGER.accounts[Use.BULK_WRITES].hold_nowait(bulk.BATCH_COPIES * size_bytes):
                     rule = make_update_rule(changes, found.layout, scope)
-                    reasons = await self._write(candidates, found, batch, outcome, rule, wants_rows=wants_rows)
+                    reasons = await self._write(
+                        candidates, found, batch, outcome, rule, moves or own_moves, wants_rows=wants_rows
+                    )
                 conflicts = [position for position, reason in reasons.items() if isinstance(reason, str)]
                 violations = {
                     position: make_key_error(reason, found.layout, self._cluster.state, context.user)
@@ -342,6 +350,8 @@ class Updater:
                     pending = sorted(conflicts + pending)
                     if pending:
                         await lost.record(list(ids_at(candidates.ids, conflicts)))
+        if own_moves is not None and not outcome.errors:
+            await self.mover.finish(own_moves, context)
         return outcome
 
     async def find_first_missing(self, candidates: Candidates, positions: list[int]) -> int | None:
@@ -680,6 +690,7 @@ class Updater:
         batch: pa.RecordBatch,
         outcome: UpdateOutcome,
         rule: ConflictRule | None,
+        moves: PendingMoves | None,
         *,
         wants_rows: bool,
     ) -> dict[int, str | KeyRefusal]:
@@ -687,18 +698,13 @@ class Updater:
         positions, definition = found.positions, found.layout.definition
         ids = ids_at(candidates.ids, positions)
         shards = np.asarray([candidates.shards[i] for i in positions], dtype=np.int64)
-        report = await self._router.write(
-            RowWrites(
-                definition=definition,
-                kind="index",
-                ids=ids,
-                shards=shards,
-                rows=batch,
-                expected=found.versions,
-                rule=rule,
-            ),
-            wants_versions=wants_rows,
+        writes = RowWrites(
+            definition=definition, kind="index", ids=ids, shards=shards, rows=batch, expected=found.versions, rule=rule
         )
+        if moves is None:
+            report = await self._router.write(writes, wants_versions=wants_rows)
+        else:
+            report, ids = await self.mover.write(writes, found.layout, found.columns, moves)
         done = outcome.record_write(report, positions)
         if wants_rows and done:
             kept = batch.take(pa.array(done, type=pa.int64()))

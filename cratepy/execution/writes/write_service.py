@@ -49,6 +49,7 @@ from cratepy.execution.writes.received_changes import ChangeReceiver
 from cratepy.execution.writes.routing.pending import PendingWrite
 from cratepy.execution.writes.routing.reserving import RowReserver
 from cratepy.execution.writes.routing.router import WriteRouter
+from cratepy.execution.writes.row_moves import RowMover
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.rows.program import update_changes
@@ -152,6 +153,7 @@ class WriteService:
         self.conflicts = ConflictCounts(cluster, clock)
         updater = Updater(
             reserver=self.reserver,
+            mover=RowMover(cluster=cluster, router=router, clock=clock),
             run_query=run_query,
             cluster=cluster,
             engine=engine,
@@ -218,6 +220,7 @@ class WriteService:
         )
         #: COPY FROM and Arrow batches write their rows through this.
         self.blocks = blocks
+        self.follow_rows = self._update_delete.follow_rows
         self.find_shards = self._update_delete._find_shards
 
     def register(self) -> None:
@@ -272,7 +275,9 @@ class WriteService:
             if isinstance(progress.plan, InsertPlan):
                 await self._inserter.write_rows(progress.plan, rows, context, progress)
             else:
+                progress.followed = self.follow_rows(progress.plan.table_uuid, context)
                 await self._update_delete.write_rows(progress.plan, rows, context, progress)
+                await self._update_delete.finish_moves(progress.plan, context, progress)
         return await progress.make_result(self._layout, self._engine, context)
 
     def needs_one_writer(self, plan: RowWrite) -> bool:

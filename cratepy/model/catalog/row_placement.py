@@ -1,6 +1,6 @@
 """Says whether the values of a row decide its shard, so that rows with equal values are on one shard.
 
-A new row is routed by the text of its routing value (:mod:`cratepy.model.cluster.routing`), and never moves. Whatever
+A new row is routed by the text of its routing value (:mod:`cratepy.model.cluster.routing`), and stays there. Whatever
 concludes a row's shard from a value, such as a join, a filter or a unique index, has to ask :func:`list_shard_columns`,
 because that conclusion is wrong in two cases:
 
@@ -37,10 +37,17 @@ def list_routing_paths(table: TableDefinition) -> tuple[str, ...]:
     return table.primary_key if table.clustered_by is None else (table.clustered_by,)
 
 
+def list_placing_paths(table: TableDefinition) -> tuple[str, ...]:
+    """Return the columns that decide a row's id, partition and shard. A row has to move if one of them changes."""
+    is_fixed = table.clustered_by is not None and not can_routing_value_change(table)
+    routing = list_routing_paths(table) if is_fixed else ()
+    return tuple(dict.fromkeys((*table.primary_key, *table.partitioned_by, *routing)))
+
+
 def can_routing_value_change(table: TableDefinition) -> bool:
     """Return True if an UPDATE can change the CLUSTERED BY value of a row, which may therefore be on any shard.
 
-    No statement can assign that value, and an update fails if it would change the primary key or a partition column.
+    An update that assigns that value, or changes the primary key or a partition column, fails or moves the row.
     But a generated column is computed again, and a key gets its default or generated value once its object is not NULL.
     """
     path = table.clustered_by

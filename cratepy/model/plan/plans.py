@@ -329,6 +329,8 @@ class ConflictAction(msgspec.Struct, frozen=True, kw_only=True):
     query_inputs: tuple[Column, ...] = ()
     #: The numbers of the unique indexes whose conflicts the clause handles, or None for all and the primary key.
     arbiters: tuple[int, ...] | None = None
+    #: As in UpdatePlan.
+    moves_rows: bool = False
 
     @property
     def handles_primary_key(self) -> bool:
@@ -428,6 +430,10 @@ class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_on
     expects_version: bool = False
     #: The columns that the table had when the statement was compiled.
     table_columns: tuple[ColumnDefinition, ...] = ()
+    #: True if the assignments may change a primary key or a routing value, which needs a transaction.
+    moves_rows: bool = False
+    #: True for a branch of a MERGE, whose RETURNING has the ids that the rows had before they were moved.
+    returns_old_ids: bool = False
 
 
 class DeletePlan(msgspec.Struct, frozen=True, tag_field="$", tag="delete", kw_only=True, dict=True):

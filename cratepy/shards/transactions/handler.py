@@ -12,6 +12,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.transactions import TransactionStamp
 from cratepy.shards.transactions.local_drafts import make_abort_error
 from cratepy.shards.transactions.messages import ShardId
+from cratepy.shards.transactions.moved_rows import MovedIds
 from cratepy.shards.transactions.primaries import PrimaryTarget, describe_shard, find_primary
 
 
@@ -32,6 +33,8 @@ class Transaction:
         self.contacted: dict[str, int] = {}
         #: The tables that it has written or locked, each with the version of the cluster state that admitted it.
         self.tables: dict[str, int] = {}
+        #: The rows to which it has given new ids.
+        self.moves: list[MovedIds] = []
         #: The error of all further statements, once the database has rolled it back.
         self.failure: CrateError | None = None
         self.is_committing = False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Final, Literal
 
 import trio
@@ -25,6 +25,7 @@ from cratepy.shards.transactions.handler import ActiveStatement, Transaction
 from cratepy.shards.transactions.local_drafts import LocalDrafts, make_abort_error
 from cratepy.shards.transactions.lock_queues import LockQueues
 from cratepy.shards.transactions.messages import Ids, LockWaits, OpenViews, Pin, Pinned, ShardId, Undo
+from cratepy.shards.transactions.moved_rows import RecentMoves
 from cratepy.shards.transactions.participant import Participant
 from cratepy.shards.transactions.pins import LocalPins
 from cratepy.shards.transactions.primaries import PASSING_ERRORS, find_primary, retry_through_failover
@@ -65,6 +66,7 @@ class Transactions:
             cluster=cluster, store=store, drafts=drafts, hurry_forgetting=self._recovery.hurry_forgetting
         )
         self.advisory = AdvisoryLocks(cluster, clock)
+        self.moves = RecentMoves(cluster, clock)
         #: Counts how the transactions that wrote or locked have ended, and the victims of deadlocks.
         self.counts = Counter[Literal["commits", "rollbacks", "unknown_commits", "deadlocks"]]()
         drafts.on_loss = self._on_loss
@@ -81,7 +83,7 @@ class Transactions:
                 self._nursery = None
 
     def register(self) -> None:
-        for service in (self.pins, self.table, self._participant, self.queues, self.advisory.keeper):
+        for service in (self.pins, self.table, self._participant, self.queues, self.advisory.keeper, self.moves):
             service.register()
         self._cluster.transport.register(messages.WAITS, Ids, self._on_waits)
         self._cluster.transport.register(messages.RUNNING, Ids, self._on_running)
@@ -116,8 +118,9 @@ class Transactions:
         spared: Collection[str] = transaction.nodes
         try:
             transaction.check()
-            if transaction.nodes and not await self._committer.commit(transaction):
-                spared = ()
+            with self.moves.committing(transaction.id, transaction.moves) if transaction.moves else nullcontext():
+                if transaction.nodes and not await self._committer.commit(transaction):
+                    spared = ()
         except CrateError as error:
             self.counts["unknown_commits" if isinstance(error, CommitUnknown) else "rollbacks"] += 1
             if not isinstance(error, CommitUnknown):
@@ -179,6 +182,7 @@ class Transactions:
             self._nursery.start_soon(self._send_undo, transaction, Undo(transaction.make_stamp(), first_step))
 
     async def _send_undo(self, transaction: Transaction, request: Undo) -> None:
+        transaction.moves = [moved for moved in transaction.moves if moved.step < request.first_step]
         nodes = [node_id for node_id, step in transaction.contacted.items() if step >= request.first_step]
         try:
             await run_concurrently(

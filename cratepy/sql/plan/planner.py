@@ -465,6 +465,8 @@ def _plan_update(statement: AnalyzedUpdate, context: PlannerContext) -> UpdatePl
         table_columns=context.state.tables[statement.table_uuid].definition.columns,
         returning=statement.returning,
         expects_version=statement.expects_version,
+        moves_rows=statement.moves_rows,
+        returns_old_ids=statement.returns_old_ids,
     )
 
 

@@ -234,5 +234,9 @@ def is_atomic_alone(plan: plans.Plan, bound: BoundStatement) -> bool:
         return False
     if isinstance(plan, plans.InsertPlan):
         # The condition of DO UPDATE is tested under a lock.
-        return len(plan.rows or ()) == 1 and (plan.conflict is None or plan.conflict.condition is None)
+        return len(plan.rows or ()) == 1 and (
+            plan.conflict is None or (plan.conflict.condition is None and not plan.conflict.moves_rows)
+        )
+    if isinstance(plan, plans.UpdatePlan) and plan.moves_rows:
+        return False
     return isinstance(plan, plans.UpdatePlan | plans.DeletePlan) and not needs_pin(plan.find)

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from cratepy.errors import CrateError, DocumentMissing
-from cratepy.execution.writes.block_writer import DUPLICATE_KEY_MESSAGE
+from cratepy.execution.writes.unique_conflicts import DUPLICATE_KEY_MESSAGE
 from cratepy.model.catalog.schema import CheckConstraint
 from cratepy.model.plan.expressions import Column, Parameter
 from cratepy.model.plan.relations import Item

@@ -26,7 +26,7 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import evaluate, try_returning
-from cratepy.execution.writes.rows.steps import add_generated, check_columns, run_checks
+from cratepy.execution.writes.rows.steps import add_generated, check_columns, check_key, run_checks
 from cratepy.functions.exact_values import raw_value
 from cratepy.model.catalog.inferred_types import is_inferred_at, takes_raw_values, types_by_keys
 from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS
@@ -135,7 +135,10 @@ def apply_changes(
     defaults = [item for name in parts for item in changes.defaults if item.name.startswith(f"{name}[")]
     add_key_defaults(block, defaults, engine, context)
     add_generated(block, *changes.select_generated(layout), engine, context)
-    _check_keys_stay(block, image)
+    if changes.moves_rows:
+        check_key(block)
+    else:
+        _check_keys_stay(block, image)
     check_columns(block)
     run_checks(block, changes.checks, engine, context, shown=layout.columns)
     reject_truncated_fractions(changes.returning, block.columns, layout, block.errors)

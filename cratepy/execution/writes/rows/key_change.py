@@ -21,6 +21,8 @@ from cratepy.execution.writes.rows.column_changes import has_widened
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.program import Changes, compile_row_change, insert_program, update_changes
 from cratepy.functions.evaluate import evaluate_expression
+from cratepy.model.catalog.row_placement import list_placing_paths
+from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.plan.expressions import Expression, SubqueryValue
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.plan.relations import Item, KeyRead, Project
@@ -56,6 +58,8 @@ class KeyChange(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     condition: Expression | None
     #: The names in storage of the columns that the condition reads, by id. Negative ids are those of ``excluded``.
     condition_sources: dict[int, str]
+    #: The positions of the columns that place the row, if one of them may change. Only the general path moves a row.
+    placing_positions: tuple[int, ...] = ()
 
 
 def find_key_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> KeyChange | None:
@@ -114,7 +118,13 @@ def describe_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> KeyCh
         defaults=changes.defaults,
         condition=condition,
         condition_sources={key: sources[abs(key)] for key in tested},
+        placing_positions=_list_placing_positions(layout) if changes.moves_rows else (),
     )
+
+
+def _list_placing_positions(layout: TableLayout) -> tuple[int, ...]:
+    oids = {get_key_column(layout.definition, path).oid for path in list_placing_paths(layout.definition)}
+    return tuple(position for position, column in enumerate(layout.columns) if column.oid in oids)
 
 
 def _is_repeatable(expression: Expression) -> bool:
@@ -130,6 +140,7 @@ class BoundChange:
         self._on_tuples = compile_row_change(self._changes, layout)
         self.supports_tuples = self._on_tuples is not None
         self._condition = change.condition
+        self._placing_positions = change.placing_positions
         needed = list(dict.fromkeys((*layout.schema.names, *change.condition_sources.values())))
         self._tested = [(key, needed.index(source)) for key, source in change.condition_sources.items()]
         #: What to read of a row: the table's columns, anything else that the condition needs, and last its version.
@@ -151,12 +162,19 @@ class BoundChange:
                 tested = {key: (proposed if key < 0 else stored)[position] for key, position in self._tested}
                 if evaluate_expression(self._condition, tested, context) is not True:
                     return None
+            row: NewRow | Declined | None = None
             if self._on_tuples is not None and not is_closed(AccessPath.SINGLE_WRITES, context):
-                if (row := self._on_tuples.apply(context, before, proposed or None)) is not None:
-                    return row
-            return self._apply_to_columns(before, proposed, engine, context)
+                row = self._on_tuples.apply(context, before, proposed or None)
+            if row is None:
+                row = self._apply_to_columns(before, proposed, engine, context)
         except CrateError:
             return NEEDS_GENERAL_PATH
+        if self._placing_positions and not isinstance(row, Declined):
+            after = self.list_values(row)
+            # Python's == would take -0.0 for 0.0, which is another key.
+            if any(repr(before[position]) != repr(after[position]) for position in self._placing_positions):
+                return NEEDS_GENERAL_PATH
+        return row
 
     def apply_inline(
         self, stored: Sequence[Any] | None, proposed: NewRow | None, engine: Engine, context: StatementContext

@@ -120,6 +120,8 @@ class Changes:
     defaults: tuple[Item, ...] = ()
     #: In a bulk upsert, the columns that stand for parameters, by id. Each has a value for every proposed row.
     parameters: tuple[tuple[int, pa.Array], ...] = ()
+    #: If True, the new rows may have other primary keys and routing values, and the caller moves them.
+    moves_rows: bool = False
 
     def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
         """Return an error if a column that the changes use has been dropped or renamed, and None otherwise."""
@@ -135,8 +137,8 @@ class Changes:
     def select_generated(self, layout: TableLayout) -> tuple[list[Item], set[str]]:
         """Return the generated columns to compute, and the names of the columns whose values must not change by that.
 
-        A row cannot move, so a generated primary key or partition column keeps its value. It is computed only if it or
-        one of its source columns is assigned, and the row fails if the result differs.
+        A generated primary key or partition column is computed only if it or one of its source columns is assigned.
+        Unless rows may move, the row fails if the result differs.
         """
         table, given = layout.definition, {item.name for item in self.assignments}
         fixed = {*table.primary_key, *table.partitioned_by}
@@ -148,7 +150,7 @@ class Changes:
         items = [
             item for item in self.generated if item.name not in fixed - given or assigned & column_ids(item.expression)
         ]
-        return items, given | fixed
+        return items, given if self.moves_rows else given | fixed
 
 
 def update_changes(plan: UpdatePlan) -> Changes:
@@ -160,6 +162,7 @@ def update_changes(plan: UpdatePlan) -> Changes:
         table_columns=plan.table_columns,
         returning=plan.returning,
         defaults=plan.defaults,
+        moves_rows=plan.moves_rows,
     )
 
 
@@ -273,6 +276,7 @@ def insert_program(
             conflict.query,
             conflict.query_inputs,
             plan.defaults,
+            moves_rows=conflict.moves_rows,
         ),
         overwrites=overwrites,
         arbiters=() if conflict is None else conflict.arbiters,

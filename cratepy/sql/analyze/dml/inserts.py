@@ -23,10 +23,12 @@ from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter
 from cratepy.model.plan.plans import ComputedValues, ConflictAction, InsertPlan
 from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
+from cratepy.model.settings.session_settings import TRANSACTIONS
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.sequences import SequencesByColumn, SequenceTargets, extract_sequence_columns
 from cratepy.sql.analyze.dml.conflict_subqueries import build_conflict_query
 from cratepy.sql.analyze.dml.conflict_targets import find_arbiters
+from cratepy.sql.analyze.dml.key_updates import may_move_rows
 from cratepy.sql.analyze.dml.literal_columns import convert_literal_columns, needs_analysis, to_values_query
 from cratepy.sql.analyze.dml.long_inserts import LongColumn, read_long_values
 from cratepy.sql.analyze.dml.targets import (
@@ -143,7 +145,8 @@ def analyze_insert(
     if node.conflict is not None:
         arbiters = find_arbiters(context, table, node.conflict, node.alias)
         conflict, conflict_query = _analyze_on_conflict(context, table, added, node.conflict, node.alias)
-        conflict = msgspec.structs.replace(conflict, arbiters=arbiters)
+        moves_rows = context.session.settings.get(TRANSACTIONS) == "on" and may_move_rows(table, conflict.assignments)
+        conflict = msgspec.structs.replace(conflict, arbiters=arbiters, moves_rows=moves_rows)
     plan = InsertPlan(
         table_uuid=table.uuid,
         table=table.name,

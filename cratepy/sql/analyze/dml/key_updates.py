@@ -1,8 +1,9 @@
 """Analyzes an UPDATE that assigns to columns of the primary key.
 
-A new key can belong to another shard, and no write spans two shards. Such an UPDATE is therefore a rewrite of the
-table, which takes effect in one state change or not at all. The rewrite follows concurrent writes by the old key, so
-the new key of a row, and whether it gets one, may depend on nothing else.
+A new key can belong to another shard. A transaction moves the row there (:mod:`cratepy.execution.writes.row_moves`).
+Without one, no write spans two shards, so the UPDATE is a rewrite of the table, which takes effect in one state change
+or not at all. The rewrite follows concurrent writes by the old key, so the new key of a row, and whether it gets one,
+may depend on nothing else.
 """
 
 from __future__ import annotations
@@ -10,15 +11,28 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from cratepy.errors import ColumnValidation
+from cratepy.model.catalog.row_placement import list_placing_paths
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.row_conversions import RowUpdate
 from cratepy.model.plan.walk import column_ids
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.stored_expressions import referenced_paths
 from cratepy.sql.analyzed_statements import AnalyzedUpdate
 from cratepy.types.data_types import BOOLEAN
+
+
+def may_move_rows(table: TableDefinition, assignments: Sequence[Item]) -> bool:
+    """Return True if an assigned column holds a value that places rows, or one from which that is generated."""
+    paths = list_placing_paths(table)
+    names = {path if table.column(path) else split_path(path)[0] for path in paths}
+    generated = [column.generated_sql for column in table.columns if column.name in names]
+    generated += [part.sql for part in table.part_defaults if part.is_generated and part.path in paths]
+    names.update(source[0] for sql in filter(None, generated) for source in referenced_paths(sql))
+    return any(item.name in names or item.name.partition("[")[0] in names for item in assignments)
 
 
 def analyze_key_update(

@@ -274,15 +274,16 @@ def analyze_assignment(
 
     The value is cast to the target's declared type. It is not cast to a type that was inferred from data, and a new
     column or key takes its type from the value. Raise an error if the target may not be updated. With
-    ``may_change_key``, a whole column of the primary key may.
+    ``may_change_key``, a whole column of the primary key may. With transactions, so may all that places a row.
     """
     if isinstance(target, tree.Name) and table.column(target.parts[-1]) is None:
         target = expand_quoted_path(target) or target
     name, kind, column = _resolve_assignment_target(table, target)
     if column is not None:
-        if not (may_change_key and name == column.name and name in table.primary_key):
-            _check_stays_on_shard(table, column.name, name)
-        _check_stays_in_partition(table, column.name, name, _keys_of(target))
+        if context.session.settings.get(TRANSACTIONS) != "on":
+            if not (may_change_key and name == column.name and name in table.primary_key):
+                _check_stays_on_shard(table, column.name, name)
+            _check_stays_in_partition(table, column.name, name, _keys_of(target))
         if column.identity is not None and column.identity.kind == "always":
             raise GeneratedAlways(f'Column "{name}" is GENERATED ALWAYS, and cannot be updated')
         if column.identity is not None and isinstance(node, tree.DefaultKeyword):

@@ -17,8 +17,9 @@ from cratepy.model.plan.expressions import Call, Column, Expression, strip_casts
 from cratepy.model.plan.plans import Recheck
 from cratepy.model.plan.relations import Filter, Item, OutputColumn, Project, WindowCalculation, output_columns
 from cratepy.model.plan.walk import column_ids, subexpressions
+from cratepy.model.settings.session_settings import TRANSACTIONS
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.dml.key_updates import analyze_key_update
+from cratepy.sql.analyze.dml.key_updates import analyze_key_update, may_move_rows
 from cratepy.sql.analyze.dml.rechecks import (
     build_recheck,
     build_recheck_query,
@@ -93,6 +94,9 @@ def analyze_update(
         expects_version=expects_version,
         columns=returned_columns(returning),
     )
+    if context.session.settings.get(TRANSACTIONS) == "on":
+        moves_rows = may_move_rows(table, assignments)
+        return msgspec.structs.replace(update, moves_rows=moves_rows, returns_old_ids=is_merge)
     key_update = analyze_key_update(context, table, update, where[0] if where else None, has_join=join is not None)
     return update if key_update is None else msgspec.structs.replace(update, key_update=key_update)
 
