@@ -295,7 +295,7 @@ def test_values_of_all_kinds_come_through_a_lock_and_a_recheck(open_session):
             "'x', [1, 2], [0.1, 2], 1.50, gen_random_uuid(), ['a', NULL], 0.1)"
         )
     steps = ["a: UPDATE kinds SET n = 2", f"b waits: {query} FOR SHARE", "a: COMMIT", f"c: {query} FOR SHARE"]
-    _, rechecked, _, locked, (expected,) = play(open_session, [*steps, f"c: {query}"])
+    _, rechecked, _, locked, (expected,) = play(open_session, [*steps, f"c: {query}"], RESET)
     assert rechecked == locked == [expected]
 
 
