@@ -13,18 +13,12 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.errors import (
-    CardinalityViolation,
-    CircuitBreaking,
-    CrateError,
-    ShardUnavailable,
-    StaleRouting,
-    VersionConflict,
-)
+from cratepy.errors import CardinalityViolation, CircuitBreaking, CrateError, StaleRouting, VersionConflict
 from cratepy.execution.later_queries import find_source_query
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import rows_of_batch
 from cratepy.execution.writes.followed_rows import FollowedRows
+from cratepy.execution.writes.progress import forbid_retry
 from cratepy.execution.writes.routing.reserving import LostRounds, RowReserver
 from cratepy.model.plan.plans import (
     DeletePlan,
@@ -83,9 +77,11 @@ async def run_multi_step(
     except (CrateError, StaleRouting) as error:
         if not steps.changed:
             raise
-        # Do not re-raise StaleRouting: it would cause a retry of the whole statement.
-        kind = type(error) if isinstance(error, CrateError) else ShardUnavailable
-        raise kind(f"{error} (earlier steps of the statement have changed {steps.changed} rows)") from error
+        forbid_retry(error, written=steps.changed)
+        assert isinstance(error, CrateError)
+        raise error.with_message(
+            f"{error} (earlier steps of the statement have changed {steps.changed} rows)"
+        ) from error
     if result.columns is None:
         return Result(rowcount=result.rowcount, warnings=steps.warnings)
     return Result(columns=result.columns, rows=rows, warnings=steps.warnings)

@@ -222,7 +222,6 @@ class ExecutionService:
             key_reads=key_reads,
             sequences=sequences,
             run_query=self.run_query,
-            run_write_query=self.run_query,
             show_everywhere=shards.replicator.wait_visible_on_replicas,
             clock=clock,
         )

@@ -62,8 +62,12 @@ def test_rows_of_segments_and_buffers_keep_their_values(layout: str) -> None:
     run_script(script)
 
 
-@pytest.mark.parametrize(("method", "batch_rows"), [("get_columns", 600), ("get", 100)])
-def test_a_copy_that_closes_during_a_later_read_does_not_restart_the_update(method: str, batch_rows: int) -> None:
+@pytest.mark.parametrize(
+    ("method", "batch_rows", "is_closed"), [("get_columns", 600, True), ("get", 100, True), ("get", 100, False)]
+)
+def test_a_later_read_that_finds_stale_routing_does_not_restart_the_update(
+    method: str, batch_rows: int, is_closed: bool
+) -> None:
     read, calls = getattr(Shard, method), []
 
     def close_once(*arguments: Any) -> Any:
@@ -75,14 +79,18 @@ def test_a_copy_that_closes_during_a_later_read_does_not_restart_the_update(meth
     async def script(node: Process) -> None:
         await node.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT) CLUSTERED INTO 1 SHARDS")
         await node.sql("INSERT INTO t SELECT g, 0 FROM generate_series(1, 1800) g")
-        with mock.patch.object(Shard, method, close_once), mock.patch.multiple(limits, WRITE_BATCH_ROWS=batch_rows):
-            if method == "get":
-                with pytest.raises(OutcomeUnknown):
-                    await node.sql("UPDATE t SET n = n + 1")
-            else:
+        with (
+            mock.patch.object(Shard, method, close_once),
+            mock.patch.object(Shard, "is_closed", property(lambda _: is_closed and len(calls) == 2)),
+            mock.patch.multiple(limits, WRITE_BATCH_ROWS=batch_rows),
+        ):
+            if is_closed:
                 assert await node.sql("UPDATE t SET n = n + 1") == 1800
+            else:
+                with pytest.raises(OutcomeUnknown, match="at least 100 rows"):
+                    await node.sql("UPDATE t SET n = n + 1")
         await node.sql("REFRESH TABLE t")
-        assert await fetch(node, "SELECT max(n), sum(n) FROM t") == [(1, 100 if method == "get" else 1800)]
+        assert await fetch(node, "SELECT max(n), sum(n) FROM t") == [(1, 1800 if is_closed else 100)]
 
     run_script(script)
 

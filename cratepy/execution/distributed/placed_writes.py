@@ -41,7 +41,6 @@ from cratepy.execution.distributed.query_context import QueryContext
 from cratepy.execution.engine.partitioning import take_rows
 from cratepy.execution.results import Result
 from cratepy.execution.writes.progress import WriteProgress
-from cratepy.execution.writes.replaced_tables import RestartGuard
 from cratepy.execution.writes.routing.first_writer import FILLED_TABLE
 from cratepy.execution.writes.single_changes import HAS_OLDER_NODES, PARAMETERS_DECODER, encode_exactly
 from cratepy.model.plan.expressions import Call
@@ -143,7 +142,7 @@ class Coordinator:
         if progress.errors or self._query.is_stopped or not self.is_open:
             return False
         progress.writers.add(node_id)
-        progress.guard.has_other_writers = True
+        progress.has_other_writers = True
         note_path(AccessPath.PLACED_WRITES, self._query.plan.context)
         return True
 
@@ -248,7 +247,7 @@ class PlacedWrites:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(produce)
-            written = await _NodeWriter(self._cluster, query, batches, send).run(self.writes)
+            written = await _NodeWriter(self.writes, query, batches, send).run()
             nursery.cancel_scope.cancel()
         return written
 
@@ -258,24 +257,25 @@ class _NodeWriter:
 
     def __init__(
         self,
-        cluster: ClusterService,
+        writes: WriteService,
         query: QueryContext,
         batches: trio.MemoryReceiveChannel[pa.RecordBatch],
         send: ConsumeBatch,
     ) -> None:
         assert query.plan.write is not None
-        self._cluster = cluster
+        self._writes = writes
+        self._cluster = writes.services.cluster
         self._query = query
         self._placed = query.plan.write
         self._batches = batches
         self._send = send
         plan = _PLAN_DECODER.decode(self._placed.plan)
-        self._progress = WriteProgress(plan, RestartGuard(cluster, plan), hand_over=self._hand_over)
+        self._progress = WriteProgress(writes.services, plan, hand_over=self._hand_over)
         self._held: deque[pa.RecordBatch] = deque()
         self._current: pa.RecordBatch | None = None
         self._reported_rows = 0
 
-    async def run(self, writes: WriteService) -> int:
+    async def run(self) -> int:
         """Write the rows, or send them to the handler node if they are few. Return the number written."""
         if not await self._has_many_rows():
             for batch in self._held:
@@ -283,7 +283,7 @@ class _NodeWriter:
             return 0
         FILLED_TABLE.set(self._placed.filled_table)
         try:
-            result = await writes.write_rows(self._progress, Result(source=self), self._query.plan.context)
+            result = await self._writes.write_rows(self._progress, Result(source=self), self._query.plan.context)
             while (returned := await result.receive()) is not None:
                 for encoded in await run_in_thread(_encode_returned, returned):
                     await self._report(replace(self._make_report(), returned=encoded))

@@ -284,7 +284,13 @@ class RowReader:
                 if copy is not None and stamp is not None:
                     # Only the read on the event loop notices a commit that it has to wait for.
                     copy = self._get_view(copy, stamp, pinned_job) if read is ShardRead.read_nowait else None
-                if copy is None or copy.is_idle or (result := read(wanted, copy)) is None:
+                try:
+                    result = None if copy is None or copy.is_idle else read(wanted, copy)
+                except StaleRouting:
+                    if copy is None or not copy.is_closed:
+                        raise
+                    result = None  # The copy has just been closed, and the retries find its successor.
+                if result is None:
                     remote.append((wanted, positions))
                     continue
                 rows, waiting = result

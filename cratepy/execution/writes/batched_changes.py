@@ -12,7 +12,7 @@ that violates a unique index.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import field
 from typing import Any, Final
 
@@ -20,16 +20,15 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService, lowest_protocol_level
+from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, StaleRouting, TooManyRequests, VersionConflict
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result
-from cratepy.execution.scan.key_reads import KeyReads
-from cratepy.execution.scan.row_reader import Row, RowReader
-from cratepy.execution.writes.inserts import StaleInBulk, execute_one_by_one
+from cratepy.execution.scan.row_reader import Row
+from cratepy.execution.writes.inserts import execute_one_by_one
 from cratepy.execution.writes.refused_rows import find_refused_updates
-from cratepy.execution.writes.routing.reserving import RESERVED_ROWS_MAX, RowReserver
-from cratepy.execution.writes.routing.router import WriteReport, WriteRouter
+from cratepy.execution.writes.routing.reserving import RESERVED_ROWS_MAX
+from cratepy.execution.writes.routing.router import WriteReport
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.key_change import (
     NEEDS_GENERAL_PATH,
@@ -38,10 +37,10 @@ from cratepy.execution.writes.rows.key_change import (
     as_batch,
     find_key_change,
 )
-from cratepy.execution.writes.rows.layout import LayoutCache
 from cratepy.execution.writes.rows.program import update_changes
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
+from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.single_changes import HAS_OLDER_NODES
 from cratepy.execution.writes.unique_conflicts import make_update_rule
 from cratepy.model.plan.derived import derive
@@ -78,17 +77,12 @@ class _Group:
     rows: pa.RecordBatch | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
 class BatchedChanges:
     """Executes one UPDATE for many rows of parameters."""
 
-    cluster: ClusterService
-    engine: Engine
-    router: WriteRouter
-    reader: RowReader
-    key_reads: KeyReads
-    layouts: LayoutCache
-    reserver: RowReserver
+    def __init__(self, services: WriteServices) -> None:
+        self._services = services
+        self._cluster = services.cluster
 
     async def update(
         self,
@@ -111,13 +105,9 @@ class BatchedChanges:
                 size, alone = min(4 * len(outcomes), CHANGE_GROUP_ITEMS_MAX), 1
             else:
                 rows = parameter_rows[len(items) : len(items) + alone]
-                try:
-                    items += await execute_one_by_one(run_alone, plan, context, rows, stops_at_error=stops_at_error)
-                except StaleRouting as stale:
-                    items += stale.items if isinstance(stale, StaleInBulk) else ()
-                    if not items:
-                        raise
-                    raise StaleInBulk(str(stale), items) from stale
+                items += await execute_one_by_one(
+                    run_alone, plan, context, rows, stops_at_error=stops_at_error, done=items
+                )
                 alone *= 2  # If all items are declined, few of them pay for an attempt.
             if stops_at_error and items[-1].error is not None:
                 break
@@ -129,10 +119,10 @@ class BatchedChanges:
         """Write one or more of the leading items. Return the outcome of each, or None for one that has to run again."""
         if len(parameter_rows) == 1 or (change := self._bind(plan)) is None:
             return None
-        if lowest_protocol_level(self.cluster) < Capability.KEY_CHANGES:
+        if lowest_protocol_level(self._cluster) < Capability.KEY_CHANGES:
             return HAS_OLDER_NODES
         definition = change.layout.definition
-        with self.reserver.open() as reservation:
+        with self._services.reserver.open() as reservation:
             try:
                 ids, shards = await compute_inline_or_in_thread(context, self._find_keys, plan, context, parameter_rows)
                 shard_of = dict(zip(ids, shards, strict=True))
@@ -140,7 +130,7 @@ class BatchedChanges:
                     return NEEDS_GENERAL_PATH  # The shards may be those of a resized table.
                 await reservation.reserve(definition.uuid, list(shard_of), duration_s=limits.RESERVATION_S)
                 # These versions are durable, so an item that changes nothing needs no second look.
-                found = await self.reader.read(
+                found = await self._services.reader.read(
                     definition,
                     list(shard_of),
                     list(shard_of.values()),
@@ -152,7 +142,7 @@ class BatchedChanges:
                     return NEEDS_GENERAL_PATH  # A row may have a column that was not read.
                 stored = dict(zip(shard_of, found, strict=False))
                 group = await compute_inline_or_in_thread(
-                    context, _compute_group, change, ids, stored, parameter_rows, self.engine, context
+                    context, _compute_group, change, ids, stored, parameter_rows, self._services.engine, context
                 )
             except (CrateError, StaleRouting):
                 return NEEDS_GENERAL_PATH  # Single statements find the item that the error belongs to.
@@ -168,16 +158,16 @@ class BatchedChanges:
                 rule=make_update_rule(update_changes(plan), change.layout, "rest"),
             )
             try:
-                report = await self.router.write(writes)
+                report = await self._services.router.write(writes)
             except (PartitionUnknown, TooManyRequests):
                 return NEEDS_GENERAL_PATH  # Nothing was written.
         return _list_outcomes(group, ids, report)
 
     def _bind(self, plan: UpdatePlan) -> BoundChange | None:
         """Return the plan's change for the current version of its table, if it has one."""
-        if (table := self.cluster.state.current(plan.table_uuid)) is None:
+        if (table := self._cluster.state.current(plan.table_uuid)) is None:
             return None
-        layout = self.layouts.of(table.definition)
+        layout = self._services.layouts.of(table.definition)
         change = derive(plan, find_key_change, layout)
         return None if change is None else derive(change, BoundChange, layout)
 
@@ -186,9 +176,9 @@ class BatchedChanges:
     ) -> tuple[list[str], list[int]]:
         """Return the ids and shard keys of the items before the first whose partition refuses changes."""
         spend_work(_KEY_NS * len(parameter_rows))
-        ids, shards = self.key_reads.keys_of_rows(plan.find, context, parameter_rows)
-        definition = definition_of(self.cluster, plan.table_uuid, plan.table)
-        count = min(find_refused_updates(self.cluster.state, definition, dict(enumerate(shards))), default=len(ids))
+        ids, shards = self._services.key_reads.keys_of_rows(plan.find, context, parameter_rows)
+        definition = definition_of(self._cluster, plan.table_uuid, plan.table)
+        count = min(find_refused_updates(self._cluster.state, definition, dict(enumerate(shards))), default=len(ids))
         if "" in ids[:count]:
             count = ids.index("")  # The empty id also stands for a key that matches nothing.
         return ids[:count], shards[:count]
@@ -267,11 +257,13 @@ async def _repeat_lost_items(
             except StaleRouting as stale:  # Starting over from here would repeat later items.
                 item = BulkItem(0, VersionConflict(str(stale)))
         if stops_at_error and item.error is not None:
-            later = filter(None, outcomes[index + 1 :])
-            if any(other.rowcount or isinstance(other.error, OutcomeUnknown) for other in later):
-                # The client would take them for skipped, and send them again.
-                message = f"{item.error.message} (later statements of the batch may have been applied)"
-                item = BulkItem(0, OutcomeUnknown(message))
-            return [*items, item]
+            return [*items, explain_later_writes(item.error, filter(None, outcomes[index + 1 :]))]
         items.append(item)
     return items
+
+
+def explain_later_writes(error: CrateError, later: Iterable[BulkItem]) -> BulkItem:
+    """Return the item that stops a batch. The client would take the later ones for skipped, and send them again."""
+    if any(item.rowcount or isinstance(item.error, OutcomeUnknown) for item in later):
+        return BulkItem(0, OutcomeUnknown(f"{error.message} (later statements of the batch may have been applied)"))
+    return BulkItem(0, error)

@@ -18,7 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService, lowest_protocol_level
+from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import (
     ColumnValidation,
     CrateError,
@@ -26,33 +26,33 @@ from cratepy.errors import (
     OutcomeUnknown,
     PartitionUnknown,
     ShardFailed,
+    StaleRouting,
     VersionConflict,
 )
-from cratepy.execution.engine.engine import Engine
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.destinations import check_destinations
 from cratepy.execution.writes.new_partitions import assign_shards
-from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.planned_keys import rename_taken
 from cratepy.execution.writes.refused_rows import find_refused_inserts, has_refusing_partition, raise_passing_refusal
 from cratepy.execution.writes.returning import WrittenRows
-from cratepy.execution.writes.routing.router import StartedWrite, WriteReport, WriteRouter
+from cratepy.execution.writes.routing.router import StartedWrite, WriteReport
 from cratepy.execution.writes.routing.shard_batches import RowWrites, take_rows
 from cratepy.execution.writes.rows.coercion import coerce_column
 from cratepy.execution.writes.rows.id_pools import IdPools, RoutedIds, RowTurns
 from cratepy.execution.writes.rows.identity import TakeIds, assign_partition_shards
-from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout, make_layout
+from cratepy.execution.writes.rows.layout import TableLayout, make_layout
 from cratepy.execution.writes.rows.program import WriteProgram
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.steps import SequenceValuesNeeded, add_sequence_values
-from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of, preview_change
+from cratepy.execution.writes.schema_evolution import definition_of, preview_change
+from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.unique_conflicts import (
     DUPLICATE_KEY_MESSAGE,
     describe_primary_key,
     make_insert_rule,
     make_key_error,
 )
-from cratepy.execution.writes.updater import Candidates, Updater
+from cratepy.execution.writes.updater import Candidates, Updater, fail_rows
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, Keys
 from cratepy.model.catalog.table_blocks import check_insert_need_not_wait
 from cratepy.model.cluster.partitions import partitions_of, resolve_shard_key
@@ -103,27 +103,11 @@ class BlockOutcome:
 class BlockWriter:
     """Builds complete rows from the target columns of an insert, and writes them to their shards."""
 
-    def __init__(
-        self,
-        *,
-        cluster: ClusterService,
-        engine: Engine,
-        clock: Clock,
-        router: WriteRouter,
-        updater: Updater,
-        layouts: LayoutCache,
-        growth: SchemaEvolution,
-        conflicts: ConflictCounts,
-        sequences: Sequences | None,
-    ) -> None:
-        self._cluster = cluster
-        self._engine = engine
-        self._clock = clock
-        self._router = router
+    def __init__(self, services: WriteServices, updater: Updater, clock: Clock, sequences: Sequences | None) -> None:
+        self._services = services
+        self._cluster = services.cluster
         self._updater = updater
-        self._layouts = layouts
-        self._growth = growth
-        self._conflicts = conflicts
+        self._clock = clock
         self._sequences = sequences
         self._ids = IdGenerator(clock)
         self._id_pools = IdPools(self._ids)
@@ -131,28 +115,6 @@ class BlockWriter:
         self._threads = TableThreads("write preparation", limits.WRITE_THREADS_MAX)
 
     # --- building ----------------------------------------------------------------------------------------------------
-
-    async def build(
-        self,
-        program: WriteProgram,
-        columns: Sequence[TargetValues],
-        count: int,
-        context: StatementContext,
-        *,
-        is_raw: bool = False,
-        errors: dict[int, CrateError] | None = None,
-        absent: Mapping[str, Sequence[int]] | None = None,
-    ) -> RowBlock:
-        """Build complete rows from the target columns, first adding any new columns or keys to the table.
-
-        The rows are not written. ``is_raw`` means that lists may hold values that are not yet cast to the column's
-        type. ``errors`` has the rows that have already failed, and ``absent`` has, for each target, the rows that omit
-        it.
-        """
-        block, _ = await self.build_and_start_write(
-            program, lambda _: columns, count, context, is_raw=is_raw, errors=errors, absent=absent, starts_write=False
-        )
-        return block
 
     async def build_and_start_write(
         self,
@@ -168,13 +130,15 @@ class BlockWriter:
         absent: Mapping[str, Sequence[int]] | None = None,
         starts_write: bool = True,
     ) -> tuple[RowBlock, StartedWrite | None]:
-        """Build complete rows like `build`, and try to write them to their shards on the same thread.
+        """Build complete rows from the target columns, first adding any new columns or keys to the table.
 
-        Those of local shards are written, and only if all rows are valid and the block is not so small that it is built
-        on the event loop. Return the block and the started write, or None in its place if nothing was written. With
-        ``only_if_new``, nothing is written if one of the keys may exist. This saves a thread switch, and ``read`` runs
-        on that thread too. Without ``may_inline`` even a few rows go to a thread, as they must if their values may be
-        large. The caller must call `write` afterwards in either case.
+        ``is_raw`` means that lists may hold values that are not yet cast to the column's type. ``errors`` has the rows
+        that have already failed, and ``absent`` has, for each target, the rows that omit it. Without ``may_inline``
+        even a few rows are built on a thread, as they must be if their values may be large.
+
+        With ``starts_write``, that thread also writes the rows of local shards if all rows are valid, which saves a
+        thread switch. With ``only_if_new``, it does not if one of the keys may exist. Return the block and the started
+        write, or None in its place if nothing was written. The caller must call `write` afterwards in either case.
         """
         definition = definition_of(self._cluster, program.table_uuid, program.table)
         is_small = count <= limits.WRITE_INLINE_ROWS and count * len(program.targets) <= limits.BULK_INLINE_VALUES
@@ -182,7 +146,7 @@ class BlockWriter:
         refused: dict[int, CrateError] | None = None
         wanted = {name: count for name, _ in program.numbered if name not in program.targets}
         for _ in range(limits.DYNAMIC_ROUNDS_MAX):
-            layout = self._layouts.of(definition)
+            layout = self._services.layouts.of(definition)
             if (conflict := program.find_conflict(layout)) is not None:
                 raise conflict
             if renamed := rename_taken(definition, program.targets, context.warnings):
@@ -229,7 +193,9 @@ class BlockWriter:
                     continue
             if not program.may_change_schema:
                 raise SchemaChangeNeeded(grown)
-            definition = await self._growth.evolve(definition, grown, block.large_integers, author=context.author)
+            definition = await self._services.growth.evolve(
+                definition, grown, block.large_integers, author=context.author
+            )
         raise VersionConflict(f"Other writers changed the columns of {program.table} again and again")
 
     async def try_rows(
@@ -288,7 +254,7 @@ class BlockWriter:
         """Return the errors of the rows that their partitions refuse. The rows are read into the block ``blank``."""
         if not has_refusing_partition(state := self._cluster.state, blank.layout.definition.uuid):
             return {}
-        return find_refused_inserts(state, blank, program, read(blank), self._engine, context, is_raw=is_raw)
+        return find_refused_inserts(state, blank, program, read(blank), self._services.engine, context, is_raw=is_raw)
 
     def _fill(
         self,
@@ -321,7 +287,7 @@ class BlockWriter:
                 self._choose_ids(block, context)
             else:
                 block.ids = IdArray(program.ids)
-            program.complete(block, self._engine, context, self._ids.take)
+            program.complete(block, self._services.engine, context, self._ids.take)
             if program.checks_blocks_first:
                 _check_partition_blocks(block, self._cluster.state)
         return grown
@@ -353,7 +319,7 @@ class BlockWriter:
         if grown or block.errors or block.returning_errors or assign_partition_shards(block, self._cluster.state):
             return grown, None
         writes = _make_row_writes(program, block)
-        return grown, self._router.start_local_write(
+        return grown, self._services.router.start_local_write(
             writes, only_if_new=only_if_new, has_new_ids=block.routing_hashes is not None
         )
 
@@ -372,7 +338,7 @@ class BlockWriter:
 
         Missing partitions are created. The outcome includes the errors that the block already has and, with
         ``wants_rows``, the written rows for RETURNING. ``started`` is the write that `build_and_start_write` has begun,
-        if any.
+        if any. If this raises, no row was written.
         """
         if started is None:
             await self._assign_shards(block)
@@ -389,42 +355,49 @@ class BlockWriter:
             valid = take_rows(valid, good)
         writes = valid
         pending: Sequence[int] = range(len(valid.ids))
-        for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
-            try:
-                report = await self._router.write(writes, wants_versions=wants_rows, started=started)
-            except PartitionUnknown:
-                report = WriteReport()
-                dropped = list(pending)
-            else:
-                dropped = [pending[row] for row, error in report.errors.items() if self._is_dropped(error, writes, row)]
-                self._id_pools.record_shard_size(writes.definition, report.earlier_operations_min or 0)
-                if wants_rows:
-                    _collect_returning_rows(
-                        outcome, block, writes, block_rows, pending, report.refused, report.errors, report.versions
+        try:
+            for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
+                try:
+                    report = await self._services.router.write(writes, wants_versions=wants_rows, started=started)
+                except PartitionUnknown:
+                    report = WriteReport()
+                    dropped = list(pending)
+                else:
+                    dropped = [
+                        pending[row] for row, error in report.errors.items() if self._is_dropped(error, writes, row)
+                    ]
+                    self._id_pools.record_shard_size(writes.definition, report.earlier_operations_min or 0)
+                    if wants_rows:
+                        positions = [block_rows[row] for row in pending]
+                        outcome.pieces.append(WrittenRows.from_write(block.layout, writes, report, positions))
+                started = None
+                others = set(dropped)
+                for row, error in report.errors.items():
+                    if pending[row] not in others:
+                        outcome.errors[block_rows[pending[row]]] = error
+                refused = {pending[row]: report.refused[row] for row in sorted(report.refused)}
+                duplicates, again = self._fail_violations(program, block, refused, block_rows, context, outcome)
+                pending = [*duplicates, *again, *dropped]
+                if duplicates:
+                    located = _locate_owners(valid, duplicates, report.owner_shards)
+                    again += await self._handle_duplicates(
+                        program, block, located, block_rows, duplicates, context, outcome, wants_rows
                     )
-            started = None
-            others = set(dropped)
-            for row, error in report.errors.items():
-                if pending[row] not in others:
-                    outcome.errors[block_rows[pending[row]]] = error
-            refused = {pending[row]: report.refused[row] for row in sorted(report.refused)}
-            duplicates, again = self._fail_violations(program, block, refused, block_rows, context, outcome)
-            if duplicates:
-                located = _locate_owners(valid, duplicates, report.owner_shards)
-                again += await self._handle_duplicates(
-                    program, block, located, block_rows, duplicates, context, outcome, wants_rows
-                )
-            if not again and not dropped:
-                if block.conflicts:
-                    self._conflicts.add(block, outcome.errors.keys() | outcome.skipped)
-                return outcome
-            if dropped:
-                # Their partition was dropped before they were written, so create it again.
-                await self._assign_shards(block)
-                valid = replace(valid, shards=block.shards if good is None else block.shards[good])
-            pending = sorted([*again, *dropped])
-            writes = take_rows(valid, np.array(pending, np.int64))
-        raise VersionConflict(f"Rows of {program.table} were deleted by other writers again and again")
+                pending = sorted([*again, *dropped])
+                if not pending:
+                    if block.conflicts:
+                        self._services.conflicts.add(block, outcome.errors.keys() | outcome.skipped)
+                    return outcome
+                if dropped:
+                    # Their partition was dropped before they were written, so create it again.
+                    await self._assign_shards(block)
+                    valid = replace(valid, shards=block.shards if good is None else block.shards[good])
+                writes = take_rows(valid, np.array(pending, np.int64))
+            raise VersionConflict(f"Rows of {program.table} were deleted by other writers again and again")
+        except (CrateError, StaleRouting) as raised:
+            remaining = [block_rows[row] for row in pending]
+            fail_rows(outcome.errors, remaining, raised, written=outcome.written - len(remaining))
+            return outcome
 
     def _fail_violations(
         self,
@@ -460,7 +433,7 @@ class BlockWriter:
     async def _check_returning(self, program: WriteProgram, block: RowBlock) -> None:
         """Raise the error of RETURNING for a row that an upsert would insert, because no row has its key yet."""
         if block.layout.unique_keys:
-            refused = await self._router.try_write(_make_row_writes(program, block))
+            refused = await self._services.router.try_write(_make_row_writes(program, block))
             if inserted := block.returning_errors.keys() - refused.keys():
                 raise block.returning_errors[min(inserted)]
             return
@@ -546,15 +519,8 @@ class BlockWriter:
             outcome.errors[block_rows[duplicates[position]]] = error
         left_alone = changed.read - changed.written - changed.missing - changed.errors.keys()
         outcome.skipped.update(block_rows[duplicates[position]] for position in left_alone)
-        outcome.pieces.extend(
-            WrittenRows(
-                positions=[block_rows[duplicates[p]] for p in piece.positions],
-                columns=piece.columns,
-                ids=piece.ids,
-                versions=piece.versions,
-            )
-            for piece in changed.pieces
-        )
+        for piece in changed.pieces:
+            outcome.pieces.append(replace(piece, positions=[block_rows[duplicates[at]] for at in piece.positions]))
         return [duplicates[position] for position in sorted(changed.missing)]
 
 
@@ -608,32 +574,6 @@ def _excluded_columns(program: WriteProgram, layout: TableLayout, rows: pa.Recor
             pa.nulls(rows.num_rows, stored_type(new.type)) if position is None else rows.column(position)
         )
     return proposed
-
-
-def _collect_returning_rows(
-    outcome: BlockOutcome,
-    block: RowBlock,
-    writes: RowWrites,
-    block_rows: Sequence[int],
-    pending: Sequence[int],
-    refused: Mapping[int, object],
-    errors: dict[int, CrateError],
-    versions: Sequence[tuple[int, int, int] | None],
-) -> None:
-    """Add the rows that were written, with their versions, to the outcome for RETURNING."""
-    done = [row for row in range(len(writes.ids)) if row not in refused and row not in errors]
-    if not done or writes.rows is None:
-        return
-    assert isinstance(writes.rows, pa.RecordBatch), "a block is always written as a record batch"
-    batch = writes.rows.take(pa.array(done, type=pa.int64()))
-    outcome.pieces.append(
-        WrittenRows(
-            positions=[block_rows[pending[row]] for row in done],
-            columns={column.oid: batch.column(i) for i, column in enumerate(block.layout.columns)},
-            ids=list(ids_at(writes.ids, done)),
-            versions=[versions[row] for row in done],
-        )
-    )
 
 
 def first_error(errors: dict[int, CrateError]) -> CrateError:

@@ -19,17 +19,15 @@ from typing import Any
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, PartitionUnknown, ShardFailed
-from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter, first_error
+from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
 from cratepy.execution.writes.routing.first_writer import may_be_dropped_by_another
-from cratepy.execution.writes.routing.router import WriteReport, WriteRouter
+from cratepy.execution.writes.routing.router import WriteReport
 from cratepy.execution.writes.routing.shard_batches import RowWrites, ShardBatch
 from cratepy.execution.writes.rows.identity import TakeIds, set_ids, share_partition
-from cratepy.execution.writes.rows.layout import LayoutCache
 from cratepy.execution.writes.rows.program import RowInsert, compile_row_insert, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock
-from cratepy.execution.writes.schema_evolution import definition_of
+from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS
 from cratepy.execution.writes.unique_conflicts import DUPLICATE_KEY_MESSAGE
 from cratepy.model.catalog.schema import TableDefinition
@@ -38,7 +36,6 @@ from cratepy.model.cluster.partitions import resolve_shard_key
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.settings.access_paths import Declined
-from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.operations import ConflictRule, FailureScope
 from cratepy.storage.rows.tuple_rows import TupleRows, tuples_to_batch
 from cratepy.storage.shard import Shard
@@ -75,25 +72,14 @@ class StartedRows:
 class FewRowsWriter:
     """Completes and writes the few rows of INSERT statements. Use it only on the event loop."""
 
-    def __init__(
-        self,
-        *,
-        cluster: ClusterService,
-        router: WriteRouter,
-        primary: PrimaryWriter,
-        blocks: BlockWriter,
-        layouts: LayoutCache,
-    ) -> None:
-        self._cluster = cluster
-        self._router = router
-        self._primary = primary
+    def __init__(self, services: WriteServices, blocks: BlockWriter) -> None:
+        self._services = services
+        self._cluster = services.cluster
         self._blocks = blocks
-        self._layouts = layouts
 
     def find_program(self, plan: InsertPlan) -> RowInsert | None:
         """Return the plan's program for the current version of its table, or None if it needs the columnar path."""
-        layout = self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
-        return derive(plan, compile_row_insert, layout)
+        return derive(plan, compile_row_insert, self._services.layout_of(plan))
 
     def start(
         self,
@@ -126,7 +112,7 @@ class FewRowsWriter:
             return NEEDS_COLUMNS
         started = StartedRows(plan, context, insert, rows, ids is not None, scope)
         for definition, shard, indexes in shards:
-            copy, term = self._router.local_primary(state, definition, shard)
+            copy, term = self._services.router.local_primary(state, definition, shard)
             if copy is None or copy.global_checkpoint is not None or context.transaction_id:
                 started.batches.append(_make_shard_batch(rows, definition, shard, indexes, rule))
             else:
@@ -155,7 +141,7 @@ class FewRowsWriter:
     def _write_locally(self, started: StartedRows, copy: Shard, primary_term: int, indexes: list[int]) -> None:
         """Write some rows to a primary on this node that has no replicas."""
         rows = started.rows if len(indexes) == len(started.rows) else started.rows.take(indexes)
-        are_new = self._primary.insert_rows_nowait(copy, rows, primary_term=primary_term)
+        are_new = self._services.primary.insert_rows_nowait(copy, rows, primary_term=primary_term)
         if are_new is None:
             started.unwritten += indexes
             return
@@ -172,7 +158,9 @@ class FewRowsWriter:
         if len(self._cluster.state.nodes) > 1:
             await self._write_batches(statements)
         try:
-            await self._primary.wait_durable([position for started in statements for position in started.positions])
+            await self._services.primary.wait_durable(
+                [position for started in statements for position in started.positions]
+            )
         except OutcomeUnknown:
             return
         for started in statements:
@@ -182,15 +170,15 @@ class FewRowsWriter:
         """Write the batches of some statements durably, and record the outcomes of their rows."""
         # The local translogs are synced while the messages travel.
         positions = [position for started in statements for position in started.positions]
-        self._primary.when_all_durable(positions, lambda _failure: None)
+        self._services.primary.when_all_durable(positions, lambda _failure: None)
         running = []
         for started in statements:
             try:
-                running.append((started, await self._router.start(started.batches)))
+                running.append((started, await self._services.router.start(started.batches)))
             except CrateError as error:
                 started.errors.update((row, error) for batch in started.batches for row in batch.positions or ())
                 started.batches.clear()
-        await self._router.finish([batches for _, batches in running], waits_for_group=True)
+        await self._services.router.finish([batches for _, batches in running], waits_for_group=True)
         for started, batches in running:
             self._record_report(started, batches.report)
             started.batches.clear()
@@ -211,17 +199,14 @@ class FewRowsWriter:
                     started.errors[row] = error
 
     async def finish(self, started: StartedRows) -> BlockOutcome:
-        """Wait until the rows are durable, write those that are left, and return the outcome of each.
-
-        Raises CrateError if an upsert fails midway, so that the outcomes are not known.
-        """
+        """Wait until the rows are durable, write those that are left, and return the outcome of each."""
         if started.batches:
             await self._write_batches([started])
         outcome = BlockOutcome(len(started.rows), started.insert.layout, started.errors)
         duplicates, unwritten = started.duplicates, started.unwritten
         if started.positions:
             try:
-                await self._primary.wait_durable(started.positions)
+                await self._services.primary.wait_durable(started.positions)
             except OutcomeUnknown as error:
                 outcome.errors.update(dict.fromkeys(started.decided, error))
                 duplicates = [row for row in duplicates if row not in outcome.errors]
@@ -248,8 +233,6 @@ class FewRowsWriter:
             rest = await self._blocks.write(program, block, started.context)
         except CrateError as error:  # The caller has to learn that the other rows were written.
             outcome.errors.update(dict.fromkeys(indexes, error))
-            if started.insert.updates_duplicates:  # It may have written some of these rows, so no count is right.
-                raise first_error(outcome.errors) from None
         else:
             outcome.errors.update({indexes[row]: error for row, error in rest.errors.items()})
             outcome.skipped.update(indexes[row] for row in rest.skipped)

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 import pyarrow as pa
 
 from cratepy.execution.column_values import to_storage_array
-from cratepy.execution.scan.row_reader import Row
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.updater import ReadRows
@@ -16,7 +15,6 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.storage.rows.ids import ids_at, make_ids
 from cratepy.storage.rows.versions import Version, make_versions, versions_at
 from cratepy.support.records import dataclass
-from cratepy.types.arrow import to_arrow
 
 
 @dataclass(slots=True)
@@ -37,13 +35,6 @@ class FoundRows:
         ids, seq_nos, terms, *others = batch.columns
         by_id = {column.id: array for column, array in zip(columns[3:], others, strict=True)}
         return FoundRows(make_ids(ids), make_versions(seq_nos, terms), by_id)
-
-    @staticmethod
-    def from_tuples(rows: Sequence[Row], columns: Sequence[OutputColumn]) -> FoundRows:
-        """Do the same for one or more rows that were read by key."""
-        ids, seq_nos, terms, *others = map(list, zip(*rows, strict=True))
-        by_id = {column.id: to_arrow(values, column.type) for column, values in zip(columns[3:], others, strict=True)}
-        return FoundRows(ids, list(zip(seq_nos, terms, strict=True)), by_id)
 
     def subquery_columns(
         self, columns: Sequence[OutputColumn], table: Sequence[ColumnDefinition]
@@ -67,6 +58,7 @@ def returning_rows_from_search(found: FoundRows, indexes: list[int], layout: Tab
         # Arrow cannot take from string views. Only ``_raw`` and ``_doc`` are views here.
         columns[key] = (array.cast(pa.string()) if array.type == pa.string_view() else array).take(rows)
     return WrittenRows(
+        layout=layout,
         positions=indexes,
         columns=columns,
         ids=list(ids_at(found.ids, indexes)),
@@ -78,6 +70,7 @@ def returning_rows_from_search(found: FoundRows, indexes: list[int], layout: Tab
 def returning_rows_from_reread(rows: ReadRows, ids: Sequence[str]) -> WrittenRows:
     """Convert deleted rows that were re-read, because they had changed since the search, for RETURNING."""
     return WrittenRows(
+        layout=rows.layout,
         positions=rows.positions,
         columns=rows.columns,
         ids=list(ids_at(ids, rows.positions)),

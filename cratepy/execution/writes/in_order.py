@@ -10,12 +10,12 @@ statement still fails correctly, but the later ones will have run.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from cratepy.errors import InternalError
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.rows.row_block import RowBlock
+from cratepy.execution.writes.updater import split_first_occurrences
 from cratepy.storage.rows.ids import ids_at
 
 #: The error of rows after the failed statement. No client sees it, because the first error ends the reply.
@@ -43,18 +43,7 @@ async def _first_duplicate(block: RowBlock, count: int, reader: RowReader) -> in
     if none does.
     """
     ids = ids_at(block.ids, range(count))
-    first_repeated = _first_repeated(list(ids))
+    distinct, _ = split_first_occurrences(list(range(count)), ids, keeps_order=True)
+    first_repeated = len(distinct)
     rows = await reader.read(block.layout.definition, ids, block.shards[:count].tolist(), ())
     return next((position for position, row in enumerate(rows[:first_repeated]) if row is not None), first_repeated)
-
-
-def _first_repeated(ids: Sequence[str]) -> int:
-    """Return the index of the first id that repeats an earlier one, or ``len(ids)`` if all are distinct."""
-    if len(set(ids)) == len(ids):
-        return len(ids)
-    seen: set[str] = set()
-    for position, row_id in enumerate(ids):
-        if row_id in seen:
-            return position
-        seen.add(row_id)
-    raise AssertionError("fewer different ids than ids, and none of them twice")

@@ -23,14 +23,10 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, DuplicateKey, Fault, OutcomeUnknown, SequenceExhausted, StaleRouting
+from cratepy.errors import CrateError, DuplicateKey, Fault, SequenceExhausted, StaleRouting
 from cratepy.execution.batches import batch_bytes, split_batch
-from cratepy.execution.bound_statement import RowWrite
-from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, NEEDS_CONVERSION, UnnestedArrays, as_unnested_arrays
-from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.block_writer import (
     BlockOutcome,
     BlockWriter,
@@ -42,22 +38,19 @@ from cratepy.execution.writes.bulk_upserts import bind_update_parameters, can_up
 from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_combine, may_join
 from cratepy.execution.writes.few_rows import FewRowsWriter, StartedRows
 from cratepy.execution.writes.in_order import skip_rows_after_failure
-from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress
+from cratepy.execution.writes.progress import WriteProgress, add_row_count
 from cratepy.execution.writes.refused_rows import has_refusing_partition
-from cratepy.execution.writes.replaced_tables import RestartGuard
-from cratepy.execution.writes.returning import WrittenRows, returning_result
+from cratepy.execution.writes.returning import returning_result
 from cratepy.execution.writes.routing.pending import InDoubt, PendingWrite, try_single_row_write
-from cratepy.execution.writes.routing.reserving import RowReserver
-from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.column_changes import restart_if_widened
 from cratepy.execution.writes.rows.inferred_types import raw_targets, target_values
 from cratepy.execution.writes.rows.known_objects import KnownObjects
-from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
+from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.rows.program import WriteProgram, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
-from cratepy.execution.writes.schema_evolution import definition_of
+from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS, SingleRowChanges, count_unless_refused
 from cratepy.execution.writes.unique_conflicts import DUPLICATE_KEY_MESSAGE, may_upsert_change_keys
 from cratepy.model.plan.derived import derive
@@ -68,7 +61,6 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, 
 from cratepy.resources import bulk
 from cratepy.resources.batch_gate import BatchGate
 from cratepy.runtime.future import Future
-from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.rows.ids import ids_at
 
 #: INSERT … SELECT writes consecutive batches of at most this size together, up to this many.
@@ -81,31 +73,17 @@ class InsertExecutor:
 
     def __init__(
         self,
-        *,
-        cluster: ClusterService,
-        engine: Engine,
-        router: WriteRouter,
+        services: WriteServices,
         blocks: BlockWriter,
-        layouts: LayoutCache,
-        run_query: RunWriteQuery,
-        reader: RowReader,
-        changes: SingleRowChanges,
-        reserver: RowReserver,
         few_rows: FewRowsWriter,
-        primary: PrimaryWriter,
+        changes: SingleRowChanges,
         objects: ObjectCache,
     ) -> None:
-        self._cluster = cluster
-        self._engine = engine
-        self._router = router
+        self._services = services
+        self._cluster = services.cluster
         self._blocks = blocks
-        self._layouts = layouts
-        self._run_query = run_query
-        self._reader = reader
         self._few_rows = few_rows
-        self._primary = primary
         self._changes = changes
-        self._reserver = reserver
         self._objects = objects
         self._combiner = InsertCombiner()
 
@@ -114,10 +92,12 @@ class InsertExecutor:
         written = await try_single_row_write(lambda: self.insert_nowait(plan, context))
         if isinstance(written, int):
             return Result(rowcount=written)
-        with RestartGuard(self._cluster, plan) as guard:
-            if plan.query is not None:
-                return await self._insert_query(plan, plan.query, context, guard)
-            return await self._insert_values(plan, context, guard)
+        with WriteProgress(self._services, plan) as progress:
+            if plan.query is None:
+                await self._insert_values(plan, context, progress)
+            else:
+                await self._insert_query(plan, plan.query, context, progress)
+        return await progress.finish(context, count=progress.read if plan.query is None else None)
 
     def insert_nowait(self, plan: InsertPlan, context: StatementContext) -> PendingWrite | None:
         """Start an INSERT of a few rows without waiting. Return None if nothing was done and `insert` must be used.
@@ -140,7 +120,10 @@ class InsertExecutor:
             return self._changes.begin_change(plan, layout, *row, context)
         outcome_of = count_unless_refused if insert.skips_duplicates else _duplicate_is_error
         shard_key = insert.shard_key_of(self._cluster.state, *row)
-        return self._router.write_row_nowait(layout.definition, shard_key, "insert", *row, outcome_of) or MUST_WAIT
+        return (
+            self._services.router.write_row_nowait(layout.definition, shard_key, "insert", *row, outcome_of)
+            or MUST_WAIT
+        )
 
     def _begin_rows(self, plan: InsertPlan, context: StatementContext) -> PendingWrite | Declined | None:
         started = self._few_rows.start(plan, context, (context.parameters,))
@@ -155,28 +138,29 @@ class InsertExecutor:
             error = first_error(outcome.errors)
             if error.fault is Fault.REPLACED_TABLE and not outcome.written:
                 return None
-            return _error_with_row_count(error, written=outcome.written, count=outcome.count)
+            return add_row_count(error, written=outcome.written, count=outcome.count)
 
         def on_durable(failure: BaseException | None) -> None:
             pending.complete(len(started.rows) if failure is None else InDoubt(finish))
 
         if started.is_only_unsynced:
-            self._primary.when_all_durable(started.positions, on_durable)
+            self._services.primary.when_all_durable(started.positions, on_durable)
         else:
             pending.complete(InDoubt(finish))
         return pending
 
-    async def _insert_values(self, plan: InsertPlan, context: StatementContext, guard: RestartGuard) -> Result:
-        """Execute INSERT … VALUES. Write nothing if a row is invalid, and raise the first error if a write fails.
+    async def _insert_values(self, plan: InsertPlan, context: StatementContext, progress: WriteProgress) -> None:
+        """Execute INSERT … VALUES. If a row is invalid, write nothing and raise its error.
 
         A failed write, such as a duplicate key, does not undo rows that were written, and the error counts them.
         """
-        layout, may_send = self._layout(plan), plan.conflict is not None
+        layout, may_send = self._services.layout_of(plan), plan.conflict is not None
         if may_send and (writes := self._changes.build_tuple(plan, layout, context)) is not None:
             if sent := await self._changes.send(plan, layout, writes, context):
-                return Result(rowcount=sent.written)
+                progress.written = sent.written
+                return
             may_send = False
-        evaluate = partial(_evaluate_values_list, plan, self._layout(plan), context)
+        evaluate = partial(_evaluate_values_list, plan, self._services.layout_of(plan), context)
         columns, count = await (
             trio.to_thread.run_sync(evaluate) if plan.computed else compute_inline_or_in_thread(context, evaluate)
         )
@@ -189,42 +173,21 @@ class InsertExecutor:
             restart_if_widened(first_error(invalid), plan.table_columns, block.layout)
             raise first_error(invalid)
         if may_send and started is None and (sent := await self._changes.upsert(plan, block, context)):
-            outcome = BlockOutcome(1, block.layout, skipped=set() if sent.written else {0}, pieces=sent.pieces)
-        else:
-            wants_rows, guard.may_have_written = bool(plan.returning), count > 1
-            outcome = await self._blocks.write(program, block, context, wants_rows=wants_rows, started=started)
-        guard.record_outcome(written=outcome.written, errors=outcome.errors.values())
-        if outcome.errors:
-            if not guard.may_have_written:
-                restart_if_widened(first_error(outcome.errors), plan.table_columns, self._layout(plan))
-            raise _error_with_row_count(first_error(outcome.errors), written=outcome.written, count=count)
-        if plan.returning:
-            return await compute_inline_or_in_thread(
-                context, self._returning, plan, outcome.pieces, outcome.layout, context
-            )
-        return Result(rowcount=outcome.written)
-
-    def _layout(self, plan: RowWrite) -> TableLayout:
-        """Return the layout for the current definition of the plan's table."""
-        return self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
-
-    def _returning(
-        self, plan: InsertPlan, pieces: Sequence[WrittenRows], layout: TableLayout, context: StatementContext
-    ) -> Result:
-        """Evaluate the RETURNING clause over the written rows."""
-        return returning_result(plan.returning, pieces, layout, self._engine, context)
+            progress.written, progress.pieces = sent.written, sent.pieces
+            return
+        outcome = await self._blocks.write(program, block, context, wants_rows=bool(plan.returning), started=started)
+        progress.add_batch(read=count, written=outcome.written, pieces=outcome.pieces, errors=outcome.errors)
 
     # --- INSERT … SELECT ---------------------------------------------------------------------------------------------
 
     async def _insert_query(
-        self, plan: InsertPlan, query: QueryPlan, context: StatementContext, guard: RestartGuard
-    ) -> Result:
+        self, plan: InsertPlan, query: QueryPlan, context: StatementContext, progress: WriteProgress
+    ) -> None:
         """Execute INSERT … SELECT, writing batches of the query while later ones are computed.
 
-        An error stops further batches and is raised, but rows already written remain. A query that only unnests arrays
+        An error stops further batches, but rows already written remain. A query that only unnests arrays
         into a single batch is not run; the arrays' elements are written directly.
         """
-        progress = WriteProgress(plan, guard)
 
         async def write_elements(arrays: UnnestedArrays) -> bool | Declined | None:
             if not 0 < (count := max(arrays.lengths(context))) <= BATCH_ROWS:
@@ -239,18 +202,9 @@ class InsertExecutor:
         is_plain = len(query.phases) == 1 and not query.subplans
         arrays = as_unnested_arrays(query.phases[0].relation, allows_casts=True) if is_plain else None
         if arrays is None or not await run_path_async(AccessPath.UNNESTED_ARRAYS, context, write_elements, arrays):
-            async with aclosing(await self._run_query(query, context, progress)) as rows:
-                with progress.report_partial_write():
-                    await self.write_rows(plan, rows, context, progress)
+            async with aclosing(await self._services.run_query(query, context, progress)) as rows:
+                await self.write_rows(plan, rows, context, progress)
                 await progress.wait_for_writers(rows)
-        written, errors = progress.written, progress.errors
-        guard.record_outcome(written=written + progress.unfinished, errors=errors)
-        if errors:
-            error = first_error(dict(enumerate(errors)))
-            if not written and not isinstance(error, OutcomeUnknown):
-                restart_if_widened(error, plan.table_columns, self._layout(plan))
-            raise _error_with_row_count(error, written=written, count=None)
-        return await progress.make_result(self._layout, self._engine, context)
 
     async def write_rows(
         self, plan: InsertPlan, rows: Result, context: StatementContext, progress: WriteProgress
@@ -278,21 +232,24 @@ class InsertExecutor:
     ) -> None:
         """Insert one batch of a query unless it has an invalid row, and add its outcome to the progress."""
         program = insert_program(plan, scope="all")
-        progress.guard.may_have_written = True
+        progress.unfinished += 1
         try:
             block, started = await self._blocks.build_and_start_write(program, read, count, context, is_raw=False)
             if invalid := block.invalid:
                 progress.errors.append(first_error(invalid))
                 return
-            progress.unfinished += 1
             outcome = await self._blocks.write(
                 program, block, context, wants_rows=bool(plan.returning), started=started
             )
         except CrateError as error:
             progress.errors.append(error)
+        except trio.Cancelled:
+            progress.unfinished += 1  # Its outcome will never be known.
+            raise
         else:
-            progress.unfinished -= 1
             progress.add_batch(read=count, written=outcome.written, pieces=outcome.pieces, errors=outcome.errors)
+        finally:
+            progress.unfinished -= 1
 
     def _read_unnested(
         self, plan: InsertPlan, arrays: UnnestedArrays, context: StatementContext, _block: RowBlock
@@ -301,10 +258,10 @@ class InsertExecutor:
 
         Runs on the thread that completes the rows.
         """
-        layout = self._layout(plan)
+        layout = self._services.layout_of(plan)
 
         def cast(index: int, values: list[Any], expression: Cast) -> TargetValues | None:
-            return cast_elements(values, expression, plan.targets[index], layout, self._engine, context)
+            return cast_elements(values, expression, plan.targets[index], layout, self._services.engine, context)
 
         columns = arrays.arrays(context, at_rest=True, cast=cast)
         if columns is None:
@@ -330,13 +287,18 @@ class InsertExecutor:
         has_query = plan.query is not None or (plan.conflict is not None and plan.conflict.query is not None)
         # Only the write finds that a partition refuses an item, and by then the later ones have been sent too.
         may_be_refused = plan.returning and has_refusing_partition(
-            self._cluster.state, self._layout(plan).definition.uuid
+            self._cluster.state, self._services.layout_of(plan).definition.uuid
         )
-        if has_query or plan.computed or may_be_refused or _needs_turns(plan, self._layout(plan), stops_at_error):
+        if (
+            has_query
+            or plan.computed
+            or may_be_refused
+            or _needs_turns(plan, self._services.layout_of(plan), stops_at_error)
+        ):
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
         if plan.returning and stops_at_error:
             return await self._insert_returning(plan, context, parameter_rows)
-        layout = self._layout(plan)
+        layout = self._services.layout_of(plan)
         if len(parameter_rows) == 1:
             single = context.with_parameters(parameter_rows[0])
             try:
@@ -349,7 +311,7 @@ class InsertExecutor:
             return items
         program: WriteProgram | None = insert_program(plan)
         if has_update_parameters(plan):
-            bind = partial(bind_update_parameters, plan, layout, parameter_rows, self._engine, context)
+            bind = partial(bind_update_parameters, plan, layout, parameter_rows, self._services.engine, context)
             program = await trio.to_thread.run_sync(bind)
         if program is None:
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
@@ -376,19 +338,21 @@ class InsertExecutor:
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=True)
         refuses_duplicates = plan.conflict is None and bool(block.layout.key)
         is_key_drawn = any(name in plan.primary_key and name not in plan.targets for name, _ in plan.numbered)
-        with self._reserver.open() as reservation:
+        with self._services.reserver.open() as reservation:
             if refuses_duplicates and not is_key_drawn and (count := min(block.errors, default=block.count)):
                 # Another batch must not take one of the keys between their lookup and the write.
                 ids = ids_at(block.ids, range(count))
                 await reservation.reserve(plan.table_uuid, ids, duration_s=limits.RESERVATION_S)
             await skip_rows_after_failure(
-                block, self._reader, rows_per_statement=1, refuses_duplicates=refuses_duplicates
+                block, self._services.reader, rows_per_statement=1, refuses_duplicates=refuses_duplicates
             )
             outcome = await self._blocks.write(program, block, context, wants_rows=True)
         items = _list_bulk_items(outcome, 1)
-        if not outcome.pieces:
+        if not outcome.written:
             return items
-        result = await trio.to_thread.run_sync(self._returning, plan, outcome.pieces, outcome.layout, context)
+        result = await trio.to_thread.run_sync(
+            returning_result, plan.returning, outcome.pieces, self._services.engine, context
+        )
         rows = pa.concat_batches(await _receive_all(result))
         for index, position in enumerate(sorted(at for piece in outcome.pieces for at in piece.positions)):
             items[position] = replace(items[position], batches=(rows.slice(index, 1),))
@@ -400,7 +364,7 @@ class InsertExecutor:
         """Write a small bulk INSERT … VALUES as tuples. Return None if nothing was written and it needs a block."""
         if plan.rows is None or (plan.conflict is not None and plan.conflict.assignments):
             return None
-        layout = self._layout(plan)
+        layout = self._services.layout_of(plan)
         if stops_at_error and (layout.unique_keys or (plan.conflict is None and layout.key)):
             return None  # The rows after a duplicate key must not be written.
         if isinstance(parameter_rows, ParameterColumns) and not _has_few_values(parameter_rows):
@@ -423,8 +387,10 @@ class InsertExecutor:
         width = len(plan.columns_data[0]) if plan.columns_data is not None else len(plan.rows or ())
         count = width * len(parameter_rows)
         read = partial(self._read_bulk, plan, context, parameter_rows, stops_at_error)
-        refuses_duplicates = plan.conflict is None and bool(self._layout(plan).key)
-        may_fail_update = program.conflict is not None and can_update_fail(program.conflict, self._layout(plan))
+        refuses_duplicates = plan.conflict is None and bool(self._services.layout_of(plan).key)
+        may_fail_update = program.conflict is not None and can_update_fail(
+            program.conflict, self._services.layout_of(plan)
+        )
         # A completed row can fail only if its key exists, so keys are checked before any row is written.
         only_if_new = stops_at_error and (refuses_duplicates or may_fail_update)
         block, started = await self._blocks.build_and_start_write(
@@ -436,7 +402,7 @@ class InsertExecutor:
             if may_fail_update:
                 await self._blocks.rehearse_upserts(program, block, context)
             await skip_rows_after_failure(
-                block, self._reader, rows_per_statement=width, refuses_duplicates=refuses_duplicates
+                block, self._services.reader, rows_per_statement=width, refuses_duplicates=refuses_duplicates
             )
         for row in () if stops_at_error else sorted(block.errors):
             if block.errors[row].fault is Fault.NULL_KEY:
@@ -460,8 +426,10 @@ class InsertExecutor:
 
         An unconvertible value raises an error or, with ``keeps_errors``, is added to the block's errors.
         """
-        layout, refused = self._layout(plan), block.errors
-        columns, errors = bulk_columns(plan, layout, parameter_rows, self._engine, context, refused, self._objects)
+        layout, refused = self._services.layout_of(plan), block.errors
+        columns, errors = bulk_columns(
+            plan, layout, parameter_rows, self._services.engine, context, refused, self._objects
+        )
         if errors and not keeps_errors:
             raise first_error(errors)
         refused.update(errors)
@@ -554,17 +522,6 @@ def _skip_object_cast(expression: Expression, known: KnownObjects, context: Stat
         return expression
 
 
-def _error_with_row_count(error: CrateError, *, written: int, count: int | None) -> CrateError:
-    """Return the error with the number of rows written added to its message.
-
-    It is unchanged for a single-row insert, and for a query that has written nothing.
-    """
-    if count == 1 or (count is None and written == 0):
-        return error
-    done = f"{written} rows" if count is None else f"{written} of {count} rows"
-    return error.with_message(f"{error.message} ({done} were written)")
-
-
 def _fail_whole_items(block: RowBlock, width: int) -> None:
     """Give the error of an invalid row to all ``width`` rows of its item, as a single INSERT writes none of them."""
     first_errors = {row // width: error for row, error in sorted(block.invalid.items(), reverse=True)}
@@ -634,19 +591,20 @@ async def execute_one_by_one(
     parameter_rows: Sequence[Sequence[Any]],
     *,
     stops_at_error: bool = False,
+    done: Sequence[BulkItem] = (),
 ) -> list[BulkItem]:
     """Execute a bulk request as one statement per parameter row, in order, and return an item for each.
 
-    With ``stops_at_error``, stop after the first item that fails.
+    With ``stops_at_error``, stop after the first item that fails. ``done`` has the request's earlier items.
     """
     items: list[BulkItem] = []
     for parameters in parameter_rows:
         try:
             result = await execute(plan, context.with_parameters(parameters))
         except StaleRouting as stale:
-            if not items:
+            if not done and not items:
                 raise
-            raise StaleInBulk(str(stale), items) from stale
+            raise StaleInBulk(str(stale), [*done, *items]) from stale
         except CrateError as error:
             items.append(BulkItem(0, error))
             if stops_at_error:

@@ -1,50 +1,82 @@
-"""Adds up what a statement has done with the rows of its query, on one node or on all."""
+"""Adds up what a statement has written, on one node or on all, and decides what an error means after that.
+
+A statement that has written nothing may start again, as it does if its table was replaced (``replaced_tables``). One
+that has written rows must not, and neither must its client, because those rows would be changed twice.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import field
+from typing import Final, Self
 
 import pyarrow as pa
 
-from cratepy.errors import CrateError, NodeUnavailable, OutcomeUnknown, ShardFailed, ShardUnavailable
+from cratepy.errors import (
+    ColdUnavailable,
+    CrateError,
+    NodeUnavailable,
+    NoMaster,
+    OutcomeUnknown,
+    ShardFailed,
+    ShardUnavailable,
+    StaleRouting,
+    UnsupportedFeature,
+)
 from cratepy.execution.bound_statement import RowWrite
-from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import first_error
 from cratepy.execution.writes.followed_rows import FollowedRows
-from cratepy.execution.writes.replaced_tables import RestartGuard
+from cratepy.execution.writes.replaced_tables import restart_if_replaced
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.row_moves import PendingMoves
-from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.column_changes import restart_if_widened
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
-from cratepy.model.plan.plans import QueryPlan, StatementContext
+from cratepy.execution.writes.services import WriteServices
+from cratepy.model.plan.plans import DeletePlan, InsertPlan, StatementContext
 from cratepy.support.records import dataclass
+
+#: The errors after which a session or its client would run the statement again.
+_RETRIED_ERRORS: Final = (StaleRouting, NodeUnavailable, NoMaster, ShardFailed, ShardUnavailable, ColdUnavailable)
+
+
+def forbid_retry(error: BaseException | None, *, written: int) -> None:
+    """Raise OutcomeUnknown in place of an error that invites a retry. The statement has or may have written rows."""
+    if isinstance(error, _RETRIED_ERRORS):
+        raise OutcomeUnknown(f"{error} (at least {written} rows were written)") from error
 
 
 @dataclass(slots=True)
 class WriteProgress:
-    """The outcome so far of an UPDATE, a DELETE or an INSERT from a query. Its first error stops it."""
+    """The outcome so far of an INSERT, an UPDATE or a DELETE. Its first error stops it.
 
+    The statement writes within ``with progress``, and then calls :meth:`finish`.
+    """
+
+    services: WriteServices
     plan: RowWrite
-    guard: RestartGuard
     written: int = 0
     #: The rows that this node has taken from the query. They number the positions in ``pieces``.
     read: int = 0
-    #: The batches of an INSERT whose outcome is not known, because they are running or have raised an error.
+    #: The batches of an INSERT whose outcome is not known, because they are running or were cancelled.
     unfinished: int = 0
     errors: list[CrateError] = field(default_factory=list)
     #: What this node has written, for RETURNING, and the rows of RETURNING that other nodes have sent.
     pieces: list[WrittenRows] = field(default_factory=list)
     returned: list[pa.RecordBatch] = field(default_factory=list)
-    #: On the handler node, the other nodes that are writing now.
+    #: On the handler node, the other nodes that are writing now, and whether any was ever allowed to.
     writers: set[str] = field(default_factory=set)
+    has_other_writers: bool = False
     #: On those nodes, passes the rows with these ids on to the handler node, which can search for them again.
     hand_over: Callable[[Sequence[str]], Awaitable[None]] | None = None
     #: The rows that an UPDATE moves, and the found rows that other statements may have moved.
     moves: PendingMoves | None = None
     followed: FollowedRows | None = None
+
+    @property
+    def may_have_written(self) -> bool:
+        is_in_doubt = any(isinstance(error, OutcomeUnknown) for error in self.errors)
+        return bool(self.written or self.unfinished or self.has_other_writers or is_in_doubt)
 
     def add_batch(self, *, read: int, written: int, pieces: list[WrittenRows], errors: dict[int, CrateError]) -> None:
         self.pieces += [piece.shift_positions(self.read) for piece in pieces if piece.ids]
@@ -54,34 +86,44 @@ class WriteProgress:
             self.errors.append(first_error(errors))
 
     def raise_if_partly_written(self, error: BaseException | None) -> None:
-        """Raise OutcomeUnknown for the loss of a node or a shard after rows were written.
+        """Pass an error through :func:`forbid_retry` if rows may have been written."""
+        if self.may_have_written:
+            forbid_retry(error, written=self.written)
 
-        The original error would invite a retry, which would change those rows twice.
-        """
-        has_begun = self.written or self.unfinished or self.guard.has_other_writers
-        if has_begun and isinstance(error, NodeUnavailable | ShardFailed | ShardUnavailable):
-            raise OutcomeUnknown(f"{error.message} (at least {self.written} rows were written)") from error
+    def __enter__(self) -> Self:
+        return self
 
-    @contextmanager
-    def report_partial_write(self) -> Iterator[None]:
-        """Pass the block's error through :meth:`raise_if_partly_written`."""
-        try:
-            yield
-        except CrateError as error:
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, ExceptionGroup):  # An INSERT writes its batches in a nursery.
+            self.raise_if_partly_written(error.exceptions[0])
+        elif error is not None:
             self.raise_if_partly_written(error)
-            raise
-        except ExceptionGroup as group:  # An INSERT writes its batches in a nursery.
-            self.raise_if_partly_written(group.exceptions[0])
-            raise
+            if isinstance(error, CrateError) and not self.may_have_written:
+                restart_if_replaced(error, self.services.cluster.state, self.plan)
 
-    async def make_result(
-        self, find_layout: Callable[[RowWrite], TableLayout], engine: Engine, context: StatementContext
-    ) -> Result:
+    async def finish(self, context: StatementContext, *, count: int | None = None) -> Result:
+        """Return the result, or raise the first error. ``count`` is the number of rows of a VALUES list."""
+        if not self.errors:
+            return await self.make_result(context)
+        error = first_error(dict(enumerate(self.errors)))
+        if not self.may_have_written:
+            restart_if_replaced(error, self.services.cluster.state, self.plan)
+            if not isinstance(self.plan, DeletePlan):
+                restart_if_widened(error, self.plan.table_columns, self.services.layout_of(self.plan))
+        if count is not None:
+            raise add_row_count(error, written=self.written, count=count)
+        self.raise_if_partly_written(error)
+        if not self.written or isinstance(error, UnsupportedFeature):
+            raise error
+        verb = "written" if isinstance(self.plan, InsertPlan) else "changed"
+        raise error.with_message(f"{error.message} ({self.written} rows were {verb})")
+
+    async def make_result(self, context: StatementContext) -> Result:
         """Return the count, or the rows of RETURNING."""
         if self.errors or not (items := self.plan.returning):
             return Result(rowcount=self.written)
         return await compute_inline_or_in_thread(
-            context, returning_result, items, self.pieces, find_layout(self.plan), engine, context, self.returned
+            context, returning_result, items, self.pieces, self.services.engine, context, self.returned
         )
 
     async def wait_for_writers(self, rows: Result) -> None:
@@ -90,5 +132,6 @@ class WriteProgress:
             pass
 
 
-#: Runs the query of a write. Rows that other nodes write themselves are added to the progress, and are not returned.
-RunWriteQuery = Callable[[QueryPlan, StatementContext, WriteProgress], Awaitable[Result]]
+def add_row_count(error: CrateError, *, written: int, count: int) -> CrateError:
+    """Return the error of an INSERT … VALUES, which says how many rows were written if it has several."""
+    return error if count == 1 else error.with_message(f"{error.message} ({written} of {count} rows were written)")

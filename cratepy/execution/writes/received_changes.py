@@ -12,11 +12,8 @@ from typing import Final
 
 import msgspec
 
-from cratepy.cluster.service import ClusterService
-from cratepy.execution.engine.engine import Engine
-from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.rows.key_change import BoundChange, KeyChange, NewRow, as_batch
-from cratepy.execution.writes.rows.layout import LayoutCache
+from cratepy.execution.writes.services import WriteServices
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.access_paths import Declined
@@ -55,22 +52,11 @@ class ChangeRow(msgspec.Struct, frozen=True, kw_only=True):
 class ChangeReceiver:
     """The handler of `ChangeRow`."""
 
-    def __init__(
-        self,
-        *,
-        cluster: ClusterService,
-        store: ShardStore,
-        engine: Engine,
-        remote: RemoteWrites,
-        layouts: LayoutCache,
-        reader: RowReader,
-    ) -> None:
-        self._cluster = cluster
+    def __init__(self, services: WriteServices, store: ShardStore, remote: RemoteWrites) -> None:
+        self._services = services
+        self._cluster = services.cluster
         self._store = store
-        self._engine = engine
         self._remote = remote
-        self._reader = reader
-        self._layouts = layouts
         self._decode = lru_cache(RECEIVED_CHANGES_KEPT)(CHANGE_DECODER.decode)
 
     def register(self) -> None:
@@ -100,7 +86,7 @@ class ChangeReceiver:
         if (change := self._bind(request, copy)) is None:
             return _UNDECIDED
         if write.transaction is not None or copy.drafts.is_active:
-            copy = await self._reader.open_view(copy, write.ids, write.transaction, for_change=True)
+            copy = await self._services.reader.open_view(copy, write.ids, write.transaction, for_change=True)
         found = copy.get_nowait(write.ids, change.sources)
         (stored,) = found or await run_in_thread(copy.get, write.ids, change.sources, None)
         if copy.definition.version != write.definition_version:
@@ -109,7 +95,7 @@ class ChangeReceiver:
         if write.rows is not None:
             schema = change.layout.schema
             proposed = decode_rows(write.rows) if write.schema is None else decode_tuple_row(write.rows, schema)
-        row = change.apply_inline(stored, proposed, self._engine, request.context)
+        row = change.apply_inline(stored, proposed, self._services.engine, request.context)
         if row is None and proposed is not None and (write.transaction is not None or copy.drafts.is_active):
             return _UNDECIDED  # An upsert waits for the conflicting row and locks it, even if its condition fails.
         if row is None or isinstance(row, Declined):
@@ -132,4 +118,4 @@ class ChangeReceiver:
             return None
         if copy.definition.version != request.write.definition_version:
             return None
-        return derive(change, BoundChange, self._layouts.of(table.definition))
+        return derive(change, BoundChange, self._services.layouts.of(table.definition))

@@ -7,19 +7,11 @@ written nothing is compiled again. Any other fails, because its rows may not fit
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Self
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from cratepy import limits
-from cratepy.errors import (
-    CrateError,
-    Fault,
-    OutcomeUnknown,
-    PartitionUnknown,
-    RelationUnknown,
-    ShardUnavailable,
-    StaleRouting,
-)
+from cratepy.errors import CrateError, Fault, PartitionUnknown, RelationUnknown, ShardUnavailable, StaleRouting
 from cratepy.execution.bound_statement import RowWrite, bind_statement
 from cratepy.execution.results import BulkItem
 from cratepy.model.catalog.names import RelationName
@@ -33,42 +25,12 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 
-class RestartGuard:
-    """A context manager that raises StaleRouting if its write finds a table replaced before it has written a row.
-
-    The write has to set ``may_have_written`` before any step that can fail after writing some of its rows.
-    """
-
-    def __init__(self, cluster: ClusterService, plan: RowWrite) -> None:
-        self._cluster = cluster
-        self._plan = plan
-        self.may_have_written = self._has_written = False
-        #: True once another node has been allowed to write for the statement.
-        self.has_other_writers = False
-
-    @property
-    def may_restart(self) -> bool:
-        return not (self.may_have_written or self.has_other_writers)
-
-    def record_outcome(self, *, written: int, errors: Iterable[CrateError]) -> None:
-        """Record how many rows the write has written so far, and the errors of the others."""
-        self._has_written = written > 0
-        self.may_have_written = written > 0 or any(isinstance(error, OutcomeUnknown) for error in errors)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if isinstance(error, StaleRouting) and (self._has_written or self.has_other_writers):
-            # The session would start the statement again, and change those rows twice.
-            raise OutcomeUnknown(f"Some rows were or may have been changed: {error}") from error
-        if not self.may_restart or not isinstance(error, CrateError):
-            return
-        state = self._cluster.state
-        read = (uuid for query in list_queries(self._plan) for uuid in query.tables if uuid != self._plan.table_uuid)
-        has_lost_source = isinstance(error, RelationUnknown) and not all(map(state.current, read))
-        if has_lost_source or explain_for_plan(error, state, self._plan).fault is Fault.REPLACED_TABLE:
-            raise StaleRouting(error.message) from error
+def restart_if_replaced(error: CrateError, state: ClusterState, plan: RowWrite) -> None:
+    """Raise StaleRouting if a write has failed because one of its tables was replaced. It must have written nothing."""
+    read = (uuid for query in list_queries(plan) for uuid in query.tables if uuid != plan.table_uuid)
+    has_lost_source = isinstance(error, RelationUnknown) and not all(map(state.current, read))
+    if has_lost_source or explain_for_plan(error, state, plan).fault is Fault.REPLACED_TABLE:
+        raise StaleRouting(error.message) from error
 
 
 def restart_unwritten_bulk(plan: Plan, items: Sequence[BulkItem]) -> None:

@@ -13,12 +13,15 @@ from cratepy.errors import CrateError
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import Result
+from cratepy.execution.writes.routing.router import WriteReport
+from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_expressions import evaluate
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.model.plan.walk import referenced_columns
+from cratepy.storage.rows.ids import ids_at
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.casts import to_document_value
@@ -32,10 +35,27 @@ class WrittenRows:
     ``columns`` may also hold system columns by id, which take precedence over the values derived from ids and versions.
     """
 
+    layout: TableLayout
     positions: Sequence[int]
     columns: dict[int, pa.Array]
     ids: Sequence[str]
     versions: Sequence[tuple[int, int, int] | None]
+
+    @staticmethod
+    def from_write(
+        layout: TableLayout, writes: RowWrites, report: WriteReport, positions: Sequence[int]
+    ) -> WrittenRows:
+        """Return those rows of a write that their shards have taken. ``positions`` has an entry for each row."""
+        assert isinstance(writes.rows, pa.RecordBatch), "rows for RETURNING are always written as a record batch"
+        done = report.list_written(len(writes.ids))
+        batch = writes.rows.take(pa.array(done, type=pa.int64()))
+        return WrittenRows(
+            layout=layout,
+            positions=[positions[row] for row in done],
+            columns=dict(zip(layout.by_oid, batch.columns, strict=True)),
+            ids=list(ids_at(writes.ids, done)),
+            versions=[report.versions[row] for row in done],
+        )
 
     def shift_positions(self, rows: int) -> WrittenRows:
         """Return the same rows with their positions increased by ``rows``."""
@@ -64,13 +84,12 @@ def result_of_answer(items: tuple[Item, ...], answer: int | list[tuple[Any, ...]
 def returning_result(
     items: tuple[Item, ...],
     pieces: Sequence[WrittenRows],
-    layout: TableLayout,
     engine: Engine,
     context: StatementContext,
     others: Sequence[pa.RecordBatch] = (),
 ) -> Result:
     """Evaluate the RETURNING items over the written rows, and return them in statement order, before ``others``."""
-    batches = [_evaluate_returning(items, piece, layout, engine, context) for piece in pieces]
+    batches = [_evaluate_returning(items, piece, engine, context) for piece in pieces if piece.ids]
     positions = [position for piece in pieces for position in piece.positions]
     order = sorted(range(len(positions)), key=positions.__getitem__)
     if order != list(range(len(positions))):
@@ -82,13 +101,13 @@ def returning_result(
 
 
 def _evaluate_returning(
-    items: tuple[Item, ...], piece: WrittenRows, layout: TableLayout, engine: Engine, context: StatementContext
+    items: tuple[Item, ...], piece: WrittenRows, engine: Engine, context: StatementContext
 ) -> pa.RecordBatch:
     """Evaluate the RETURNING items over one group of written rows. Raise the first failing row's error."""
     columns = dict(piece.columns)
     for key, column in referenced_columns(items).items():
-        if column.name in SYSTEM_COLUMNS and key not in layout.by_oid and key not in columns:
-            columns[key] = to_arrow(_system_values(column.name, piece, layout), column.type)
+        if column.name in SYSTEM_COLUMNS and key not in piece.layout.by_oid and key not in columns:
+            columns[key] = to_arrow(_system_values(column.name, piece), column.type)
     errors: dict[int, CrateError] = {}
     arrays = evaluate(engine, items, columns, len(piece.ids), context, errors)
     if errors:
@@ -99,7 +118,7 @@ def _evaluate_returning(
     return pa.RecordBatch.from_arrays(arrays, names=[f"c{item.id}" for item in items])
 
 
-def _system_values(name: str, piece: WrittenRows, layout: TableLayout) -> list[Any]:
+def _system_values(name: str, piece: WrittenRows) -> list[Any]:
     """Return a system column's value for each written row, or None where it is not known."""
     match name:
         case "_id" | "_uid":
@@ -111,17 +130,17 @@ def _system_values(name: str, piece: WrittenRows, layout: TableLayout) -> list[A
         case "_version":
             return [None if version is None else version[2] for version in piece.versions]
         case "_doc":
-            return _documents(piece, layout)
+            return _documents(piece)
         case "_raw":
-            return [msgspec.json.encode(document).decode() for document in _documents(piece, layout)]
+            return [msgspec.json.encode(document).decode() for document in _documents(piece)]
         case _:
             return [None] * len(piece.ids)
 
 
-def _documents(piece: WrittenRows, layout: TableLayout) -> list[dict[str, Any]]:
+def _documents(piece: WrittenRows) -> list[dict[str, Any]]:
     """Return each written row as a dict of its non-null columns, for ``_doc`` and ``_raw``."""
     documents: list[dict[str, Any]] = [{} for _ in piece.ids]
-    for column in layout.columns:
+    for column in piece.layout.columns:
         array = piece.columns.get(column.oid)
         if array is None:
             continue

@@ -12,10 +12,8 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService, lowest_protocol_level
+from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, PeerUnavailable, RelationUnknown
-from cratepy.execution.engine.engine import Engine
-from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.writes.received_changes import CHANGE, CHANGE_DECODER, NO_MATCH, ChangeRow
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.attempts import find_remote_primary, unknown_outcome
@@ -27,7 +25,6 @@ from cratepy.execution.writes.routing.pending import (
     resolve_as_not_written,
 )
 from cratepy.execution.writes.routing.reserving import get_holder
-from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import Kind, RowWrites, ShardBatch, resolve_partition
 from cratepy.execution.writes.rows.key_change import (
     NEEDS_GENERAL_PATH,
@@ -36,11 +33,11 @@ from cratepy.execution.writes.rows.key_change import (
     find_key_change,
     find_single_key,
 )
-from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
+from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.program import compile_row_insert, update_changes
 from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.execution.writes.rows.steps import is_single_row_evaluable
-from cratepy.execution.writes.schema_evolution import definition_of
+from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.unique_conflicts import list_changed_keys
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.catalog.table_blocks import check_blocks
@@ -53,7 +50,6 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed,
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.shards.primary.write_requests import ShardWrite, ShardWritten, decode_rows
-from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.support.decoders import make_msgpack_decoder
 from cratepy.support.records import dataclass
@@ -84,22 +80,9 @@ class _OlderPrimary(Exception):
 class SingleRowChanges:
     """Starts the changes of single rows inline, or sends them to their primaries."""
 
-    def __init__(
-        self,
-        *,
-        cluster: ClusterService,
-        engine: Engine,
-        router: WriteRouter,
-        primary: PrimaryWriter,
-        key_reads: KeyReads,
-        layouts: LayoutCache,
-    ) -> None:
-        self._cluster = cluster
-        self._engine = engine
-        self._router = router
-        self._primary = primary
-        self._key_reads = key_reads
-        self._layouts = layouts
+    def __init__(self, services: WriteServices) -> None:
+        self._services = services
+        self._cluster = services.cluster
 
     def begin(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> PendingWrite | None:
         """Start an UPDATE by key on a local primary, or a DELETE by key on any node, without waiting.
@@ -108,7 +91,7 @@ class SingleRowChanges:
         """
         if derive(plan, find_single_key) is None:
             return None
-        layout = self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
+        layout = self._services.layout_of(plan)
         if isinstance(plan, UpdatePlan):
             return run_path(AccessPath.SINGLE_WRITES, context, self._update, plan, layout, context)
         if not derive(plan, is_by_one_key):
@@ -116,8 +99,8 @@ class SingleRowChanges:
         return run_path(AccessPath.SINGLE_WRITES, context, self._delete, plan, layout, context)
 
     def _update(self, plan: UpdatePlan, layout: TableLayout, context: StatementContext) -> PendingWrite | Declined:
-        if (row_id := self._key_reads.single_id(plan.find, context)) is None:
-            (row_id,), _ = self._key_reads.keys_of_rows(plan.find, context, [context.parameters])
+        if (row_id := self._services.key_reads.single_id(plan.find, context)) is None:
+            (row_id,), _ = self._services.key_reads.keys_of_rows(plan.find, context, [context.parameters])
         # The empty id also stands for a key that matches nothing.
         return self.begin_change(plan, layout, row_id, None, context) if row_id else NEEDS_COLUMNS
 
@@ -149,10 +132,10 @@ class SingleRowChanges:
             definition, shard = resolve_shard_key(state, layout.definition, shard_key)
         except PartitionUnknown:
             return MUST_WAIT
-        copy, term = self._router.local_primary(state, definition, shard)
+        copy, term = self._services.router.local_primary(state, definition, shard)
         if context.transaction_id and copy is not None and isinstance(plan, UpdatePlan) and derive(plan, is_by_one_key):
             # The update needs the lock whatever the row holds, so computing it now would be in vain.
-            if queued := self._router.queue_for_row(copy, row_id, context.transaction_id, primary_term=term):
+            if queued := self._services.router.queue_for_row(copy, row_id, context.transaction_id, primary_term=term):
                 return queued
         if copy is None or copy.drafts.may_lack_commit((row_id,)):
             return MUST_WAIT
@@ -163,12 +146,12 @@ class SingleRowChanges:
         if seen is not None and version != seen:
             return _CHANGED
         try:
-            row = change.apply_inline(stored, proposed, self._engine, context)
+            row = change.apply_inline(stored, proposed, self._services.engine, context)
             if row is None and proposed is not None and (context.transaction_id or copy.drafts.is_active):
                 return MUST_WAIT  # An upsert waits for the conflicting row and locks it, even if its condition fails.
             if row is None:
                 nothing: RowAnswer = [] if plan.returning else 0
-                return pending_local_write(self._primary, copy, copy.position, nothing, resolve_as_not_written)
+                return pending_local_write(self._services.primary, copy, copy.position, nothing, resolve_as_not_written)
             if not isinstance(row, TupleRow):
                 return NEEDS_COLUMNS
             answer = WorkBudget().run(_list_returned, plan.returning, layout, row, context) if plan.returning else 1
@@ -179,18 +162,20 @@ class SingleRowChanges:
             return None if is_refused else answer
 
         kind: Kind = "insert" if stored is None else "index"
-        pending = self._router.write_local_row_nowait(
+        pending = self._services.router.write_local_row_nowait(
             definition, copy, kind, row_id, row, answer_unless_refused, primary_term=term, expected=version
         )
         return pending or MUST_WAIT
 
     def _delete(self, plan: DeletePlan, layout: TableLayout, context: StatementContext) -> PendingWrite | Declined:
         is_routed_by_key = layout.routing is None and not layout.partitioned_by
-        if not is_routed_by_key or (row_id := self._key_reads.single_id(plan.find, context)) is None:
+        if not is_routed_by_key or (row_id := self._services.key_reads.single_id(plan.find, context)) is None:
             return NEEDS_COLUMNS
         shard = layout.shard_of(row_id)
         return (
-            self._router.write_row_nowait(layout.definition, shard, "delete", row_id, None, count_unless_refused)
+            self._services.router.write_row_nowait(
+                layout.definition, shard, "delete", row_id, None, count_unless_refused
+            )
             or MUST_WAIT
         )
 
@@ -198,7 +183,7 @@ class SingleRowChanges:
         """Have the primary apply an UPDATE by one key. Raises CrateError."""
         if not self._applies_to(plan, layout):
             return None
-        ids, shards = self._key_reads.keys_of_rows(plan.find, context, [context.parameters])
+        ids, shards = self._services.key_reads.keys_of_rows(plan.find, context, [context.parameters])
         if not ids[0]:
             return None  # The empty id also stands for a key that matches nothing.
         writes = RowWrites(definition=layout.definition, kind="index", ids=ids, shards=shards, rows=None)
@@ -271,7 +256,7 @@ class SingleRowChanges:
             return reply
 
         try:
-            reply = await self._router.deliver_with_retries(shard_batch, deliver)
+            reply = await self._services.router.deliver_with_retries(shard_batch, deliver)
         except _OlderPrimary:
             return HAS_OLDER_NODES
         except (RelationUnknown, PartitionUnknown):
@@ -289,7 +274,7 @@ class SingleRowChanges:
         except CrateError:
             return None
         definition = shard_batch.writes.definition
-        if may_be_local and self._router.local_primary(state, definition, shard_batch.shard)[0] is not None:
+        if may_be_local and self._services.router.local_primary(state, definition, shard_batch.shard)[0] is not None:
             return shard_batch
         target = find_remote_primary(self._cluster, definition, shard_batch.shard)
         if target is None or may_be_dropped_by_another(state, writes.definition.uuid):
@@ -353,6 +338,7 @@ def _read_written_row(reply: ShardWritten, layout: TableLayout, writes: RowWrite
     if reply.row is None:
         raise OutcomeUnknown("The row was written, but the values for RETURNING were lost with the primary's reply")
     return WrittenRows(
+        layout=layout,
         positions=[0],
         columns=dict(zip(layout.by_oid, decode_rows(reply.row).columns, strict=True)),
         ids=list(writes.ids),

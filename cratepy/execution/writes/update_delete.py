@@ -21,25 +21,16 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     CrateError,
     DocumentMissing,
-    ShardUnavailable,
     StaleRouting,
-    UnsupportedFeature,
-    VersionConflict,
 )
 from cratepy.execution.batches import batch_of_rows
-from cratepy.execution.bound_statement import RowWrite
 from cratepy.execution.column_values import evaluate_constants, to_storage_array
-from cratepy.execution.engine.engine import Engine
-from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result, RunQuery
-from cratepy.execution.scan.key_reads import KeyReads
-from cratepy.execution.scan.row_reader import RowReader
+from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result
 from cratepy.execution.scan.table_counts import TableCounts
-from cratepy.execution.writes.batched_changes import BatchedChanges
-from cratepy.execution.writes.block_writer import first_error
+from cratepy.execution.writes.batched_changes import BatchedChanges, explain_later_writes
 from cratepy.execution.writes.bulk_rows import bulk_values
 from cratepy.execution.writes.followed_rows import FollowedRows, keep_rows
 from cratepy.execution.writes.found_rows import (
@@ -48,24 +39,23 @@ from cratepy.execution.writes.found_rows import (
     returning_rows_from_search,
 )
 from cratepy.execution.writes.inserts import execute_one_by_one
-from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress
-from cratepy.execution.writes.replaced_tables import RestartGuard, submit_for_table
+from cratepy.execution.writes.progress import WriteProgress
+from cratepy.execution.writes.replaced_tables import submit_for_table
 from cratepy.execution.writes.returning import result_of_answer
 from cratepy.execution.writes.routing.pending import try_single_row_write
-from cratepy.execution.writes.routing.reserving import RowReserver
-from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.row_moves import PendingMoves
 from cratepy.execution.writes.rows.assignments import is_constant, is_raw_target
-from cratepy.execution.writes.rows.column_changes import has_widened, restart_if_widened
+from cratepy.execution.writes.rows.column_changes import has_widened
 from cratepy.execution.writes.rows.key_change import find_single_key
-from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
+from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.program import update_changes
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, try_returning
 from cratepy.execution.writes.schema_evolution import definition_of
+from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key
 from cratepy.execution.writes.unique_conflicts import list_changed_keys
-from cratepy.execution.writes.updater import Candidates, Decision, ReadRows, UpdateOutcome, Updater
+from cratepy.execution.writes.updater import Candidates, Decision, ReadRows, UpdateOutcome, Updater, make_conflict_error
 from cratepy.model.catalog.row_placement import can_routing_value_change
 from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn
@@ -98,35 +88,14 @@ class UpdateDeleteExecutor:
     """Executes UPDATE and DELETE statements, singly and in bulk."""
 
     def __init__(
-        self,
-        *,
-        cluster: ClusterService,
-        engine: Engine,
-        router: WriteRouter,
-        updater: Updater,
-        reader: RowReader,
-        reserver: RowReserver,
-        key_reads: KeyReads,
-        layouts: LayoutCache,
-        run_query: RunQuery,
-        run_write_query: RunWriteQuery,
-        counts: TableCounts,
-        singles: SingleRowChanges,
-        batched: BatchedChanges,
+        self, services: WriteServices, updater: Updater, singles: SingleRowChanges, counts: TableCounts
     ) -> None:
-        self._cluster = cluster
-        self._engine = engine
-        self._router = router
+        self._services = services
+        self._cluster = services.cluster
         self._updater = updater
-        self._reader = reader
-        self._reserver = reserver
-        self._key_reads = key_reads
-        self._layouts = layouts
-        self._run_query = run_query
-        self._run_write_query = run_write_query
-        self._counts = counts
         self._singles = singles
-        self._batched = batched
+        self._batched = BatchedChanges(services)
+        self._counts = counts
 
     # --- statements --------------------------------------------------------------------------------------------------
 
@@ -135,17 +104,17 @@ class UpdateDeleteExecutor:
 
         If a row fails, its error is raised, and the rows already changed stay changed.
         """
-        with RestartGuard(self._cluster, plan) as guard:
+        with WriteProgress(self._services, plan) as progress:
             if (answer := await try_single_row_write(lambda: self._singles.begin(plan, context))) is not None:
                 return result_of_answer(plan.returning, answer)
-            progress = WriteProgress(plan, guard)
             if isinstance(plan, UpdatePlan):
-                if has_widened(plan.table_columns, self._layout(plan)):  # An earlier item of a batch can cause that.
+                if has_widened(
+                    plan.table_columns, self._services.layout_of(plan)
+                ):  # An earlier item of a batch can cause that.
                     raise StaleRouting("A column has been widened since the statement was compiled")
-                if (sent := await self._singles.update(plan, self._layout(plan), context)) is not None:
-                    guard.may_have_written = sent.written > 0
+                if (sent := await self._singles.update(plan, self._services.layout_of(plan), context)) is not None:
                     progress.written, progress.pieces = sent.written, sent.pieces
-                    return await progress.make_result(self._layout, self._engine, context)
+                    return await progress.make_result(context)
             elif plan.drops_partitions:
                 return await self._drop_partitions(plan, context)
             before = self._cluster.state
@@ -153,31 +122,17 @@ class UpdateDeleteExecutor:
                 progress.moves = PendingMoves(returns_old_ids=plan.returns_old_ids)
             if derive(plan, find_single_key) is None and not plan.expects_version:  # A moved row has another key.
                 progress.followed = self.follow_rows(plan.table_uuid, context)
-            if key_read(plan.find) is None:
-                async with aclosing(await self._run_write_query(plan.find, context, progress)) as rows:
-                    with progress.report_partial_write():
-                        await self.write_rows(plan, rows, context, progress)
-                    await progress.wait_for_writers(rows)
-            else:
-                tuples, sizer = await self._key_reads.read_for_update(plan.find, context), _make_sizer(plan)
-                while tuples and not progress.errors:
-                    found, tuples = FoundRows.from_tuples(tuples[: sizer.rows], plan.find.columns), tuples[sizer.rows :]
-                    await self._write_until_decided(plan, found, context, progress, sizer)
+            async with aclosing(await self._search(plan.find, context, progress)) as rows:
+                await self.write_rows(plan, rows, context, progress)
+                await progress.wait_for_writers(rows)
             await self.finish_moves(plan, context, progress)
-            if progress.errors:
-                error = first_error(dict(enumerate(progress.errors)))
-                if isinstance(plan, UpdatePlan) and guard.may_restart:
-                    restart_if_widened(error, plan.table_columns, self._layout(plan))
-                if not progress.written or isinstance(error, UnsupportedFeature):
-                    raise error
-                raise error.with_message(f"{error.message} ({progress.written} rows were changed)")
-            if progress.written or not self._lost_version_to_resize(plan, before):
-                return await progress.make_result(self._layout, self._engine, context)
+        if progress.written or progress.errors or not self._lost_version_to_resize(plan, before):
+            return await progress.finish(context)
         return await self.change(plan, context)
 
     def follow_rows(self, table_uuid: str, context: StatementContext) -> FollowedRows | None:
         """Return a record for the found rows of a statement, or None if nobody can have moved one of them."""
-        if (transactions := self._reader.transactions) is None:
+        if (transactions := self._services.reader.transactions) is None:
             return None
         return FollowedRows(transactions.moves, self._cluster, table_uuid, context)
 
@@ -197,10 +152,6 @@ class UpdateDeleteExecutor:
                 await self._updater.mover.finish(progress.moves, context)
         except CrateError as error:
             progress.errors.append(error)
-        except StaleRouting as error:
-            if progress.guard.may_restart:
-                raise
-            progress.errors.append(ShardUnavailable(str(error)))
 
     async def count_matches(self, plan: UpdatePlan, context: StatementContext) -> int:
         """Return the number of rows that an UPDATE would change."""
@@ -231,21 +182,20 @@ class UpdateDeleteExecutor:
     ) -> None:
         """Write the found rows, and search again for those whose subqueries or joins another writer has outdated."""
         parts, query = [found], plan.recheck.query
-        with self._reserver.count_lost_rounds(plan.table_uuid) as lost:
+        with self._services.reserver.count_lost_rounds(plan.table_uuid) as lost:
             for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
                 ids: list[str] = []
                 for part in parts:
                     if isinstance(plan, UpdatePlan):
                         outcome = await self._update_found(plan, part, context, progress, sizer)
                     else:
-                        outcome = await self._delete_found(plan, part, context, progress.guard)
+                        outcome = await self._delete_found(plan, part, context)
                     written = len(outcome.written)
                     if progress.followed is not None:
                         progress.followed.record(part.ids, outcome.written)
                     progress.add_batch(
                         read=len(part.ids), written=written, pieces=outcome.pieces, errors=outcome.errors
                     )
-                    progress.guard.record_outcome(written=progress.written, errors=outcome.errors.values())
                     if outcome.errors:
                         return
                     ids += ids_at(part.ids, sorted(outcome.undecided))
@@ -260,13 +210,10 @@ class UpdateDeleteExecutor:
                     async with aclosing(await self._search(query, bound)) as rows:
                         while (batch := await rows.receive()) is not None:
                             parts.append(FoundRows.from_batch(batch, query.columns))
-                except (CrateError, StaleRouting) as raised:
-                    if progress.guard.may_restart:
-                        raise
-                    # StaleRouting would make the statement start again.
-                    progress.errors.append(raised if isinstance(raised, CrateError) else ShardUnavailable(str(raised)))
+                except CrateError as error:
+                    progress.errors.append(error)
                     return
-        progress.errors.append(_make_conflict_error())
+        progress.errors.append(make_conflict_error(limits.WRITE_CONFLICT_ROUNDS_MAX))
 
     async def _update_found(
         self,
@@ -279,10 +226,11 @@ class UpdateDeleteExecutor:
         candidates = await self._candidates(plan, found)
         # A later failure has to report the rows that were changed before it, which only the updater does.
         if len(found.ids) == 1 and not (progress.read or candidates.computed):
-            begin = partial(self._singles.begin_found, plan, self._layout(plan), found.ids[0], found.seen[0], context)
+            begin = partial(
+                self._singles.begin_found, plan, self._services.layout_of(plan), found.ids[0], found.seen[0], context
+            )
             if await try_single_row_write(begin):
                 return UpdateOutcome(written={0})
-        progress.guard.may_have_written |= len(found.ids) > 1
         outcome = await self._updater.update(
             candidates,
             update_changes(plan),
@@ -295,24 +243,23 @@ class UpdateDeleteExecutor:
         outcome.pieces = [piece.keep_columns_of(plan.returning) for piece in outcome.pieces]
         return outcome
 
-    async def _delete_found(
-        self, plan: DeletePlan, found: FoundRows, context: StatementContext, guard: RestartGuard
-    ) -> UpdateOutcome:
+    async def _delete_found(self, plan: DeletePlan, found: FoundRows, context: StatementContext) -> UpdateOutcome:
         if plan.returning:
             columns = found.columns | {SYSTEM_COLUMN_IDS["_id"]: IdArray.of(found.ids).array}
             if errors := await compute_inline_or_in_thread(
-                context, try_returning, self._engine, plan.returning, columns, len(found.ids), context
+                context, try_returning, self._services.engine, plan.returning, columns, len(found.ids), context
             ):
                 return UpdateOutcome(errors=errors)
         candidates = await self._candidates(plan, found)
         # A delete by key removes whichever row has the key now. A search or RETURNING refers to the version seen.
         read = key_read(plan.find)
         is_by_key = read is not None and read.filter is None and not (plan.returning or plan.expects_version)
-        guard.may_have_written |= len(found.ids) > 1
         outcome = await self._delete(candidates, context, is_by_key=is_by_key, returning=plan.returning)
         if plan.returning and outcome.written:
             again = {position for piece in outcome.pieces for position in piece.positions}
-            as_found = returning_rows_from_search(found, sorted(outcome.written - again), self._layout(plan))
+            as_found = returning_rows_from_search(
+                found, sorted(outcome.written - again), self._services.layout_of(plan)
+            )
             outcome.pieces.insert(0, as_found)
         return outcome
 
@@ -355,7 +302,7 @@ class UpdateDeleteExecutor:
     async def _query_partitions(self, find: QueryPlan, context: StatementContext) -> list[str]:
         """Run the query for the uuids of the partitions that a DELETE drops. It refreshes their table first."""
         uuids: list[str] = []
-        async with aclosing(await self._run_query(find, context)) as batches:
+        async with aclosing(await self._services.run_query(find, context)) as batches:
             while (batch := await batches.receive()) is not None:
                 uuids += batch.column(0).to_pylist()
         return uuids
@@ -367,7 +314,7 @@ class UpdateDeleteExecutor:
 
         With ``is_by_key``, rows are deleted whatever their version. If the statement expects a version, a changed row
         is left alone. Rows that were re-read and then deleted are added to the outcome's ``pieces`` for RETURNING.
-        Raises VersionConflict if rows keep changing.
+        Rows that keep changing fail with VersionConflict. If this raises, no row was deleted.
         """
         outcome = UpdateOutcome()
         pending = list(range(len(candidates.ids)))
@@ -378,7 +325,8 @@ class UpdateDeleteExecutor:
         async def recheck(found: ReadRows) -> Decision:
             return await compute_inline_or_in_thread(context, self._updater.recheck, candidates, found, context)
 
-        with self._reserver.count_lost_rounds(candidates.definition.uuid) as lost:
+        rounds = self._services.reserver.count_lost_rounds(candidates.definition.uuid)
+        with outcome.keep_partial_result(len(ids)), rounds as lost:
             for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
                 writes = RowWrites(
                     definition=candidates.definition,
@@ -388,7 +336,7 @@ class UpdateDeleteExecutor:
                     rows=None,
                     expected=expected,
                 )
-                report = await self._router.write(writes)
+                report = await self._services.router.write(writes)
                 done = outcome.record_write(report, pending)
                 refused = {pending[row]: reason for row, reason in report.refused.items()}
                 outcome.missing.update(position for position, reason in refused.items() if reason == "missing")
@@ -398,12 +346,13 @@ class UpdateDeleteExecutor:
                 if not conflicts or candidates.is_pinned:
                     return outcome
                 await lost.record(list(ids_at(candidates.ids, conflicts)))
-                newer = (await self._updater.read_and_decide(candidates, conflicts, outcome, recheck)).rows
+                latest = await self._updater.read_rows(candidates, conflicts, must_be_durable=False)
+                newer = (await self._updater.decide_durably(candidates, conflicts, latest, outcome, recheck)).rows
                 pending = newer.positions
                 if returning:
                     columns = newer.columns | newer.list_system_columns(candidates.ids, returning)
                     if errors := await compute_inline_or_in_thread(
-                        context, try_returning, self._engine, returning, columns, len(pending), context
+                        context, try_returning, self._services.engine, returning, columns, len(pending), context
                     ):
                         outcome.errors.update({pending[row]: error for row, error in errors.items()})
                         return outcome
@@ -411,16 +360,19 @@ class UpdateDeleteExecutor:
                     return outcome
                 ids, expected = ids_at(candidates.ids, pending), newer.versions
                 shards = np.take(candidates.shards, pending)
-        raise _make_conflict_error()
+            raise make_conflict_error(limits.WRITE_CONFLICT_ROUNDS_MAX)
+        return outcome
 
     # --- finding -----------------------------------------------------------------------------------------------------
 
-    async def _search(self, find: QueryPlan, context: StatementContext) -> Result:
-        """Start a search that returns all its rows to this node."""
+    async def _search(
+        self, find: QueryPlan, context: StatementContext, progress: WriteProgress | None = None
+    ) -> Result:
+        """Start a search. Only with ``progress`` may other nodes write the rows that they find."""
         if key_read(find) is not None:
-            rows = await self._key_reads.read_for_update(find, context)
+            rows = await self._services.key_reads.read_for_update(find, context)
             return Result(columns=find.columns, batches=[batch_of_rows(rows, find.columns)] if rows else [])
-        return await self._run_query(find, context)
+        return await self._services.run_query(find, context, progress)
 
     async def _candidates(self, plan: UpdatePlan | DeletePlan, found: FoundRows) -> Candidates:
         """Combine found rows with their shards and the recheck condition, as input for the optimistic loop."""
@@ -432,7 +384,7 @@ class UpdateDeleteExecutor:
         return Candidates(
             definition=definition,
             ids=found.ids,
-            shards=await self._find_shards(definition, found),
+            shards=await self.find_shards(definition, found),
             seen=found.seen,
             recheck=plan.recheck,
             searched=found.columns,
@@ -440,13 +392,13 @@ class UpdateDeleteExecutor:
             computed=results,
         )
 
-    async def _find_shards(self, definition: TableDefinition, found: FoundRows) -> list[int]:
+    async def find_shards(self, definition: TableDefinition, found: FoundRows) -> list[int]:
         """Return the shard of each found row.
 
         It is derived from the id, the first component of a composite id or the routing column, or else found by asking
         all shards.
         """
-        layout, may_be_elsewhere = self._layouts.of(definition), can_routing_value_change(definition)
+        layout, may_be_elsewhere = self._services.layouts.of(definition), can_routing_value_change(definition)
         if layout.partitioned_by:
             shards = self._find_partitioned_shards(layout, found)
             return await self._probe_shards(definition, found.ids, shards) if may_be_elsewhere else shards
@@ -487,79 +439,56 @@ class UpdateDeleteExecutor:
             for guess in set(guesses)
         }
         probes = [(row, shard) for row, guess in enumerate(guesses) for shard in candidates[guess]]
-        found = await self._reader.read(
+        found = await self._services.reader.read(
             definition, list(ids_at(ids, [row for row, _ in probes])), [shard for _, shard in probes], ("_seq_no",)
         )
         holders = {row: shard for (row, shard), stored in zip(probes, found, strict=True) if stored is not None}
         return [holders.get(row, guess) for row, guess in enumerate(guesses)]
 
-    def _layout(self, plan: RowWrite) -> TableLayout:
-        """Return the layout of the current definition of the plan's table."""
-        return self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
-
     # --- bulk --------------------------------------------------------------------------------------------------------
 
-    async def update_bulk(
+    async def change_bulk(
         self,
-        plan: UpdatePlan,
+        plan: UpdatePlan | DeletePlan,
         context: StatementContext,
         parameter_rows: Sequence[Sequence[Any]],
         *,
-        stops_at_error: bool = False,
+        stops_at_error: bool,
     ) -> list[BulkItem]:
-        """Execute an UPDATE for each parameter row and return one item per row. A key that matches nothing gives
-        DocumentMissing.
+        """Execute a statement for each parameter row. A key that matches nothing gives DocumentMissing.
 
         With ``stops_at_error``, rows after the first other error are not changed, and their items are meaningless or
         omitted.
         """
+        if context.transaction_id:
+            # Clients sort their keys to avoid deadlocks, so the rows are locked in that order. No item syncs.
+            return await execute_one_by_one(self.change, plan, context, parameter_rows, stops_at_error=True)
+        if not is_by_one_key(plan) or (isinstance(plan, UpdatePlan) and not self._sets_only_constants(plan)):
+            run = self._batched.update if isinstance(plan, UpdatePlan) else execute_one_by_one
+            items = await run(self.change, plan, context, parameter_rows, stops_at_error=stops_at_error)
+            return _mark_missing_keys(plan, items, context, parameter_rows)
+        # A key that contains NULL matches nothing, and gets an id that no row has.
+        ids, shards = self._services.key_reads.keys_of_rows(plan.find, context, parameter_rows)
+        layout = self._services.layout_of(plan)
+        candidates = Candidates(definition=layout.definition, ids=ids, shards=shards)
+        if isinstance(plan, DeletePlan):
+            return _to_bulk_items(ids, await self._delete(candidates, context, is_by_key=True), stops_at_error)
+        values = [item.expression for item in plan.assignments]
+        are_raw = [is_raw_target(item.name, layout) for item in plan.assignments]
+        assigned, errors = bulk_values(values, are_raw, parameter_rows, self._services.engine, context)
+        if errors and not stops_at_error:
+            raise errors[min(errors)]
+        outcome = await self._updater.update(
+            candidates, update_changes(plan), context, assigned=assigned, refused=errors, stops_at_error=stops_at_error
+        )
+        return _to_bulk_items(ids, outcome, stops_at_error)
+
+    def _sets_only_constants(self, plan: UpdatePlan) -> bool:
+        """Return True if the items of a bulk UPDATE do not depend on each other, so that one pass can write them."""
         values = [item.expression for item in plan.assignments]
         are_constants = all(is_constant(value) and not is_undetermined(value.type) for value in values)
         # An item may take a unique key that an earlier one has freed, so those items have to keep their order.
-        if not is_by_one_key(plan) or not are_constants or list_changed_keys(update_changes(plan), self._layout(plan)):
-            items = await self._batched.update(
-                self.change, plan, context, parameter_rows, stops_at_error=stops_at_error
-            )
-            return _mark_missing_keys(plan, items, context, parameter_rows)
-        ids, candidates = self._bulk_candidates(plan, context, parameter_rows)
-        are_raw = [is_raw_target(item.name, self._layout(plan)) for item in plan.assignments]
-        assigned, errors = bulk_values(values, are_raw, parameter_rows, self._engine, context)
-        if errors and not stops_at_error:
-            raise errors[min(errors)]
-        changes = update_changes(plan)
-        outcome = await self._updater.update(
-            candidates, changes, context, assigned=assigned, refused=errors, stops_at_error=stops_at_error
-        )
-        return _to_bulk_items(ids, outcome)
-
-    async def delete_bulk(
-        self,
-        plan: DeletePlan,
-        context: StatementContext,
-        parameter_rows: Sequence[Sequence[Any]],
-        *,
-        stops_at_error: bool = False,
-    ) -> list[BulkItem]:
-        """Execute a DELETE for each parameter row and return one item per row, like `update_bulk`.
-
-        A delete by key does not depend on the row's content, so only a shard failure can fail it.
-        """
-        if not is_by_one_key(plan):
-            items = await execute_one_by_one(self.change, plan, context, parameter_rows, stops_at_error=stops_at_error)
-            return _mark_missing_keys(plan, items, context, parameter_rows)
-        ids, candidates = self._bulk_candidates(plan, context, parameter_rows)
-        return _to_bulk_items(ids, await self._delete(candidates, context, is_by_key=True))
-
-    def _bulk_candidates(
-        self, plan: UpdatePlan | DeletePlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]]
-    ) -> tuple[list[str], Candidates]:
-        """Return the row id addressed by each parameter row, and the same rows as candidates.
-
-        A key that contains NULL matches nothing, and gets an id that no row has.
-        """
-        ids, shards = self._key_reads.keys_of_rows(plan.find, context, parameter_rows)
-        definition = definition_of(self._cluster, plan.table_uuid, plan.table)
-        return ids, Candidates(definition=definition, ids=ids, shards=shards)
+        return are_constants and not list_changed_keys(update_changes(plan), self._services.layout_of(plan))
 
 
 def _make_sizer(plan: UpdatePlan | DeletePlan) -> bulk.BatchSizer:
@@ -572,7 +501,7 @@ def _may_grow_rows(plan: UpdatePlan | DeletePlan) -> bool:
     return any(has_variable_size(value.type) for value in values if not is_constant(value))
 
 
-def _to_bulk_items(ids: list[str], outcome: UpdateOutcome) -> list[BulkItem]:
+def _to_bulk_items(ids: list[str], outcome: UpdateOutcome, stops_at_error: bool) -> list[BulkItem]:
     """Convert the outcome of a bulk write by key to one item per id. An id that was not found gives DocumentMissing."""
     items = []
     for position, row_id in enumerate(ids):
@@ -582,6 +511,9 @@ def _to_bulk_items(ids: list[str], outcome: UpdateOutcome) -> list[BulkItem]:
             items.append(BulkItem(0, outcome.errors[position]))
         else:
             items.append(BulkItem(0, DocumentMissing(f"[{row_id}]: document missing")))
+    if stops_at_error and outcome.errors:
+        first = min(outcome.errors)
+        items[first] = explain_later_writes(outcome.errors[first], items[first + 1 :])
     return items
 
 
@@ -620,7 +552,3 @@ def _column_texts(found: FoundRows, layout: TableLayout, oid: int, leaf: Subcolu
     if leaf is not None:
         array, data_type = shred(to_storage_array(array, data_type), [leaf])[0], leaf.type
     return [None if value is None else key_text(value, data_type) for value in from_arrow(array, data_type)]
-
-
-def _make_conflict_error() -> VersionConflict:
-    return VersionConflict(f"Rows changed by other writers in each of {limits.WRITE_CONFLICT_ROUNDS_MAX} attempts")

@@ -9,7 +9,7 @@ UPDATE and ON CONFLICT DO UPDATE share this loop, which never blindly overwrites
 
 The read does not wait until the row is durable, so that many changes of one row share an fsync. That is safe for a row
 that is then written, because the write is conditional and is durable only after everything before it. A row that is
-left unchanged has no such write, so `Updater.read_and_decide` checks that the version that it read has become durable.
+left unchanged has no such write, so `Updater.decide_durably` checks that the version that it read has become durable.
 
 A row is written back whole, so it must be read whole. Each read uses the latest table definition, and is repeated if
 the table has gained a column in the meantime.
@@ -34,28 +34,25 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService, lowest_protocol_level
+from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CircuitBreaking, CrateError, OutcomeUnknown, ShardUnavailable, StaleRouting, VersionConflict
 from cratepy.execution.column_values import column_of_values
-from cratepy.execution.engine.engine import Engine
-from cratepy.execution.results import RunQuery
 from cratepy.execution.scan.column_reads import read_local_columns
-from cratepy.execution.scan.row_reader import Row, RowReader
+from cratepy.execution.scan.row_reader import Row
 from cratepy.execution.writes.conflict_subqueries import run_conflict_query
-from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.recheck import recheck_rows
 from cratepy.execution.writes.refused_rows import find_refused_updates
 from cratepy.execution.writes.returning import WrittenRows
-from cratepy.execution.writes.routing.reserving import RowReserver
-from cratepy.execution.writes.routing.router import WriteReport, WriteRouter
+from cratepy.execution.writes.routing.router import WriteReport
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.row_moves import PendingMoves, RowMover
 from cratepy.execution.writes.rows.assignments import apply_changes
-from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
+from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, evaluate
-from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of
+from cratepy.execution.writes.schema_evolution import definition_of
+from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.unique_conflicts import list_still_conflicting, make_key_error, make_update_rule
 from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
 from cratepy.model.plan.plans import Recheck, StatementContext
@@ -116,12 +113,19 @@ class UpdateOutcome:
 
     def record_write(self, report: WriteReport, positions: list[int]) -> list[int]:
         """Record the written and the failed rows of a write of these candidates, and return the former's indexes."""
-        done = list(range(len(positions)))
-        if report.failed:
-            done = [row for row in done if row not in report.refused and row not in report.errors]
+        done = report.list_written(len(positions))
         self.errors.update({positions[row]: error for row, error in report.errors.items()})
         self.written.update(map(positions.__getitem__, done))
         return done
+
+    @contextmanager
+    def keep_partial_result(self, count: int) -> Iterator[None]:
+        """Give the block's error to those of the ``count`` candidates that have no outcome, as `fail_rows` does."""
+        try:
+            yield
+        except (CrateError, StaleRouting) as error:
+            remaining = set(range(count)) - self.written - self.missing - self.errors.keys()
+            fail_rows(self.errors, remaining, error, written=len(self.written))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -213,30 +217,10 @@ class Decision:
 class Updater:
     """Updates rows safely under concurrent writes, retrying on version conflicts."""
 
-    def __init__(
-        self,
-        *,
-        cluster: ClusterService,
-        engine: Engine,
-        router: WriteRouter,
-        reader: RowReader,
-        reserver: RowReserver,
-        layouts: LayoutCache,
-        growth: SchemaEvolution,
-        conflicts: ConflictCounts,
-        run_query: RunQuery,
-        mover: RowMover,
-    ) -> None:
+    def __init__(self, services: WriteServices, mover: RowMover) -> None:
+        self._services = services
+        self._cluster = services.cluster
         self.mover = mover
-        self._run_query = run_query
-        self._cluster = cluster
-        self._engine = engine
-        self._router = router
-        self._reader = reader
-        self._reserver = reserver
-        self._layouts = layouts
-        self._growth = growth
-        self._conflict_counts = conflicts
 
     async def update(
         self,
@@ -261,7 +245,8 @@ class Updater:
         one entry per candidate. ``refused`` has the errors of rows that must not be changed. With ``stops_at_error``,
         no row after the first failure is changed. Each round takes as many rows as ``sizer`` says, and tells it their
         size. ``scope`` says which rows fail along with one that violates a unique index. Rows that move are
-        inserted at the end, unless the caller passes ``moves`` and finishes those itself.
+        inserted at the end, unless the caller passes ``moves`` and finishes those itself. If this raises, no row was
+        changed outside a transaction.
         """
         own_moves = PendingMoves() if changes.moves_rows and moves is None else None
         outcome = UpdateOutcome(errors=dict(refused or {}))
@@ -282,19 +267,20 @@ class Updater:
         if proposed and len(pending) > 1:
             # The stored rows are probably like the proposed ones.
             sizer.record(rows=len(candidates.ids), size_bytes=sum(array.nbytes for array in proposed.values()))
-        with self._reserver.count_lost_rounds(candidates.definition.uuid) as lost:
+        rounds = self._services.reserver.count_lost_rounds(candidates.definition.uuid)
+        with outcome.keep_partial_result(len(candidates.ids)), rounds as lost:
             while pending:
                 if stops_at_error and outcome.errors:
                     first_error = min(outcome.errors)
                     pending = [position for position in pending if position < first_error]
-                now, pending = _split_first_occurrences(pending, candidates.ids, keeps_order=stops_at_error)
+                now, pending = split_first_occurrences(pending, candidates.ids, keeps_order=stops_at_error)
                 now, pending = now[: sizer.rows], now[sizer.rows :] + pending
-                found = await self._read_rows(candidates, now, outcome, must_be_durable=False, may_stop=True)
+                found = await self.read_rows(candidates, now, must_be_durable=False, may_stop=True)
                 if found.unread_count:
                     now, pending = now[: -found.unread_count], now[-found.unread_count :] + pending
                     sizer.shrink(len(now))
                 try:
-                    decision = await self._decide_durably(candidates, now, found, outcome, decide)
+                    decision = await self.decide_durably(candidates, now, found, outcome, decide)
                 except CircuitBreaking:
                     if len(now) <= 1:
                         raise
@@ -313,7 +299,7 @@ class Updater:
                     if blocked := find_refused_updates(self._cluster.state, definition, shards):
                         outcome.errors |= blocked
                     else:
-                        await self._growth.evolve(
+                        await self._services.growth.evolve(
                             definition, decision.grown, block.large_integers, author=context.author
                         )
                     pending = [position for position in now if position not in blocked] + pending
@@ -342,7 +328,7 @@ class Updater:
                     conflicts, pending = [], []
                 if block.conflicts:
                     written = {row for row, at in zip(keep, found.positions, strict=True) if at in outcome.written}
-                    self._conflict_counts.add(block, set(range(block.count)) - written)
+                    self._services.conflicts.add(block, set(range(block.count)) - written)
                 stuck_rounds = (
                     0 if len(conflicts) < len(keep) else _count_retry(stuck_rounds, limits.WRITE_CONFLICT_ROUNDS_MAX)
                 )
@@ -357,7 +343,7 @@ class Updater:
     async def find_first_missing(self, candidates: Candidates, positions: list[int]) -> int | None:
         """Return the first of these positions whose candidate has no row."""
         while positions:
-            stored = await self._read_rows(candidates, positions, UpdateOutcome(), must_be_durable=True, may_stop=True)
+            stored = await self.read_rows(candidates, positions, must_be_durable=True, may_stop=True)
             count = len(positions) - stored.unread_count
             if missing := set(positions[:count]).difference(stored.positions):
                 return min(missing)
@@ -373,10 +359,10 @@ class Updater:
         rehearsed in groups whose stored rows fit in memory.
         """
         ids = candidates.ids
-        unread, repeats = _split_first_occurrences(list(range(len(ids))), ids, keeps_order=False)
+        unread, repeats = split_first_occurrences(list(range(len(ids))), ids, keeps_order=False)
         errors: dict[int, CrateError] = {}
         while unread:
-            stored = await self._read_rows(candidates, unread, UpdateOutcome(), must_be_durable=True, may_stop=True)
+            stored = await self.read_rows(candidates, unread, must_be_durable=True, may_stop=True)
             if stored.layout.definition.columns != candidates.definition.columns:
                 return None
             count = len(unread) - stored.unread_count
@@ -414,7 +400,7 @@ class Updater:
         errors: dict[int, CrateError] = {}
         while pending:
             await trio.lowlevel.checkpoint()
-            now, pending = _split_first_occurrences(pending, ids, keeps_order=False)
+            now, pending = split_first_occurrences(pending, ids, keeps_order=False)
             columns = _take_columns(images, [latest[ids[position]] for position in now])
             rows = ReadRows(layout=layout, positions=now, versions=[(0, 0)] * len(now), counts=now, columns=columns)
             decision = await self._compute_new_rows(candidates, changes, context, others, None, False, rows)
@@ -462,7 +448,7 @@ class Updater:
             found.columns,
             len(found.positions),
             changes,
-            self._engine,
+            self._services.engine,
             context,
             given,
             None if assigned is None else [_take_rows(values, found.positions) for values in assigned],
@@ -476,24 +462,7 @@ class Updater:
             keep = keep[: min(block.errors)]
         return Decision(rows=found.take(keep), errors=errors, block=block, block_rows=keep)
 
-    async def read_and_decide(
-        self,
-        candidates: Candidates,
-        positions: list[int],
-        outcome: UpdateOutcome,
-        decide: Callable[[ReadRows], Awaitable[Decision]],
-    ) -> Decision:
-        """Read the latest versions of the candidates at ``positions``, and return what ``decide`` makes of them.
-
-        The rows that are missing or have errors are recorded in the outcome. Such an answer, like that a row does not
-        match, must rest on a durable version. The version that was read may instead have been lost with its primary:
-        ``SET n = n - 1 WHERE n > 0`` may have seen a 0 that no surviving copy ever had. Unless those rows turn out to
-        be durable as they were read, ``decide`` is therefore called a second time, with durable rows.
-        """
-        found = await self._read_rows(candidates, positions, outcome, must_be_durable=False)
-        return await self._decide_durably(candidates, positions, found, outcome, decide)
-
-    async def _decide_durably(
+    async def decide_durably(
         self,
         candidates: Candidates,
         positions: list[int],
@@ -501,18 +470,24 @@ class Updater:
         outcome: UpdateOutcome,
         decide: Callable[[ReadRows], Awaitable[Decision]],
     ) -> Decision:
-        """Do the work of :meth:`read_and_decide` for rows that have been read already."""
+        """Return what ``decide`` makes of the rows that have been ``found`` for the candidates at ``positions``.
+
+        The rows that are missing or have errors are recorded in the outcome. Such an answer, like that a row does not
+        match, must rest on a durable version. The version that was read may instead have been lost with its primary:
+        ``SET n = n - 1 WHERE n > 0`` may have seen a 0 that no surviving copy ever had. Unless those rows turn out to
+        be durable as they were read, ``decide`` is therefore called a second time, with durable rows.
+        """
         try:
             decision = await decide(found)
         except CrateError:
-            if await self._are_durable_as_read(candidates, positions, found, outcome):
+            if await self._are_durable_as_read(candidates, positions, found):
                 raise
             is_confirmed = False
         else:
             left_unchanged = _list_others(positions, [*decision.rows.positions, *decision.undecided])
-            is_confirmed = await self._are_durable_as_read(candidates, left_unchanged, found, outcome)
+            is_confirmed = await self._are_durable_as_read(candidates, left_unchanged, found)
         if not is_confirmed:
-            found = await self._read_rows(candidates, positions, outcome, must_be_durable=True)
+            found = await self.read_rows(candidates, positions, must_be_durable=True)
             decision = await decide(found)
         outcome.read.update(positions)
         outcome.missing.update(_list_others(positions, found.positions))
@@ -521,27 +496,18 @@ class Updater:
             outcome.undecided = outcome.undecided.difference(positions).union(decision.undecided)
         return decision
 
-    async def _are_durable_as_read(
-        self, candidates: Candidates, positions: list[int], found: ReadRows, outcome: UpdateOutcome
-    ) -> bool:
+    async def _are_durable_as_read(self, candidates: Candidates, positions: list[int], found: ReadRows) -> bool:
         """Wait until the rows at ``positions`` are durable, and return True if each is still as in ``found``."""
         if not positions:
             return True
         ids = list(ids_at(candidates.ids, positions))
         shards = [candidates.shards[position] for position in positions]
-        with _unknown_after_writes(outcome):
-            durable = await self._reader.read(candidates.definition, ids, shards, ("_seq_no", "_primary_term"))
+        durable = await self._services.reader.read(candidates.definition, ids, shards, ("_seq_no", "_primary_term"))
         versions_read = dict(zip(found.positions, found.versions, strict=True))
         return durable == [versions_read.get(position) for position in positions]
 
-    async def _read_rows(
-        self,
-        candidates: Candidates,
-        positions: list[int],
-        outcome: UpdateOutcome,
-        *,
-        must_be_durable: bool,
-        may_stop: bool = False,
+    async def read_rows(
+        self, candidates: Candidates, positions: list[int], *, must_be_durable: bool, may_stop: bool = False
     ) -> ReadRows:
         """Read the latest versions of the candidates at ``positions``, leaving out those that no longer exist.
 
@@ -549,16 +515,15 @@ class Updater:
         """
         ids = ids_at(candidates.ids, positions)
         shards = [candidates.shards[position] for position in positions]
-        with _unknown_after_writes(outcome):
-            found = None
-            if not must_be_durable and len(ids) >= COLUMN_READ_ROWS_MIN:
-                with suppress(StaleRouting):  # A copy was closed, and the reader will find its successor.
-                    found = await run_in_thread(self._read_local_columns, candidates.definition, ids, shards, positions)
-            if found is None:
-                read = await self._read_whole_rows(
-                    candidates.definition, list(ids), shards, must_be_durable, may_stop=may_stop
-                )
-                found = ReadRows.from_tuples(*read, positions)
+        found = None
+        if not must_be_durable and len(ids) >= COLUMN_READ_ROWS_MIN:
+            with suppress(StaleRouting):  # A copy was closed, and the reader will find its successor.
+                found = await run_in_thread(self._read_local_columns, candidates.definition, ids, shards, positions)
+        if found is None:
+            read = await self._read_whole_rows(
+                candidates.definition, list(ids), shards, must_be_durable, may_stop=may_stop
+            )
+            found = ReadRows.from_tuples(*read, positions)
         present = found.positions
         if candidates.key_conflicts is None or not present:
             return found
@@ -573,7 +538,9 @@ class Updater:
     ) -> ReadRows | None:
         """Read many rows without making Python values of them, or return None if that is not possible."""
         layout = self._newest_layout(definition)
-        found = read_local_columns(self._cluster.state, self._router.local_primary, layout.definition, ids, shards)
+        found = read_local_columns(
+            self._cluster.state, self._services.router.local_primary, layout.definition, ids, shards
+        )
         if found is None or self._newest_layout(definition).columns != layout.columns:
             return None
         indexes, batch = found
@@ -598,7 +565,7 @@ class Updater:
         for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
             sources = ["_seq_no", "_primary_term", "_version", *layout.schema.names]
             try:
-                rows = await self._reader.read(
+                rows = await self._services.reader.read(
                     layout.definition,
                     ids,
                     shards,
@@ -630,7 +597,7 @@ class Updater:
         if newest.uuid != definition.uuid:
             # After a resize, the candidates' shards still belong to the old uuid.
             newest = msgspec.structs.replace(newest, uuid=definition.uuid)
-        return self._layouts.of(newest)
+        return self._services.layouts.of(newest)
 
     def recheck(self, candidates: Candidates, found: ReadRows, context: StatementContext) -> Decision:
         """Keep the rows that are as the search saw them, and those that have changed and still match its WHERE."""
@@ -642,7 +609,9 @@ class Updater:
         undecided: list[int] = []
         if recheck is not None and not candidates.is_pinned:
             latest = found.columns | found.list_system_columns(candidates.ids, filter(None, [recheck.condition]))
-            matching, undecided = recheck_rows(recheck, candidates.searched, latest, changed, self._engine, context)
+            matching, undecided = recheck_rows(
+                recheck, candidates.searched, latest, changed, self._services.engine, context
+            )
         dropped = changed.keys() - matching
         kept = found.take([index for index in range(len(found.positions)) if index not in dropped])
         return Decision(rows=kept, undecided=[changed[index] for index in undecided])
@@ -661,7 +630,9 @@ class Updater:
         """
         count = len(found.positions)
         try:
-            rows, values = await run_conflict_query(self._run_query, changes, found.columns | given, count, context)
+            rows, values = await run_conflict_query(
+                self._services.run_query, changes, found.columns | given, count, context
+            )
         except CrateError as error:
             errors.update(dict.fromkeys(found.positions, error))
             return found.take([]), {}
@@ -679,7 +650,7 @@ class Updater:
         """Return the rows for which the ON CONFLICT condition is true, adding evaluation errors to ``errors``."""
         errors_by_row: dict[int, CrateError] = {}
         columns = found.columns | _take_columns(others, found.positions) | found.list_system_columns(ids, [condition])
-        (holds,) = evaluate(self._engine, (condition,), columns, len(found.positions), context, errors_by_row)
+        (holds,) = evaluate(self._services.engine, (condition,), columns, len(found.positions), context, errors_by_row)
         errors.update({found.positions[row]: error for row, error in errors_by_row.items()})
         return found.take([row for row, is_true in enumerate(holds.to_pylist()) if is_true])
 
@@ -696,41 +667,29 @@ class Updater:
     ) -> dict[int, str | KeyRefusal]:
         """Write the new rows if they still have the versions read, and return the refusals by position."""
         positions, definition = found.positions, found.layout.definition
-        ids = ids_at(candidates.ids, positions)
-        shards = np.asarray([candidates.shards[i] for i in positions], dtype=np.int64)
+        ids, shards = ids_at(candidates.ids, positions), [candidates.shards[position] for position in positions]
         writes = RowWrites(
             definition=definition, kind="index", ids=ids, shards=shards, rows=batch, expected=found.versions, rule=rule
         )
         if moves is None:
-            report = await self._router.write(writes, wants_versions=wants_rows)
+            report = await self._services.router.write(writes, wants_versions=wants_rows)
         else:
             report, ids = await self.mover.write(writes, found.layout, found.columns, moves)
-        done = outcome.record_write(report, positions)
-        if wants_rows and done:
-            kept = batch.take(pa.array(done, type=pa.int64()))
-            outcome.pieces.append(
-                WrittenRows(
-                    positions=[positions[i] for i in done],
-                    columns={c.oid: kept.column(i) for i, c in enumerate(found.layout.columns)},
-                    ids=list(ids_at(ids, done)),
-                    versions=[report.versions[i] for i in done],
-                )
-            )
+        if outcome.record_write(report, positions) and wants_rows:
+            outcome.pieces.append(WrittenRows.from_write(found.layout, replace(writes, ids=ids), report, positions))
         return {positions[i]: report.refused[i] for i in sorted(report.refused)}
 
 
-@contextmanager
-def _unknown_after_writes(outcome: UpdateOutcome) -> Iterator[None]:
-    """Turn the error of a read into OutcomeUnknown if an earlier round has or may have changed rows.
+def fail_rows(
+    errors: dict[int, CrateError], rows: Iterable[int], error: CrateError | StaleRouting, *, written: int
+) -> None:
+    """Add the error that has interrupted a write to ``errors`` for its remaining rows, or raise it if none was written.
 
-    Any other error would imply that nothing was changed.
+    A write that raises has therefore changed nothing, and the caller of any other learns its exact count.
     """
-    try:
-        yield
-    except (CrateError, StaleRouting) as error:
-        if outcome.written or any(isinstance(earlier, OutcomeUnknown) for earlier in outcome.errors.values()):
-            raise OutcomeUnknown(f"Some rows were or may have been changed: {error}") from error
-        raise
+    if not written and not any(isinstance(earlier, OutcomeUnknown) for earlier in errors.values()):
+        raise error
+    errors.update(dict.fromkeys(rows, error if isinstance(error, CrateError) else ShardUnavailable(str(error))))
 
 
 def _list_others(positions: list[int], some: list[int]) -> list[int]:
@@ -746,7 +705,7 @@ def _take_rows(values: TargetValues, positions: list[int]) -> TargetValues:
     return [values[row] for row in positions] if isinstance(values, list) else values.take(pa.array(positions))
 
 
-def _split_first_occurrences(
+def split_first_occurrences(
     pending: list[int], ids: Sequence[str], *, keeps_order: bool
 ) -> tuple[list[int], list[int]]:
     """Split the pending positions into the first occurrence of each id and the rest.
@@ -770,5 +729,9 @@ def _split_first_occurrences(
 def _count_retry(rounds: int, bound: int) -> int:
     """Return ``rounds`` plus one, or raise VersionConflict if that reaches ``bound``."""
     if rounds + 1 >= bound:
-        raise VersionConflict(f"Rows changed by other writers in each of {bound} attempts")
+        raise make_conflict_error(bound)
     return rounds + 1
+
+
+def make_conflict_error(attempts: int) -> VersionConflict:
+    return VersionConflict(f"Rows changed by other writers in each of {attempts} attempts")

@@ -14,7 +14,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import trio
 
@@ -34,26 +34,26 @@ from cratepy.errors import (
 )
 from cratepy.execution.bound_statement import RowWrite
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.results import BulkItem, Result, RunQuery
+from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.sequences import Sequences
-from cratepy.execution.writes.batched_changes import BatchedChanges
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.few_rows import FewRowsWriter
-from cratepy.execution.writes.inserts import InsertExecutor, execute_one_by_one
+from cratepy.execution.writes.inserts import InsertExecutor
 from cratepy.execution.writes.object_conflicts import ConflictCounts
-from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress
+from cratepy.execution.writes.progress import WriteProgress
 from cratepy.execution.writes.received_changes import ChangeReceiver
 from cratepy.execution.writes.routing.pending import PendingWrite
 from cratepy.execution.writes.routing.reserving import RowReserver
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.row_moves import RowMover
-from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
+from cratepy.execution.writes.rows.layout import LayoutCache
 from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.rows.program import update_changes
-from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of
+from cratepy.execution.writes.schema_evolution import SchemaEvolution
+from cratepy.execution.writes.services import RunWriteQuery, WriteServices
 from cratepy.execution.writes.single_changes import SingleRowChanges
 from cratepy.execution.writes.unique_conflicts import list_changed_keys
 from cratepy.execution.writes.update_delete import UpdateDeleteExecutor
@@ -108,6 +108,7 @@ INLINE_REFRESHES_MAX: Final = 16
 INLINE_CHECKED_SHARDS_MAX: Final = 256
 #: Asks a node to perform an action on shards, and returns the shards that it does not have.
 _Ask = Callable[[str, list[tuple[str, int]]], Awaitable[list[tuple[str, int]]]]
+_R = TypeVar("_R", ShardsOf, OptimizeShards, UpdateIndexes)
 
 
 class WriteService:
@@ -119,17 +120,14 @@ class WriteService:
         cluster: ClusterService,
         store: ShardStore,
         engine: Engine,
-        run_query: RunQuery,
+        run_query: RunWriteQuery,
         show_everywhere: Callable[[Shard], Awaitable[bool]],
         durability: Durability,
         reader: RowReader,
         key_reads: KeyReads,
         clock: Clock,
         sequences: Sequences | None = None,
-        run_write_query: RunWriteQuery | None = None,
     ) -> None:
-        run_write_query = run_write_query or (lambda plan, context, _: run_query(plan, context))
-        self._engine = engine
         self._cluster = cluster
         self._store = store
         self._transport = cluster.transport
@@ -139,89 +137,37 @@ class WriteService:
         #: refreshes.
         self._optimizing = limit_threads("optimizing", 1)
         self._building = limit_threads("index builds", INDEX_BUILDS_MAX)
-        self._layouts = layouts = LayoutCache()
         self._primary = PrimaryWriter(store=store, durability=durability)
         if reader.transactions is not None:
             self._primary.open_draft = reader.transactions.drafts.join
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)
-        router = WriteRouter(cluster=cluster, primary=self._primary, clock=clock)
         self.reserver = RowReserver(cluster=cluster, clock=clock, local=self._primary.reservations)
-        self._receiver = ChangeReceiver(
-            cluster=cluster, store=store, engine=engine, remote=self._remote, layouts=layouts, reader=reader
-        )
-        self._growth = SchemaEvolution(cluster=cluster, store=store, transport=self._transport)
         self.conflicts = ConflictCounts(cluster, clock)
-        updater = Updater(
-            reserver=self.reserver,
-            mover=RowMover(cluster=cluster, router=router, clock=clock),
+        self.services = services = WriteServices(
+            cluster=cluster,
+            engine=engine,
             run_query=run_query,
-            cluster=cluster,
-            engine=engine,
-            router=router,
-            reader=reader,
-            layouts=layouts,
-            growth=self._growth,
-            conflicts=self.conflicts,
-        )
-        blocks = BlockWriter(
-            cluster=cluster,
-            engine=engine,
-            clock=clock,
-            router=router,
-            updater=updater,
-            layouts=layouts,
-            growth=self._growth,
-            conflicts=self.conflicts,
-            sequences=sequences,
-        )
-        self._singles = SingleRowChanges(
-            cluster=cluster, engine=engine, router=router, primary=self._primary, key_reads=key_reads, layouts=layouts
-        )
-        self.objects = ObjectCache()
-        self.few_rows = FewRowsWriter(
-            cluster=cluster, router=router, primary=self._primary, blocks=blocks, layouts=layouts
-        )
-        self._inserter = InsertExecutor(
-            cluster=cluster,
-            engine=engine,
-            router=router,
-            blocks=blocks,
-            layouts=layouts,
-            run_query=run_write_query,
-            reader=reader,
-            changes=self._singles,
-            reserver=self.reserver,
-            few_rows=self.few_rows,
-            primary=self._primary,
-            objects=self.objects,
-        )
-        self._update_delete = UpdateDeleteExecutor(
-            cluster=cluster,
-            engine=engine,
-            router=router,
-            updater=updater,
             reader=reader,
             key_reads=key_reads,
-            layouts=layouts,
-            run_query=run_query,
-            run_write_query=run_write_query,
-            counts=TableCounts(cluster=cluster, store=store),
-            singles=self._singles,
+            router=WriteRouter(cluster=cluster, primary=self._primary, clock=clock),
+            primary=self._primary,
             reserver=self.reserver,
-            batched=BatchedChanges(
-                cluster=cluster,
-                engine=engine,
-                router=router,
-                reader=reader,
-                key_reads=key_reads,
-                layouts=layouts,
-                reserver=self.reserver,
-            ),
+            layouts=LayoutCache(),
+            growth=SchemaEvolution(cluster=cluster, store=store, transport=self._transport),
+            conflicts=self.conflicts,
         )
+        self._receiver = ChangeReceiver(services, store, self._remote)
+        updater = Updater(services, RowMover(cluster=cluster, router=services.router, clock=clock))
         #: COPY FROM and Arrow batches write their rows through this.
-        self.blocks = blocks
+        self.blocks = BlockWriter(services, updater, clock, sequences)
+        self._singles = SingleRowChanges(services)
+        self.objects = ObjectCache()
+        self.few_rows = FewRowsWriter(services, self.blocks)
+        self._inserter = InsertExecutor(services, self.blocks, self.few_rows, self._singles, self.objects)
+        counts = TableCounts(cluster=cluster, store=store)
+        self._update_delete = UpdateDeleteExecutor(services, updater, self._singles, counts)
+        self.find_shards = self._update_delete.find_shards
         self.follow_rows = self._update_delete.follow_rows
-        self.find_shards = self._update_delete._find_shards
 
     def register(self) -> None:
         """Register the handlers for other nodes' write, refresh and optimize requests.
@@ -237,7 +183,7 @@ class WriteService:
         self._transport.register(REFRESH, ShardsOf, self._on_refresh)
         self._transport.register(OPTIMIZE, OptimizeShards, self._on_optimize)
         self._transport.register(UPDATE_INDEXES, UpdateIndexes, self._on_update_indexes)
-        self._transport.register(LARGE_INTEGERS, LargeIntegers, self._growth.on_large_integers)
+        self._transport.register(LARGE_INTEGERS, LargeIntegers, self.services.growth.on_large_integers)
 
     # --- statements --------------------------------------------------------------------------------------------------
 
@@ -278,18 +224,19 @@ class WriteService:
                 progress.followed = self.follow_rows(progress.plan.table_uuid, context)
                 await self._update_delete.write_rows(progress.plan, rows, context, progress)
                 await self._update_delete.finish_moves(progress.plan, context, progress)
-        return await progress.make_result(self._layout, self._engine, context)
+        return await progress.make_result(context)
 
     def needs_one_writer(self, plan: RowWrite) -> bool:
         """Return True if a write draws from a sequence, runs queries, or may pass unique keys from row to row."""
         if isinstance(plan, InsertPlan):
-            if plan.conflict is not None and (plan.conflict.query is not None or self._layout(plan).unique_keys):
+            if plan.conflict is not None and (
+                plan.conflict.query is not None or self.services.layout_of(plan).unique_keys
+            ):
                 return True
             return bool(plan.numbered)
-        return isinstance(plan, UpdatePlan) and bool(list_changed_keys(update_changes(plan), self._layout(plan)))
-
-    def _layout(self, plan: RowWrite) -> TableLayout:
-        return self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
+        return isinstance(plan, UpdatePlan) and bool(
+            list_changed_keys(update_changes(plan), self.services.layout_of(plan))
+        )
 
     # --- bulk --------------------------------------------------------------------------------------------------------
 
@@ -310,17 +257,8 @@ class WriteService:
         match plan:
             case InsertPlan():
                 return await self._inserter.insert_bulk(plan, context, parameter_rows, stops_at_error=stops_at_error)
-            case UpdatePlan() | DeletePlan() if context.transaction_id:
-                # Clients sort their keys to avoid deadlocks, so the rows are locked in that order. No item syncs.
-                return await execute_one_by_one(
-                    self._update_delete.change, plan, context, parameter_rows, stops_at_error=True
-                )
-            case UpdatePlan():
-                return await self._update_delete.update_bulk(
-                    plan, context, parameter_rows, stops_at_error=stops_at_error
-                )
-            case DeletePlan():
-                return await self._update_delete.delete_bulk(
+            case UpdatePlan() | DeletePlan():
+                return await self._update_delete.change_bulk(
                     plan, context, parameter_rows, stops_at_error=stops_at_error
                 )
             case _:
@@ -336,9 +274,7 @@ class WriteService:
 
         async def ask(node_id: str, shards: list[tuple[str, int]]) -> list[tuple[str, int]]:
             request = ShardsOf(shards=shards, is_implicit=plan.is_implicit)
-            if node_id == self._cluster.node_id:
-                return (await self._on_refresh(node_id, request)).missing
-            return await self._request_shard_action(node_id, REFRESH, request, timeout_s=limits.REQUEST_TIMEOUT_S)
+            return await self._ask(node_id, REFRESH, self._on_refresh, request, limits.REQUEST_TIMEOUT_S)
 
         return await self._on_all_shards(plan.tables, ask, is_implicit=plan.is_implicit)
 
@@ -380,9 +316,7 @@ class WriteService:
                 flush=options.get("flush") is not False,
                 is_quiet=options.get("is_quiet") is True,  # Only retention sets this option.
             )
-            if node_id == self._cluster.node_id:
-                return (await self._on_optimize(node_id, request)).missing
-            return await self._request_shard_action(node_id, OPTIMIZE, request, timeout_s=OPTIMIZE_TIMEOUT_S)
+            return await self._ask(node_id, OPTIMIZE, self._on_optimize, request, OPTIMIZE_TIMEOUT_S)
 
         return await self._on_all_shards(plan.tables, ask, with_replicas=True)
 
@@ -397,9 +331,7 @@ class WriteService:
         async def ask(node_id: str, shards: list[tuple[str, int]]) -> list[tuple[str, int]]:
             request = UpdateIndexes(shards=shards, state_version=self._cluster.state.version)
             try:
-                if node_id == self._cluster.node_id:
-                    return (await self._on_update_indexes(node_id, request)).missing
-                return await self._request_shard_action(node_id, UPDATE_INDEXES, request, timeout_s=OPTIMIZE_TIMEOUT_S)
+                return await self._ask(node_id, UPDATE_INDEXES, self._on_update_indexes, request, OPTIMIZE_TIMEOUT_S)
             except CrateError as error:
                 problems.append(error)
                 return []
@@ -471,12 +403,12 @@ class WriteService:
                 break
         raise ShardUnavailable(f"[{missing[0][0]}][{missing[0][1]}] could not be reached")
 
-    async def _request_shard_action(
-        self, node_id: str, action: str, request: ShardsOf | OptimizeShards | UpdateIndexes, *, timeout_s: float
+    async def _ask(
+        self, node_id: str, action: str, handle: Callable[[str, _R], Awaitable[Counted]], request: _R, timeout_s: float
     ) -> list[tuple[str, int]]:
-        """Send a request about shards to a node, and return the shards that it does not have, or all of them if it does
-        not reply.
-        """
+        """Have a node handle a request. Return the shards that it does not have, or all if it does not reply."""
+        if node_id == self._cluster.node_id:
+            return (await handle(node_id, request)).missing
         try:
             reply: Counted = await self._transport.request(
                 node_id, action, request, reply_type=Counted, timeout_s=timeout_s

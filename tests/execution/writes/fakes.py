@@ -336,7 +336,7 @@ class Queries:
         self.batches: list[pa.RecordBatch] = []
         self.columns: tuple[Any, ...] = ()
 
-    async def run(self, _plan: Any, _context: StatementContext) -> Result:
+    async def run(self, _plan: Any, _context: StatementContext, _write: Any = None) -> Result:
         return Result(columns=self.columns, batches=list(self.batches))
 
 

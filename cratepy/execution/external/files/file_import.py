@@ -445,14 +445,15 @@ class FileImport:
         program = self._make_program(tuple(name for name, _ in kept))
         new_columns = (*program.new_columns, *self._early.list_planned())
         program = replace(program, new_columns=new_columns, may_change_schema=may_change_schema)
-        block = await self._blocks.build(
+        block, _ = await self._blocks.build_and_start_write(
             program,
-            [values for _, values in kept],
+            lambda _: [values for _, values in kept],
             parsed.count,
             self._context,
             is_raw=True,
             errors=parsed.errors,
             absent={name: rows for name, rows in parsed.absent.items() if name not in fixed},
+            starts_write=False,
         )
         return program, block
 

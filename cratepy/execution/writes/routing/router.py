@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import field, replace
 from functools import partial
+from itertools import filterfalse
 from typing import Final
 
 import msgspec
@@ -102,9 +103,13 @@ class WriteReport:
     owner_shards: dict[str, int] = field(default_factory=dict)
 
     @property
-    def failed(self) -> int:
-        """Return the number of rows that were refused or had an error."""
-        return len(self.refused) + len(self.errors)
+    def failed(self) -> set[int]:
+        """Return the rows that were refused or had an error."""
+        return self.refused.keys() | self.errors.keys()
+
+    def list_written(self, count: int) -> list[int]:
+        """Return the indexes of the written rows, for a write of ``count`` rows."""
+        return list(filterfalse(self.failed.__contains__, range(count)))
 
 
 @dataclass(frozen=True, slots=True)

@@ -165,13 +165,8 @@ def split_by_shard(writes: RowWrites) -> list[ShardBatch]:
     writes = replace(_drop_empty_columns(writes), shards=shards)
     lowest = shards.min()
     spread = shards.max() - lowest
-    if not spread:
-        if count <= limits.WRITE_BATCH_ROWS:
-            return [ShardBatch(int(lowest), None, writes)]
-        return [
-            _take_shard_batch(writes, int(lowest), np.arange(start, min(count, start + limits.WRITE_BATCH_ROWS)))
-            for start in range(0, count, limits.WRITE_BATCH_ROWS)
-        ]
+    if not spread and count <= limits.WRITE_BATCH_ROWS:
+        return [ShardBatch(int(lowest), None, writes)]
     # NumPy sorts 16-bit numbers by radix, which is five times as fast.
     order = ((shards - lowest).astype(np.uint16) if spread < 2**16 else shards).argsort(kind="stable")
     bounds: np.ndarray[Any, Any] = np.flatnonzero(np.diff(shards[order])) + 1
@@ -184,12 +179,12 @@ def split_by_shard(writes: RowWrites) -> list[ShardBatch]:
             positions = order[start:stop]
             shard = int(shards[positions[0]])
             if ordered is None:
-                shard_batches.append(_take_shard_batch(writes, shard, positions))
+                part = replace(take_rows(writes, positions), shards=(shard,))
             else:
-                ids, rows = ordered
-                shard_batches.append(
-                    _make_shard_batch(writes, shard, positions, ids[start:stop], rows.slice(start, stop - start))
-                )
+                ids, rows = ordered[0][start:stop], ordered[1].slice(start, stop - start)
+                expected = None if writes.expected is None else versions_at(writes.expected, positions)
+                part = replace(writes, ids=ids, shards=(shard,), rows=rows, expected=expected)
+            shard_batches.append(ShardBatch(shard, positions.tolist(), part))
     return shard_batches
 
 
@@ -244,24 +239,3 @@ def _reorder_for_slicing(
         # This computes the hashes once for all ids. Each slice carries its own share of them.
         assert len(ids.hashes) == len(order)
     return ids_at(ids, order), writes.rows.take(pa.array(order))
-
-
-def _take_shard_batch(writes: RowWrites, shard: int, positions: np.ndarray[Any, Any]) -> ShardBatch:
-    """Build a shard's batch by copying the rows at ``positions``."""
-    return ShardBatch(shard, positions.tolist(), replace(take_rows(writes, positions), shards=(shard,)))
-
-
-def _make_shard_batch(
-    writes: RowWrites, shard: int, positions: np.ndarray[Any, Any], ids: Sequence[str], rows: pa.RecordBatch | None
-) -> ShardBatch:
-    """Build a shard's batch from ids and rows that have already been selected."""
-    shard_batch = RowWrites(
-        definition=writes.definition,
-        kind=writes.kind,
-        ids=ids,
-        shards=(shard,),
-        rows=rows,
-        expected=None if writes.expected is None else versions_at(writes.expected, positions),
-        rule=writes.rule,
-    )
-    return ShardBatch(shard, positions.tolist(), shard_batch)

@@ -52,7 +52,7 @@ async def _write(cluster: Cluster, rows: list[tuple[int, str, int]]) -> WriteRep
     shards = shards_of([str(row[0]) for row in rows], cluster.definition)
     ids = SeriesIds(given, layout.series_key)
     writes = RowWrites(definition=cluster.definition, kind="insert", ids=ids, shards=shards, rows=given)
-    return await cluster.first.writes.blocks._router.write(writes)
+    return await cluster.first.writes.services.router.write(writes)
 
 
 def _take_messages(cluster: Cluster) -> tuple[list[str], int]:
