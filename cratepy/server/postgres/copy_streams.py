@@ -228,9 +228,11 @@ class _CopyWriter:
             if item.error is None:
                 self._written += item.rowcount
             elif self._session.transaction.is_enabled and not item.error.is_fault_of_data:
-                raise item.error
+                raise item.error  # A transaction may skip invalid rows, but not those that wait for a lock too long.
             else:
                 refused[index] = item.error
+                if stops:
+                    break  # The later items have not run.
         if not refused:
             return
         first = min(refused)
