@@ -10,6 +10,7 @@ from typing import Final
 
 from cratepy.errors import ColumnUnknown, RelationUnknown, SQLParseError, UnsupportedFeature
 from cratepy.model.plan.expressions import Parameter
+from cratepy.model.settings.session_settings import TRANSACTIONS
 from cratepy.resources.work_budget import count_steps_apart
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.dml import inserts, merge_steps, update_delete
@@ -53,7 +54,9 @@ def analyze_multi_step(context: Context, node: WithNode | MergeNode, parameters:
             builder.changed.add(context.catalog.table(item.change.name, operation).uuid)
     last = node.statement
     deletes = [index for index, step in enumerate(builder.steps) if isinstance(step, AnalyzedDelete) and step.returning]
-    if deletes and (deletes[0] < len(builder.steps) - 1 or isinstance(last, InsertNode | UpdateNode | MergeNode)):
+    ends_with_write = isinstance(last, InsertNode | UpdateNode | MergeNode)
+    writes_after_delete = bool(deletes) and (deletes[0] < len(builder.steps) - 1 or ends_with_write)
+    if writes_after_delete and context.session.settings.get(TRANSACTIONS) != "on":
         context.report_unenforced(
             "Atomicity is not enforced: rows that WITH deletes are lost if writing them elsewhere fails"
         )
