@@ -133,6 +133,8 @@ class Draft:
         self.applied_seq_no: int | None = None
         #: The signatures of the unique indexes against which all rows were checked, or None before the first row.
         self.checked_keys: set[str] | None = None
+        #: The table's layout when the first row was written.
+        self.first_layout: Layout | None = None
         #: Held while a reader's view is built, since several may include a draft that is being committed.
         self.view_lock = threading.Lock()
         self._budget = budget

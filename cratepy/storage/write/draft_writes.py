@@ -12,6 +12,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from cratepy.errors import StaleRouting
 from cratepy.model.plan.transactions import LockMode
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.drafts.changes import DraftChanges
@@ -22,6 +23,7 @@ from cratepy.storage.operations import KeyRefusal, WriteBatch
 from cratepy.storage.read.lookup import RowLocation, RowLocations, row_version_info, seq_nos_of
 from cratepy.storage.rows.ids import ids_at
 from cratepy.storage.rows.versions import VersionArray
+from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.unique.checks import UniqueCheck
 from cratepy.storage.write.decisions import Decision, decide, decide_distinct
 
@@ -98,8 +100,25 @@ def add_to_draft(
     if rows is not None:
         signatures = {key.signature for key in list_unique_keys(core.layout)}
         draft.checked_keys = signatures if draft.checked_keys is None else signatures & draft.checked_keys
+        draft.first_layout = draft.first_layout or core.layout
     if unique is not None:
         unique.record_written(decision.accepted)
+
+
+def check_new_rules(draft: Draft, layout: Layout) -> None:
+    """Raise StaleRouting if a draft cannot commit because its table has been altered since it was written."""
+    table = layout.definition
+    if not layout.is_synchronous:  # A crash could lose this shard's part of the commit.
+        raise StaleRouting(f"the translog.durability of {table.name} has become ASYNC")
+    if draft.checked_keys is None or draft.first_layout is None:
+        return
+    if any(key.signature not in draft.checked_keys for key in list_unique_keys(layout)):
+        raise StaleRouting(f"{table.name} has got another unique index")
+    # Only an empty table can get such a column, but the rows of drafts are not counted.
+    known = {column.oid for column in draft.first_layout.definition.columns}
+    for column in table.columns:
+        if column.oid not in known and (column.generated_sql or column.identity):
+            raise StaleRouting(f"{table.name} has got the generated column {column.name}")
 
 
 def _list_versions(ids: Sequence[str], locations: Mapping[str, RowLocation] | RowLocations) -> dict[str, BaseVersion]:

@@ -66,7 +66,7 @@ from cratepy.storage.translog.records import NO_SCHEMA, LoggedRows, RecordHeader
 from cratepy.storage.translog.series_records import HeadNumbering
 from cratepy.storage.unique.checks import UniqueCheck
 from cratepy.storage.write.decisions import Decision, decide, decide_all_new, decide_distinct
-from cratepy.storage.write.draft_writes import add_to_draft, check_locks, decide_committed
+from cratepy.storage.write.draft_writes import add_to_draft, check_locks, check_new_rules, decide_committed
 from cratepy.storage.write.sealed_times import check_sealed_times
 from cratepy.storage.write.series_writes import find_head, find_uncertain_rows
 from cratepy.types.utf8 import find_invalid_utf8, is_utf8
@@ -228,9 +228,7 @@ class ShardWriter:
             self._check_buffer_space(is_delete=not changes.ids)
             if core.layout.has_sealed_times:
                 check_sealed_times(core, changes.rows, draft.replaced_ids)
-            checked = draft.checked_keys
-            if checked is not None and any(key.signature not in checked for key in list_unique_keys(core.layout)):
-                raise StaleRouting(f"{core.layout.definition.name} has got another unique index")
+            check_new_rules(draft, core.layout)
 
     def apply_changes(self, changes: DraftChanges, primary_term: int, request_id: str) -> int:
         """Write those changes whose rows still have their base versions, and return the last sequence number.
