@@ -205,7 +205,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     _declare_with_context("pg_export_snapshot", "-> text", _export_snapshot),
     _declare_with_context("pg_is_in_recovery", "-> boolean", lambda _context: False),
-    _declare_with_context("txid_current", "-> bigint", lambda context: context.now_ms),
+    _declare_with_context("txid_current", "-> bigint", lambda context: context.transaction_start_ms or context.now_ms),
     _declare("acldefault", "text,integer -> text[]", _acl_default),
     _declare("pg_current_wal_lsn", "-> text", _null),
     _declare("getdatabaseencoding", "-> text", lambda: "UTF8"),

@@ -100,7 +100,8 @@ class SettingsSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     version: int
     values: Mapping[str, str]
     overridden: Mapping[str, str | None]
-    is_postgres: bool
+    #: True if a ROLLBACK also undoes a plain SET or RESET, as in PostgreSQL.
+    undoes_all: bool
 
 
 class SessionSettings:
@@ -270,15 +271,15 @@ class SessionSettings:
                 version=self.version,
                 values=dict(self._values),
                 overridden=dict(self._overridden),
-                is_postgres=self.is_postgres,
+                undoes_all=self.is_postgres or self.uses_transactions,
             )
         return self._snapshot
 
     def roll_back(self, snapshot: SettingsSnapshot) -> None:
-        """Undo SET LOCAL since a snapshot, and also SET and RESET if it has PostgreSQL's compatibility."""
+        """Undo SET LOCAL since a snapshot, and also SET and RESET if it has transactions or PostgreSQL's meaning."""
         if snapshot.version == self.version:
             return
-        if snapshot.is_postgres:
+        if snapshot.undoes_all:
             self._values, self._overridden = dict(snapshot.values), dict(snapshot.overridden)
             self._has_empty_search_path &= self._values.get("search_path") == ""
             self._on_change()
