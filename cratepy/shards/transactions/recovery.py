@@ -116,9 +116,8 @@ class TransactionRecovery:
 
     def _give_up(self, local: LocalTransaction, held: HeldDraft) -> None:
         self._pins.cancel_unopened(held.shard)
-        self._drafts.give_up(
-            local, held, f"the primary of [{held.copy.definition.name}][{held.copy.shard}] has changed"
-        )
+        reason = f"[{held.copy.definition.name}][{held.copy.shard}] has been moved, replaced or dropped"
+        self._drafts.give_up(local, held, reason)
 
     async def _recover_primaries(self) -> Pause:
         self._state_changed = trio.Event()

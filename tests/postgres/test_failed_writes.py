@@ -1,0 +1,92 @@
+"""Tests the errors of writes in a transaction, and what the DDL of another session does to its commit."""
+
+import psycopg
+import pytest
+
+pytestmark = pytest.mark.processes
+
+ROWS = 40
+#: The row that each statement fails at, which has others before and after it. Inserts add 100 to its id.
+BAD = 20
+
+
+def _copy(session, values):
+    with session.cursor().copy("COPY stock FROM STDIN") as copy:
+        for number, value in enumerate(values):
+            copy.write_row((100 + number, value))
+
+
+def _run(text):
+    def run(session, values):
+        rows = ", ".join(map(str, enumerate(values)))
+        session.execute(text.format(rows=rows, source=f"(VALUES {rows}) AS s (k, n)"))
+
+    return run
+
+
+def _run_many(text):
+    return lambda session, values: session.cursor().executemany(text, [(n, k) for k, n in enumerate(values)])
+
+
+_UPSERT = "ON CONFLICT (id) DO UPDATE SET v = excluded.v"
+WRITES = {
+    "copy": _copy,
+    "insert": _run("INSERT INTO stock SELECT 100 + k, n FROM {source}"),
+    "upsert": _run("INSERT INTO stock VALUES {rows} " + _UPSERT),
+    "update": _run("UPDATE stock SET v = n FROM {source} WHERE id = k"),
+    "merge": _run(
+        "MERGE INTO stock USING {source} ON id = k "
+        "WHEN MATCHED AND k < 5 THEN DELETE WHEN MATCHED THEN UPDATE SET v = n"
+    ),
+    "move": _run(
+        "WITH gone AS (DELETE FROM stock WHERE id <> 20 RETURNING id) INSERT INTO stock SELECT 100 + k, n FROM {source}"
+    ),
+    "many inserts": _run_many("INSERT INTO stock (v, id) VALUES (%s, 100 + %s)"),
+    "many updates": _run_many("UPDATE stock SET v = v + %s WHERE id = %s"),
+    "many upserts": _run_many("INSERT INTO stock (v, id) VALUES (%s, %s) " + _UPSERT),
+}
+
+
+@pytest.fixture
+def session(connect):
+    session = connect(options="-c transactions=on")
+    session.execute("CREATE TABLE stock (id INT PRIMARY KEY, v INT CHECK (v >= 0))")
+    yield session
+    session.close()
+    connect().execute("DROP TABLE stock")
+
+
+@pytest.mark.parametrize("sqlstate", ["23514", "55P03"])
+def test_a_failed_write_names_its_cause_and_leaves_nothing(connect, session, sqlstate):
+    session.execute(f"INSERT INTO stock SELECT g, 0 FROM generate_series(0, {ROWS - 1}) g; SET lock_timeout = 50")
+    values = [1] * ROWS
+    if sqlstate == "23514":
+        values[BAD] = -1
+    else:
+        holder = connect(options="-c transactions=on")
+        holder.execute(f"BEGIN; UPDATE stock SET v = 0 WHERE id = {BAD}; INSERT INTO stock VALUES ({100 + BAD}, 0)")
+    for name, write in WRITES.items():
+        session.execute("BEGIN; INSERT INTO stock VALUES (-1, 1); SAVEPOINT before")
+        with pytest.raises(psycopg.Error) as raised:
+            write(session, values)
+        assert raised.value.sqlstate == sqlstate, name
+        session.execute("ROLLBACK TO before")
+        assert session.execute("SELECT count(*), sum(v) FROM stock").fetchone() == (ROWS + 1, 1), name
+        session.execute("ROLLBACK")
+
+
+@pytest.mark.parametrize("change", ["ADD twice AS 2 * v", "ADD n SERIAL", """SET ("translog.durability" = 'ASYNC')"""])
+def test_rows_do_not_commit_into_a_table_that_they_no_longer_fit(connect, session, change):
+    session.execute("BEGIN; INSERT INTO stock VALUES (1, 1)")
+    connect().execute(f"ALTER TABLE stock {change}")
+    with pytest.raises(psycopg.errors.SerializationFailure, match=r"generated column|ASYNC"):
+        session.execute("COMMIT")
+    assert session.execute("SELECT * FROM stock").fetchall() == []
+
+
+def test_a_block_has_one_id_and_undoes_its_settings(session):
+    session.execute("BEGIN; SET search_path = elsewhere")
+    first = session.execute("SELECT txid_current(), pg_sleep(0.01)").fetchone()[0]
+    assert session.execute("SELECT txid_current()").fetchone() == (first,)
+    session.execute("ROLLBACK")
+    assert session.execute("SELECT current_schema").fetchone() == ("doc",)
