@@ -67,6 +67,8 @@ class CrateError(Exception):
     line_and_column: tuple[int, int] | None = None
     #: True if a missing privilege is the cause, even if the message only says that a hidden object is unknown.
     is_refusal: bool = False
+    #: The schema and the name of the table whose constraint is violated, if that need not be the statement's target.
+    table: tuple[str, str] | None = None
     #: True once the audit log has an entry for the error, so that the callers which it passes add none.
     is_audited: bool = False
     #: The text and the parameters of the statement that a refusal has ended, for the audit log.
@@ -108,8 +110,10 @@ class CrateError(Exception):
         self.args, self.line_and_column = (self.message,), (line, column)
 
     def with_message(self, message: str) -> Self:
-        """Return an error of the same class, fault, subject and detail, for adding context to the message."""
-        return type(self)(message, fault=self.fault, subject=self.subject, detail=self.detail)
+        """Return an error of the same class, fault, subject, detail and table, for adding context to the message."""
+        error = type(self)(message, fault=self.fault, subject=self.subject, detail=self.detail)
+        error.table = self.table
+        return error
 
     @property
     def is_fault_of_data(self) -> bool:
@@ -319,6 +323,12 @@ class CheckViolation(SQLParseError):
     sqlstate = "23514"
 
 
+class ForeignKeyViolation(SQLParseError):
+    """A row refers to a parent that does not exist, or a parent that is referred to would be deleted or changed."""
+
+    sqlstate = "23503"
+
+
 class InvalidConflictTarget(SQLParseError):
     """The columns of ON CONFLICT are neither the primary key nor those of a unique index."""
 
@@ -522,13 +532,6 @@ class DocumentMissing(CrateError):
 
 class DuplicateKey(CrateError):
     code, sqlstate, label = 4091, "23505", "DuplicateKeyException"
-    #: The schema and the name of the table, if a unique index of it has refused the row.
-    table: tuple[str, str] | None = None
-
-    def with_message(self, message: str) -> Self:
-        error = super().with_message(message)
-        error.table = self.table
-        return error
 
 
 class VersionConflict(CrateError):
@@ -539,6 +542,10 @@ class VersionConflict(CrateError):
 
 class TransactionAborted(VersionConflict):
     """The database has rolled back a transaction, for example after a failover. Running it again can succeed."""
+
+
+class TransactionNeeded(VersionConflict):
+    """A table has got a foreign key just before a statement without a transaction began. Nothing was written."""
 
 
 class ViewLost(VersionConflict):

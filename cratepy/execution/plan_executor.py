@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, assert_never
 import msgspec
 import trio
 
+from cratepy import limits
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError, NoMaster, PublicationTimeout, RequestTimeout, StaleRouting, VersionConflict
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
@@ -39,6 +40,7 @@ from cratepy.model.catalog.unique_placement import check_shrinkable
 from cratepy.model.cluster.commands import (
     AddColumns,
     ChangeTable,
+    Command,
     CreateTable,
     DropRepository,
     DropSubscription,
@@ -51,6 +53,7 @@ from cratepy.model.cluster.commands import (
     SwapTables,
 )
 from cratepy.model.cluster.partitions import check_all_blocks
+from cratepy.model.cluster.references import find_references
 from cratepy.model.cluster.retention_losses import warn_of_new_losses
 from cratepy.model.cluster.rollup_sources import is_older_copy
 from cratepy.model.cluster.state import ClusterState
@@ -436,10 +439,18 @@ class PlanExecutor:
         """Run a command. If it adds a constraint or a block, wait for the writes that began without it."""
         before, statement = self._cluster.state, ACTIVE_STATEMENT.get()
         result = await run_command(plan.command, self._cluster)
+        session_id = None if statement is None else statement.context.session_id
+        parents = _list_new_parents(plan.command, before, self._cluster.state)
         if plan.awaits_writes_to and lowest_protocol_level(self._cluster) >= Capability.TABLE_REWRITES:
-            session_id = None if statement is None else statement.context.session_id
-            await wait_for_earlier_writes(self._cluster, plan.awaits_writes_to, session_id=session_id)
-            await wait_for_table_commits(self._cluster, [plan.awaits_writes_to])
+            for uuid in dict.fromkeys((plan.awaits_writes_to, *parents)):
+                await wait_for_earlier_writes(self._cluster, uuid, session_id=session_id)
+                await wait_for_table_commits(self._cluster, [uuid])
+        elif parents:
+            # No row refers to a parent yet, so an open transaction may go on: a new child waits for its locks. The
+            # primaries refuse the writes of a statement that is still running unchecked after this wait.
+            with trio.move_on_after(limits.OPEN_TRANSACTION_WAIT_S):
+                for uuid in parents:
+                    await wait_for_earlier_writes(self._cluster, uuid, spares_transactions=True)
         await wait_for_blocked_tables(self._cluster, before)
         return result
 
@@ -456,6 +467,17 @@ class PlanExecutor:
         if await self._count(RowCount(table_uuid=table_uuid, table=table.definition.name, columns=())) > 0:
             raise error
         check_all_blocks(state, table.definition, "READ")  # The count leaves out closed partitions.
+
+
+def _list_new_parents(command: Command, before: ClusterState, after: ClusterState) -> list[str]:
+    """Return the uuids of the existing tables to which the foreign keys refer that a command has enforced."""
+    if not isinstance(command, CreateTable | AddColumns | ChangeTable):
+        return []
+    uuid = command.table_uuid if isinstance(command, AddColumns) else command.definition.uuid
+    old, new = find_references(before, uuid).to_parents, find_references(after, uuid).to_parents
+    known = {reference.key.name for reference in old}
+    added = (reference.parent.uuid for reference in new if reference.key.name not in known)
+    return [parent for parent in dict.fromkeys(added) if before.current(parent)] if len(new) > len(old) else []
 
 
 def _changes_indexes(state: ClusterState, definition: TableDefinition) -> bool:

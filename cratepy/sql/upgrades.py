@@ -82,6 +82,7 @@ CONSTRUCTS: Final = {
     "A unique constraint": Capability.UNIQUE_CONSTRAINTS,
     "A foreign key": Capability.DECLARED_SCHEMAS,
     "An enforced foreign key": Capability.FOREIGN_KEYS,
+    "VALIDATE CONSTRAINT": Capability.FOREIGN_KEYS,
     "Renaming a type": Capability.DECLARED_SCHEMAS,
     "A shape with heights": Capability.SHAPE_HEIGHTS,
     "The similarity {}": Capability.VECTOR_MEASURES,
@@ -172,6 +173,7 @@ def make_target(level: int) -> Target:
         has_cratedb_queries=level >= Capability.CRATEDB_QUERIES,
         has_plain_scores=level >= Capability.PLAIN_SCORES,
         has_analyzer_versions=level >= Capability.ANALYZER_VERSION_2,
+        has_not_valid_checks=level >= Capability.FOREIGN_KEYS,
         records_invalid_indexes=level >= Capability.INVALID_INDEXES,
     )
 

@@ -1,4 +1,4 @@
-"""Foreign keys are recorded as PostgreSQL records them, and are marked as not enforced."""
+"""Without transactions, foreign keys are recorded as PostgreSQL records them, and are marked as not enforced."""
 
 import re
 import shutil
@@ -131,7 +131,10 @@ def test_keys_survive_a_dump_and_an_import_with_rows_that_violate_them(
     session.execute("DROP SCHEMA linked CASCADE")
     restore(f"{shared_postgres.dsn} dbname={postgres_database.info.dbname}", dumped)
     assert import_postgres() == 0
-    assert describe(session) == before
+    # PostgreSQL 15 can only take the keys as NOT VALID, and so they come back.
+    definitions, *others = describe(session)
+    assert definitions == [(*row[:-1], f"{row[-1]} NOT VALID") for row in before[0]]
+    assert others == before[1:]
 
 
 def test_tables_that_are_restored_under_other_names_refer_to_each_other(session):

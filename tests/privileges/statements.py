@@ -104,6 +104,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "ALTER CLUSTER SWAP TABLE own.decoy TO vault.wages",
         f"{_RESTORE} TABLE vault.wages WITH ({WAIT}, schema_rename_replacement = 'own')",
         "REFRESH TABLE [own.decoy,] vault.wages",
+        "ALTER TABLE own.decoy ADD FOREIGN KEY (id) REFERENCES vault.wages ENFORCED",
     ),
     "DQL vault.shifts": (
         "ALTER TABLE vault.shifts [ADD PRIMARY KEY (id, day)|ALTER id TYPE bigint]",
@@ -148,6 +149,11 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "DROP TABLE [IF EXISTS|IF EXISTS own.missing,|own.decoy,|] vault.wages [CASCADE]",
         "SET search_path = vault; DROP TABLE [IF EXISTS] wages",
         "DROP SCHEMA [IF EXISTS|IF EXISTS missing,|] vault CASCADE",
+        "CREATE TABLE own.made (id int REFERENCES vault.wages ENFORCED)",
+        "SET transactions = on; ALTER TABLE own.decoy ADD extra int [DEFAULT 1] REFERENCES vault.wages",
+        "SET transactions = on; ALTER TABLE own.decoy ADD FOREIGN KEY (id) REFERENCES vault.wages [NOT VALID]",
+        "ALTER TABLE own.decoy ADD CONSTRAINT link FOREIGN KEY (id) REFERENCES vault.wages NOT ENFORCED;"
+        " ALTER TABLE own.decoy [VALIDATE CONSTRAINT link|ALTER CONSTRAINT link ENFORCED]",
         "DROP SEQUENCE [IF EXISTS] own.numbers CASCADE",
         "ALTER TABLE [IF EXISTS] vault.wages [RENAME TO other|CLOSE|SET (number_of_shards = 2)]",
         "ALTER TABLE vault.wages [ADD COLUMN|ADD COLUMN IF NOT EXISTS] extra int [, ADD CHECK (id < 9)]",

@@ -28,6 +28,7 @@ from cratepy.cluster.metadata import (
     table_commands,
 )
 from cratepy.cluster.metadata.catalog_objects import check_new_objects, drop_objects, put_objects
+from cratepy.cluster.metadata.enforced_keys import check_enforced_keys
 from cratepy.cluster.metadata.foreign_keys import update_foreign_keys
 from cratepy.cluster.metadata.publications import change_publications, publish_new_tables
 from cratepy.cluster.metadata.renamed_types import rename_type
@@ -179,7 +180,9 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
     if isinstance(command, _CHANGES_OF_SOURCES):
         changed = materialized_views.notify_broken_views(state, changed)
     if isinstance(command, DropTable | DropSchema | RenameTable | ChangeTable):
-        changed = update_foreign_keys(state, changed)
+        cascade = isinstance(command, DropTable | DropSchema) and command.cascade
+        changed = update_foreign_keys(state, changed, cascade=cascade)
+    check_enforced_keys(state, changed, command)
     if isinstance(command, _DROPS_OF_RELATIONS):
         changed = role_identities.remember_denials(state, changed)
     if not isinstance(command, UpdateColdOwner):  # It leaves the holders that it replaces to another cluster.

@@ -7,16 +7,18 @@ from functools import partial
 from msgspec.structs import replace
 
 from cratepy.cluster.metadata.table_commands import with_definitions
-from cratepy.model.catalog.foreign_keys import change_foreign_keys, list_foreign_keys
+from cratepy.errors import DependentObjects
+from cratepy.model.catalog.foreign_keys import list_foreign_keys
 from cratepy.model.catalog.schema import ForeignKey, TableDefinition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_changes import skip_partitions
 
 
-def update_foreign_keys(before: ClusterState, after: ClusterState) -> ClusterState:
+def update_foreign_keys(before: ClusterState, after: ClusterState, *, cascade: bool) -> ClusterState:
     """Return the state after a command with the new names in its foreign keys, and without keys to what is gone.
 
-    A key never prevents a DROP, because it protects no rows. Subscribed tables keep the keys of their publisher.
+    Raise DependentObjects if that takes an enforced key away without ``cascade``. Subscribed tables keep the keys of
+    their publisher.
     """
     tables = [entry.definition for entry in skip_partitions(after.tables) if entry.definition.is_relation]
     referring = [table for table in tables if not table.subscription and list_foreign_keys(table)]
@@ -29,13 +31,23 @@ def update_foreign_keys(before: ClusterState, after: ClusterState) -> ClusterSta
     def follow(key: ForeignKey) -> ForeignKey | None:
         if (old := by_name.get(key.target)) is None:
             return key
-        if (new := by_oid.get(old.oid)) is None:
-            return None
-        names = tuple(map(partial(_find_new_name, old, new), key.target_columns))
-        return replace(key, target=new.name, target_columns=names) if all(names) else None
+        if (new := by_oid.get(old.oid)) is not None:
+            names = tuple(map(partial(_find_new_name, old, new), key.target_columns))
+            if all(names):
+                return replace(key, target=new.name, target_columns=names)
+        if key.is_enforced and not cascade:
+            dropped = "table" if new is None else "a column of table"
+            raise DependentObjects(f"cannot drop {dropped} {old.name.name} because a foreign key depends on it")
+        return None
 
-    changed = [new for old in referring if (new := change_foreign_keys(old, follow)) != old]
+    changed = [_without_lost_verifications(new) for old in referring if (new := old.change_foreign_keys(follow)) != old]
     return with_definitions(after, changed) if changed else after
+
+
+def _without_lost_verifications(table: TableDefinition) -> TableDefinition:
+    return replace(
+        table, unverified=tuple(known for known in table.unverified if table.has_constraint(known.constraint))
+    )
 
 
 def _find_new_name(old: TableDefinition, new: TableDefinition, name: str) -> str:

@@ -16,6 +16,7 @@ from collections.abc import Iterator
 import msgspec
 
 from cratepy.errors import RestoreIncompatible
+from cratepy.model.catalog.foreign_keys import list_enforced_keys
 from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION
 from cratepy.model.catalog.inferred_types import is_inferred_at, is_widening, may_reference
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
@@ -100,10 +101,15 @@ def _find_differences(saved: TableDefinition, existing: TableDefinition, *, is_s
     old_columns = [column for column in existing.columns if column.oid in saved_columns]
     # Renaming a column changes the text of a constraint, which can then be recognized by its name only.
     has_new_names = any(column.name != saved_columns[column.oid].name for column in old_columns)
+    held_checks = [check for check in saved.checks if check.is_validated]
     for check in existing.checks:
-        is_known = any(old.name == check.name if has_new_names else old.sql == check.sql for old in saved.checks)
+        if not check.is_validated and all(running.constraint != check.name for running in existing.unverified):
+            continue
+        is_known = any(old.name == check.name if has_new_names else old.sql == check.sql for old in held_checks)
         if not is_known and any(may_reference(check.sql, column.name) for column in old_columns):
             yield f"the rows may violate constraint '{check.name}'"
+    for key in list_enforced_keys(existing):
+        yield f"the rows may violate foreign key '{key.name}'"
     held = [_describe_uniqueness(index) for index in saved.unique_indexes if not index.may_have_duplicates]
     for index in existing.unique_indexes:
         if not (_describe_uniqueness(index) in held or is_implied_by_key(existing, index) or index.may_have_duplicates):

@@ -24,6 +24,7 @@ from cratepy.cluster.metadata.restored_sequences import restore_sequences
 from cratepy.cluster.metadata.snapshots import get_repository, trim_finished
 from cratepy.errors import OperationOnInaccessibleRelation, PartitionAlreadyExists, RelationAlreadyExists
 from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.model.catalog.foreign_keys import list_enforced_keys, stop_enforcing
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_replication
@@ -213,6 +214,9 @@ def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterSta
         restored_entries = set(restore.entries)
         dropped = [uuid for uuid in existing if restored_entries.issuperset(partitions_of(state, uuid).by_oid.values())]
         state = table_commands.drop_tables(state, dict.fromkeys(dropped))
+        kept = [state.tables[uuid].definition for uuid in restore.relations if uuid in state.tables]
+        unenforced = [table.change_foreign_keys(stop_enforcing) for table in kept if list_enforced_keys(table)]
+        state = table_commands.with_definitions(state, unenforced)  # Their parents are gone or incomplete.
         ended = replace(restore, state="FAILURE", reason=reason, deferred=None)
     else:
         if restore_outcome(state, restore) != "":

@@ -46,6 +46,7 @@ from cratepy.errors import (
     SubscriptionRefused,
     SubscriptionUnknown,
 )
+from cratepy.model.catalog.foreign_keys import stop_enforcing
 from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.model.catalog.names import check_relation_name
 from cratepy.model.catalog.roles import Access
@@ -303,7 +304,9 @@ def _build_copy(remote: TableDefinition, subscription: Subscription) -> TableDef
     """Return the definition of a published table as that of a mirror of it."""
     source = _build_mirror_source(subscription, remote)
     # The publisher's segment format says nothing about the nodes of this cluster.
-    return replace(remote.make_standalone(), is_closed=False, mirror_of=source, segment_format=OLDEST_SEGMENT_FORMAT)
+    # Shards are copied independently, so a child can arrive before its parent.
+    copy = remote.make_standalone().change_foreign_keys(stop_enforcing)
+    return replace(copy, is_closed=False, mirror_of=source, segment_format=OLDEST_SEGMENT_FORMAT)
 
 
 def _adopt_schema(known: TableDefinition, remote: TableDefinition, subscription: Subscription) -> TableDefinition:

@@ -60,23 +60,26 @@ def end_verification(state: ClusterState, command: EndVerification, avoided: Col
         if verification.constraint == ended.constraint and verification != ended
     ]
     if ended not in table.unverified:
-        if command.is_verified and (concurrent or not table.has_constraint(ended.constraint)):
+        if command.is_verified and (concurrent or not _is_validated(table, ended)):
             raise VersionConflict(f"The new constraint of '{table.name}' was removed while its rows were checked")
         return state
     removed = [ended, *concurrent] if command.is_verified else [ended]
     table = replace(
         table, unverified=tuple(verification for verification in table.unverified if verification not in removed)
     )
-    if not command.is_verified and not concurrent:
-        rewrite = table.rewrite
-        if rewrite is not None:
-            rewrite = replace(rewrite, target=rewrite.target.without_constraint(ended.constraint))
-        table = replace(table.without_constraint(ended.constraint), rewrite=rewrite)
+    if command.is_verified or not concurrent:
+        end = TableDefinition.after_success if command.is_verified else TableDefinition.after_failure
+        rewrite = table.rewrite and replace(table.rewrite, target=end(table.rewrite.target, ended))
+        table = replace(end(table, ended), rewrite=rewrite)
     state = with_definitions(state, (table,))
     if command.is_verified:
         check_enforceable(table, before=table)
         return state
     return _grow_back(state, table, ended, avoided)
+
+
+def _is_validated(table: TableDefinition, verification: Verification) -> bool:
+    return table.has_constraint(verification.constraint) and table.after_success(verification) == table
 
 
 def _grow_back(

@@ -229,6 +229,13 @@ FEATURES: Final = (
         lambda state: any(list_enforced_keys(table.definition) for table in state.tables.values()),
     ),
     StateFeature(
+        Capability.FOREIGN_KEYS,
+        "CHECK constraints that are NOT VALID",
+        lambda state: any(
+            not check.is_validated for table in state.tables.values() for check in table.definition.checks
+        ),
+    ),
+    StateFeature(
         Capability.AUDIT_LOG,
         "the audit log",
         lambda state: state.setting(AUDIT_ENABLED) is True or state.table(AUDIT_LOG) is not None,

@@ -47,7 +47,11 @@ from cratepy.shards.snapshots.creation import name_taken
 from cratepy.shards.snapshots.omissions import OF_EARLIER_VERSION, describe_omissions
 from cratepy.shards.snapshots.outages import OutageRetries
 from cratepy.shards.snapshots.restore_selection import build_restore_command
-from cratepy.shards.snapshots.restore_warnings import describe_lost_sequences, describe_lost_users
+from cratepy.shards.snapshots.restore_warnings import (
+    describe_lost_sequences,
+    describe_lost_users,
+    describe_unenforced_keys,
+)
 from cratepy.shards.snapshots.restored_placement import fit_to_nodes
 from cratepy.shards.snapshots.restored_rules import pause_notifying_groups
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
@@ -247,6 +251,7 @@ class SnapshotStatements:
                 warnings.append(OF_EARLIER_VERSION)
         after = await self._cluster.submit(command)
         warnings += describe_lost_sequences(plan, contents, command, after, access)
+        warnings += describe_unenforced_keys(contents, command)
         warnings += describe_lost_users(command, contents.roles if command.roles else (), after)
         for warning in warnings[: limits.RESTORE_WARNINGS_MAX]:  # The client may be gone by the end of a long restore.
             logger.warning("restore of [%s:%s]: %s", plan.repository, plan.name, warning)

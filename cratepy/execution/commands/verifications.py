@@ -50,14 +50,16 @@ class Verifications:
 
     @contextlib.asynccontextmanager
     async def verify(
-        self, table_oid: int, constraint: str | int, *, former_shards: int = 0
+        self, table_oid: int, constraint: str | int, *, former_shards: int = 0, former_state: str = ""
     ) -> AsyncIterator[Verification]:
         """Yield a verification, which the block adds to the table with the constraint before it checks the rows.
 
         The constraint stays only if the block succeeds. If it is removed after :meth:`note_published`, this raises
         JobKilled and not VersionConflict, because a statement that began again would undo another's DROP.
         """
-        verification = Verification(id=self._clock.new_id(), node_id=self._cluster.node_id, constraint=constraint)
+        verification = Verification(
+            id=self._clock.new_id(), node_id=self._cluster.node_id, constraint=constraint, former_state=former_state
+        )
         if former_shards:
             verification = replace(verification, former_shards=former_shards, started_ms=self._clock.wall_ms())
         self._running.add(verification.id)

@@ -22,6 +22,7 @@ from cratepy import limits
 from cratepy.cluster.missing_nodes import MissingNode
 from cratepy.execution.system.background_work import list_resizes, list_retention, list_subscriptions
 from cratepy.execution.system.cold_checks import list_damaged_tables, list_waiting_deletions
+from cratepy.execution.system.foreign_keys import list_unenforced_keys, list_unindexed_keys
 from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.invalid_settings import find_invalid_settings
 from cratepy.execution.system.large_targets import list_large_targets
@@ -425,6 +426,16 @@ def _check_unique_indexes(view: SystemView) -> Iterator[Check]:
         yield _report(141, HIGH, rule, names)
 
 
+def _check_foreign_keys(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check for the visible foreign keys that are only recorded, and one for those without an index."""
+    if names := list_unenforced_keys(view):
+        rule = "A foreign key that is not enforced protects nothing. Enforce it with ALTER TABLE … VALIDATE CONSTRAINT."
+        yield _report(151, LOW, rule, names)
+    if names := list_unindexed_keys(view):
+        rule = "The columns of a foreign key should have an index, or each delete of a parent scans their table."
+        yield _report(152, LOW, rule, names)
+
+
 def _check_segment_builds(view: SystemView) -> Iterator[Check]:
     """Yield a failed check if a shard copy of a table that the user may see cannot build segments.
 
@@ -554,6 +565,7 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     others += tuple(_check_unique_indexes(view))
     others += tuple(_check_index_limits(view))
     others += tuple(_check_commit_table(view))
+    others += tuple(_check_foreign_keys(view))
     for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *others, *_check_clocks(view)):
         yield {
             "id": check.id,

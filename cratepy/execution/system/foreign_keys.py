@@ -3,23 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
 
 from cratepy.execution.system.view import Row, SystemView
 from cratepy.model.catalog.foreign_keys import ACTIONS, resolve_foreign_keys
 from cratepy.model.catalog.index_text import ListedIndex, list_indexes
+from cratepy.model.catalog.key_targets import has_child_index
 from cratepy.model.catalog.names import CATALOG_NAME
-from cratepy.model.catalog.schema import ForeignKey, TableDefinition
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.unique_placement import list_key_columns
+from cratepy.model.cluster.references import Reference
 from cratepy.model.cluster.table_changes import skip_partitions
-
-
-class Reference(NamedTuple):
-    """A foreign key, with its own table and the one that it refers to."""
-
-    table: TableDefinition
-    key: ForeignKey
-    target: TableDefinition
 
 
 def list_references(view: SystemView) -> Iterator[Reference]:
@@ -29,6 +22,18 @@ def list_references(view: SystemView) -> Iterator[Reference]:
         yield from (Reference(tables[name], key, target) for key, target in resolve_foreign_keys(tables[name], tables))
 
 
+def list_unenforced_keys(view: SystemView) -> list[str]:
+    """Return the table and the name of each key that is only recorded, except on subscribed tables, which need none."""
+    references = (found for found in list_references(view) if not found.child.subscription)
+    return [f"{child.name} ({key.name})" for child, key, _ in references if not key.is_enforced]
+
+
+def list_unindexed_keys(view: SystemView) -> list[str]:
+    """Return the table and the name of each enforced key whose children have to be found by a scan."""
+    references = (found for found in list_references(view) if found.key.is_enforced)
+    return [f"{child.name} ({key.name})" for child, key, _ in references if not has_child_index(child, key)]
+
+
 def describe_for_pg_constraint(reference: Reference) -> Row:
     """Return the fields in which a foreign key differs from other rows of ``pg_constraint``."""
     table, key, target = reference
@@ -36,8 +41,8 @@ def describe_for_pg_constraint(reference: Reference) -> Row:
     return {
         "condeferrable": bool(key.deferral),
         "condeferred": key.is_deferred,
-        "convalidated": False,
-        "conenforced": False,
+        "convalidated": key.is_validated,
+        "conenforced": key.is_enforced,
         "conindid": 0 if index is None else index.oid,
         "conkey": _number_columns(table, key.columns),
         "confrelid": target.oid,
@@ -50,11 +55,11 @@ def describe_for_pg_constraint(reference: Reference) -> Row:
 
 def table_constraints(view: SystemView) -> Iterator[Row]:
     for reference in list_references(view):
-        yield _name_constraint(reference, reference.table) | {
+        yield _name_constraint(reference, reference.child) | {
             "constraint_type": "FOREIGN KEY",
             "is_deferrable": "YES" if reference.key.deferral else "NO",
             "initially_deferred": "YES" if reference.key.is_deferred else "NO",
-            "enforced": "NO",
+            "enforced": "YES" if reference.key.is_enforced else "NO",
         }
 
 
@@ -62,7 +67,7 @@ def key_column_usage(view: SystemView) -> Iterator[Row]:
     for reference in list_references(view):
         key, (_, order) = reference.key, _find_referenced_index(reference)
         for position, (name, referenced) in enumerate(zip(key.columns, key.target_columns, strict=True), 1):
-            yield _name_constraint(reference, reference.table) | {
+            yield _name_constraint(reference, reference.child) | {
                 "column_name": name,
                 "ordinal_position": position,
                 "position_in_unique_constraint": order.index(referenced) + 1,
@@ -72,13 +77,13 @@ def key_column_usage(view: SystemView) -> Iterator[Row]:
 def constraint_column_usage(view: SystemView) -> Iterator[Row]:
     for reference in list_references(view):
         for name in reference.key.target_columns:
-            yield _name_constraint(reference, reference.target) | {"column_name": name}
+            yield _name_constraint(reference, reference.parent) | {"column_name": name}
 
 
 def referential_constraints(view: SystemView) -> Iterator[Row]:
     for reference in list_references(view):
         key, (index, _) = reference.key, _find_referenced_index(reference)
-        yield _name_constraint(reference, reference.table) | {
+        yield _name_constraint(reference, reference.child) | {
             "unique_constraint_catalog": index and CATALOG_NAME,
             "unique_constraint_schema": index and index.name.schema,
             "unique_constraint_name": index and index.name.name,
@@ -91,7 +96,7 @@ def referential_constraints(view: SystemView) -> Iterator[Row]:
 def _name_constraint(reference: Reference, table: TableDefinition) -> dict[str, object]:
     return {
         "constraint_catalog": CATALOG_NAME,
-        "constraint_schema": reference.table.name.schema,
+        "constraint_schema": reference.child.name.schema,
         "constraint_name": reference.key.name,
         "table_catalog": CATALOG_NAME,
         "table_schema": table.name.schema,

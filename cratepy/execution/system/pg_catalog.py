@@ -121,7 +121,7 @@ def _pg_class(view: SystemView) -> Iterator[Row]:
     views = {found.oid: found for found in view.state.views.values()}
     # PostgreSQL checks foreign keys with triggers, so psql and pg_dump look for keys only where there are triggers.
     references = list_references(view) if "relhastriggers" in view.wanted_columns else ()
-    linked = {table.oid for reference in references for table in (reference.table, reference.target)}
+    linked = {table.oid for reference in references for table in (reference.child, reference.parent)}
     for oid, name, kind, columns in _relations(view, describes_views="relnatts" in view.wanted_columns):
         table = tables.get(oid)
         row = _class_row(oid, name, kind, len(columns), has_index=table is not None and any(list_indexes(table)))
@@ -304,7 +304,8 @@ def _pg_constraint(view: SystemView) -> Iterator[Row]:
         for check in definition.checks:
             checked = list_checked_columns(definition, check)
             keys = [number for number, column in enumerate(definition.columns, 1) if column.name in checked]
-            yield _constraint_row(definition, check.name, "c", keys=keys or None, text=print_stored_sql(check.sql))
+            row = _constraint_row(definition, check.name, "c", keys=keys or None, text=print_stored_sql(check.sql))
+            yield row | {"convalidated": check.is_validated}
         for listed in list_unique_constraints(definition):
             index = listed.definition
             if index.nulls_are_equal and is_dumping(view.context):
@@ -318,7 +319,7 @@ def _pg_constraint(view: SystemView) -> Iterator[Row]:
                 "conenforced": index.is_enforced,
             }
     for reference in list_references(view):
-        yield {**_constraint_row(reference.table, reference.key.name, "f"), **describe_for_pg_constraint(reference)}
+        yield {**_constraint_row(reference.child, reference.key.name, "f"), **describe_for_pg_constraint(reference)}
 
 
 def _constraint_row(

@@ -147,7 +147,7 @@ class WriteAdmission:
             streams = (stream for of_session in self._streams.values() for stream in of_session)
             running.update(stream.table_uuid for stream in streams if stream.state_version < request.state_version)
         spared = request.session_id if source == self._cluster.node_id else None
-        for transaction in list(self._transactions.running.values()):
+        for transaction in [] if request.spares_transactions else list(self._transactions.running.values()):
             earlier = (uuid for uuid, version in transaction.tables.items() if version < request.state_version)
             if transaction.failure is None and transaction.session_id != spared:
                 if wanted in map(state.current_uuid, earlier):

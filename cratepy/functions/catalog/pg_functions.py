@@ -19,8 +19,8 @@ from cratepy.errors import ConversionError, NothingDrawn, RelationUnknown, Schem
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.catalog_facts import CatalogFacts
 from cratepy.model.catalog.catalog_objects import ForeignTable, RuleGroup, UserFunction
-from cratepy.model.catalog.dump_hints import UNENFORCED_HINT, format_dumped_column
-from cratepy.model.catalog.foreign_keys import format_foreign_key, resolve_foreign_keys
+from cratepy.model.catalog.dump_hints import ENFORCED_HINT, UNENFORCED_HINT, format_dumped_column
+from cratepy.model.catalog.foreign_keys import format_foreign_key, format_key_state, resolve_foreign_keys
 from cratepy.model.catalog.index_text import IndexPrinter, ListedIndex, list_indexes, list_unique_constraints
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName
@@ -62,7 +62,7 @@ def key_definition(definition: TableDefinition) -> str:
 
 def check_definition(check: CheckConstraint) -> str:
     """Return the SQL text ``CHECK (…)`` of a constraint."""
-    return f"CHECK ({print_stored_sql(check.sql)})"
+    return f"CHECK ({print_stored_sql(check.sql)})" + ("" if check.is_validated else " NOT VALID")
 
 
 # --- the relations of a statement ------------------------------------------------------------------------------------
@@ -249,10 +249,12 @@ def _get_constraintdef(context: StatementContext, oid: int, _pretty: bool = Fals
     index = _get_catalog_index(context)
     if (key := index.foreign_keys.get(oid)) is None:
         return index.constraints.get(oid)
-    if is_dumping(context):  # Rows may violate the key, and PostgreSQL must restore them all the same.
-        target = format_identifier(key.target.schema, key.target.name)
-        return f"{format_foreign_key(key, target)} NOT VALID{UNENFORCED_HINT}"
-    return f"{format_foreign_key(key, _regclass_text(context, index.oids[key.target]))} NOT ENFORCED"
+    if is_dumping(context):
+        # Rows may violate a key that is not validated, and PostgreSQL must restore them all the same.
+        clause = format_foreign_key(key, format_identifier(key.target.schema, key.target.name))
+        validity = "" if key.is_validated else " NOT VALID"
+        return clause + validity + (ENFORCED_HINT if key.is_enforced else UNENFORCED_HINT)
+    return format_foreign_key(key, _regclass_text(context, index.oids[key.target])) + format_key_state(key)
 
 
 def _get_indexdef(context: StatementContext, oid: int, column: int = 0, is_pretty: bool = False) -> str | None:

@@ -5,7 +5,7 @@ A key is stored with its first column, so every way of adding, copying or droppi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -32,7 +32,7 @@ def find_foreign_key(table: TableDefinition, name: str) -> ForeignKey | None:
 
 def replace_foreign_key(table: TableDefinition, changed: ForeignKey) -> TableDefinition:
     """Return the table with ``changed`` in place of the key that has the same name."""
-    return change_foreign_keys(table, lambda key: changed if key.name == changed.name else key)
+    return table.change_foreign_keys(lambda key: changed if key.name == changed.name else key)
 
 
 def stop_enforcing(key: ForeignKey) -> ForeignKey:
@@ -53,17 +53,6 @@ def resolve_foreign_keys(
             yield key, target
 
 
-def change_foreign_keys(table: TableDefinition, change: Callable[[ForeignKey], ForeignKey | None]) -> TableDefinition:
-    """Return the table with each key replaced by the result of ``change``. None drops a key."""
-    columns = tuple(
-        replace(column, foreign_keys=tuple(filter(None, map(change, column.foreign_keys))))
-        if column.foreign_keys
-        else column
-        for column in table.columns
-    )
-    return replace(table, columns=columns)
-
-
 def format_foreign_key(key: ForeignKey, target: str) -> str:
     """Return the clause ``FOREIGN KEY …`` as PostgreSQL prints it, given the SQL name of the referenced table."""
     referring, referenced = (", ".join(map(format_identifier, names)) for names in (key.columns, key.target_columns))
@@ -75,3 +64,10 @@ def format_foreign_key(key: ForeignKey, target: str) -> str:
         key.deferral,
     )
     return " ".join(filter(None, clauses))
+
+
+def format_key_state(key: ForeignKey) -> str:
+    """Return what follows a key that is not validated, as PostgreSQL 18 prints it, with a space in front."""
+    if not key.is_enforced:
+        return " NOT ENFORCED"
+    return "" if key.is_validated else " NOT VALID"

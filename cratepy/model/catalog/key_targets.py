@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from cratepy.errors import InvalidForeignKey, TypeMismatch
+from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.schema import ForeignKey, TableDefinition
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.unique_placement import list_key_columns
@@ -31,6 +32,19 @@ def find_unique_index(table: TableDefinition, columns: Sequence[str]) -> SortedI
 def is_unique_key(table: TableDefinition, columns: Sequence[str]) -> bool:
     """Return True if a foreign key may refer to these columns."""
     return is_primary_key(table, columns) or find_unique_index(table, columns) is not None
+
+
+def has_child_index(child: TableDefinition, key: ForeignKey) -> bool:
+    """Return True if the children of a parent are found without a scan: by their primary key, or by an index."""
+    indexes = (index for index in child.sorted_indexes if index.keys[0].source and not index.failure)
+    leading = [*child.primary_key[:1], *(list_key_columns(child, index)[0] for index in indexes)]
+    return any(name in key.columns for name in leading)
+
+
+def format_child_index(child: TableDefinition, key: ForeignKey) -> str:
+    """Return the statement that creates an index for the columns of a key."""
+    columns = ", ".join(map(format_identifier, key.columns))
+    return f"CREATE INDEX ON {format_identifier(child.name.schema, child.name.name)} ({columns})"
 
 
 def check_key_columns(child: TableDefinition, key: ForeignKey, parent: TableDefinition) -> None:

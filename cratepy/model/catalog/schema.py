@@ -6,7 +6,7 @@ SHOW CREATE TABLE prints that text, and it stays valid when the expression class
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from typing import Final
 
 import msgspec
@@ -37,6 +37,9 @@ SettingValue = bool | int | float | str | None
 #: The path from a column to a key of its objects; empty for the column itself.
 Keys = tuple[str, ...]
 NO_ACTION: Final = "NO ACTION"
+#: The states that a constraint can have before it is validated. See ``Verification.former_state``.
+RECORDED: Final = "recorded"
+NOT_VALID: Final = "not valid"
 #: The setting that the master gives a table while one of its disks is full.
 FULL_DISK_BLOCK: Final = "blocks.read_only_allow_delete"
 
@@ -166,6 +169,8 @@ class CheckConstraint(msgspec.Struct, frozen=True, gc=False, omit_defaults=True)
     sql: str
     #: The path of an array of objects, if the condition is about one of its elements and each has to satisfy it.
     array_path: str = ""
+    #: False for NOT VALID: the constraint applies to new and updated rows, but older ones may violate it.
+    is_validated: bool = True
 
 
 class SubcolumnDefault(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -219,8 +224,11 @@ class Verification(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_def
     id: str
     #: The node of the statement. The constraint is removed if the statement no longer runs there.
     node_id: str
-    #: The name of a CHECK constraint, the oid of a NOT NULL column, or the ``constraint_id`` of a unique index.
+    #: The name of a CHECK constraint or a foreign key, the oid of a NOT NULL column, or the ``constraint_id`` of a
+    #: unique index.
     constraint: str | int
+    #: RECORDED or NOT_VALID if the constraint existed before. It then returns to that state instead of being removed.
+    former_state: str = ""
     #: If the table shrinks for a unique index, the number of shards to which it returns if the index is removed.
     former_shards: int = 0
     #: The start of such a statement, which ``sys.resizes`` shows.
@@ -414,7 +422,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         """
         verified = self
         for verification in self.unverified:
-            verified = verified.without_constraint(verification.constraint)
+            verified = verified.after_failure(verification)
         view = self.materialized and msgspec.structs.replace(self.materialized, claim=None)
         settings = {name: value for name, value in self.settings.items() if name != FULL_DISK_BLOCK}
         return msgspec.structs.replace(
@@ -439,7 +447,35 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         """Return True if the table has the constraint that a :class:`Verification` names."""
         required = (column.oid for column in self.columns if not column.is_nullable)
         unique = (index.constraint_id for index in self.unique_indexes)
-        return constraint in (*required, *unique, *(check.name for check in self.checks))
+        foreign = (key.name for column in self.columns for key in column.foreign_keys if key.is_enforced)
+        return constraint in (*required, *unique, *foreign, *(check.name for check in self.checks))
+
+    def after_success(self, verification: Verification) -> TableDefinition:
+        """Return the definition in which the CHECK constraint or foreign key of a verification is validated."""
+        replace, name = msgspec.structs.replace, verification.constraint
+        checks = tuple(replace(check, is_validated=True) if check.name == name else check for check in self.checks)
+        return replace(self, checks=checks)._change_key(name, lambda key: replace(key, is_validated=True))
+
+    def after_failure(self, verification: Verification) -> TableDefinition:
+        """Return the definition with the constraint of a verification as it was before that."""
+        if verification.former_state == RECORDED:
+            return self._change_key(
+                verification.constraint, lambda key: msgspec.structs.replace(key, is_enforced=False)
+            )
+        return self if verification.former_state else self.without_constraint(verification.constraint)
+
+    def _change_key(self, name: str | int, change: Callable[[ForeignKey], ForeignKey | None]) -> TableDefinition:
+        return self.change_foreign_keys(lambda key: change(key) if key.name == name else key)
+
+    def change_foreign_keys(self, change: Callable[[ForeignKey], ForeignKey | None]) -> TableDefinition:
+        """Return the table with each key replaced by the result of ``change``. None drops a key."""
+        columns = tuple(
+            msgspec.structs.replace(column, foreign_keys=tuple(filter(None, map(change, column.foreign_keys))))
+            if column.foreign_keys
+            else column
+            for column in self.columns
+        )
+        return msgspec.structs.replace(self, columns=columns)
 
     def mark_duplicates(self, numbers: Container[int], *, are_possible: bool) -> TableDefinition:
         """Return the definition with a record of whether the unique indexes with these numbers may have duplicates."""
@@ -464,7 +500,8 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         )
         checks = tuple(check for check in self.checks if check.name != constraint)
         indexes = tuple(index for index in self.sorted_indexes if index.constraint_id != constraint)
-        return msgspec.structs.replace(self, columns=columns, sorted_indexes=indexes, checks=checks)
+        changed = msgspec.structs.replace(self, columns=columns, sorted_indexes=indexes, checks=checks)
+        return changed._change_key(constraint, lambda _: None)
 
     def column(self, name: str) -> ColumnDefinition | None:
         """Return the top-level column with this name, or None if there is none."""

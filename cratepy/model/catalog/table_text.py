@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from cratepy.model.catalog.catalog_objects import user_type
-from cratepy.model.catalog.foreign_keys import format_foreign_key, list_foreign_keys
+from cratepy.model.catalog.foreign_keys import format_foreign_key, format_key_state, list_foreign_keys
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.index_text import IndexPrinter, list_indexes, name_index_columns
 from cratepy.model.catalog.materialized_views import MaterializedView
@@ -31,12 +31,15 @@ def create_table_text(table: TableDefinition, *, is_postgres: bool = False) -> s
     elements = [_column_text(column, part_indexes, rules) for column in table.columns]
     elements += key_and_index_elements(table)
     elements += [
-        f"CONSTRAINT {quote_identifier(check.name)} CHECK({print_stored_sql(check.sql)})" for check in table.checks
+        f"CONSTRAINT {quote_identifier(check.name)} CHECK({print_stored_sql(check.sql)})"
+        + ("" if check.is_validated else " NOT VALID")
+        for check in table.checks
     ]
     constraints, comments = _describe_unique_indexes(table, IndexPrinter(is_postgres))
     for key in list_foreign_keys(table):
         clause = format_foreign_key(key, quoted_name(key.target.schema, key.target.name))
-        constraints.append(f"CONSTRAINT {quoted_name(key.name)} {clause} NOT ENFORCED")
+        state = " ENFORCED" * key.is_enforced + format_key_state(key)  # This means the same in every session.
+        constraints.append(f"CONSTRAINT {quoted_name(key.name)} {clause}{state}")
     inner = ",\n".join(f"   {element}" for element in (*elements, *constraints))
     inner += "".join(f"\n   -- {' '.join(comment.splitlines())}" for comment in comments)
     name = quoted_name(table.name.schema, table.name.name)

@@ -5,7 +5,7 @@ The result does not depend on any user's privileges, because a key applies to ev
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from cratepy.model.catalog.foreign_keys import list_enforced_keys
@@ -64,6 +64,17 @@ def list_all_references(state: ClusterState) -> Sequence[Reference]:
 def list_children(state: ClusterState) -> list[TableDefinition]:
     """Return the tables that have enforced keys."""
     return [entry.definition for entry in _CHILDREN.select(state.tables)]
+
+
+def is_linked_in_snapshot(state: ClusterState, table_uuids: Iterable[str]) -> bool:
+    """Return True if a snapshot is being made, and one of these tables or partitions takes part in an enforced key.
+
+    Their commits then have to pause for its cut, even those on one shard. It could otherwise have a new child and lack
+    the earlier insert of its parent.
+    """
+    if all(snapshot.state != "IN_PROGRESS" for snapshot in state.snapshots.values()):
+        return False
+    return any(not find_references(state, uuid).is_empty for uuid in table_uuids)
 
 
 def _find_references(state: ClusterState, table_uuid: str) -> TableReferences:

@@ -928,18 +928,20 @@ class RoutinePlan(msgspec.Struct, frozen=True, tag_field="$", tag="routine", kw_
 
 
 class ConstraintPlan(msgspec.Struct, frozen=True, tag_field="$", tag="constraint", kw_only=True):
-    """The plan for adding a CHECK or NOT NULL constraint to a table that may have rows.
+    """The plan for adding or validating a CHECK, NOT NULL or FOREIGN KEY constraint of a table that may have rows.
 
-    ``condition`` must hold for the existing rows. ``undo`` is the ALTER TABLE clause that removes the constraint again,
-    or empty if the table has it already.
+    ``condition`` must hold for the existing rows, and is empty for a foreign key. ``undo`` is the ALTER TABLE clause
+    that removes the constraint again, or empty if the table has it already.
     """
 
     command: ChangeTable
     table: RelationName
     condition: str
     undo: str
-    #: The name of the CHECK constraint, or the oid of the column that becomes NOT NULL.
+    #: The name of the constraint, or the oid of the column that becomes NOT NULL.
     constraint: str | int
+    #: See ``Verification.former_state``.
+    former_state: str = ""
 
 
 class PreparePlan(msgspec.Struct, frozen=True, tag_field="$", tag="prepare", kw_only=True):

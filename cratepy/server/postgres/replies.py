@@ -40,9 +40,11 @@ def format_command_tag(session: Session, compiled: CompiledStatement, count: int
 def encode_error(session: Session, error: CrateError) -> bytes:
     """Encode the error of the session's statement. A violated constraint comes with its table and name or column."""
     encoding = session.settings.encoding
-    if isinstance(error, DuplicateKey) and error.table is not None and error.subject is not None:
-        # A MERGE or a WITH query has no single target.
-        names = {"s": error.table[0], "t": error.table[1], "n": error.subject}
+    if error.table is not None and error.sqlstate.startswith("23"):
+        # A MERGE, a WITH query or a cascade has no single target.
+        names = {"s": error.table[0], "t": error.table[1]}
+        if error.subject is not None:
+            names["c" if isinstance(error, NotNullViolation) else "n"] = error.subject
         return encoder.error_response(error, names=names, encoding=encoding)
     table = session.services.cluster.state.tables.get(session.target_uuid)
     if table is None or not isinstance(error, CheckViolation | DuplicateKey | NotNullViolation):

@@ -32,6 +32,8 @@ class EarlierWrites(msgspec.Struct, frozen=True, kw_only=True):
     session_id: int | None = None
     #: True once the open transactions have had their time, and are to be rolled back.
     is_overdue: bool = False
+    #: True if only running statements are awaited, and no open transaction.
+    spares_transactions: bool = False
 
 
 class WritesEnded(msgspec.Struct, frozen=True):
@@ -40,12 +42,19 @@ class WritesEnded(msgspec.Struct, frozen=True):
     have_ended: bool
 
 
-async def wait_for_earlier_writes(cluster: ClusterService, table_uuid: str, *, session_id: int | None = None) -> None:
+async def wait_for_earlier_writes(
+    cluster: ClusterService, table_uuid: str, *, session_id: int | None = None, spares_transactions: bool = False
+) -> None:
     """Wait until every node has this node's cluster state, and has ended the writes to the table that began before it.
 
     Only the wait for open transactions has a time limit. A node that does not answer is asked until it leaves.
     """
-    first = EarlierWrites(table_uuid=table_uuid, state_version=cluster.state.version, session_id=session_id)
+    first = EarlierWrites(
+        table_uuid=table_uuid,
+        state_version=cluster.state.version,
+        session_id=session_id,
+        spares_transactions=spares_transactions,
+    )
     deadline = trio.current_time() + limits.OPEN_TRANSACTION_WAIT_S
 
     async def ask(node_id: str) -> None:

@@ -15,11 +15,13 @@ from dataclasses import field
 import msgspec
 
 from cratepy.model.catalog.catalog_objects import RuleGroup, UserFunction, UserType
+from cratepy.model.catalog.foreign_keys import find_foreign_key, list_enforced_keys, stop_enforcing
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import ForeignKey, TableDefinition
 from cratepy.model.catalog.sequences import Counter, SavedSequence, SequenceDefinition, choose_farther, own_sequences
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.partitions import ident_of
+from cratepy.model.cluster.references import list_all_references
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
 from cratepy.shards.snapshots.omissions import list_omissions
@@ -45,6 +47,15 @@ class SnapshotHistory:
     former_counters: dict[str, Counter] = field(default_factory=dict)
     #: The tables and partitions that are marked for transactions, or were so when they were dropped.
     marked: set[str] = field(default_factory=set)
+    #: The table's oid and the name of each foreign key that has stopped being enforced, even if only for a while.
+    lapsed_keys: set[tuple[int, str]] = field(default_factory=set)
+
+    def record_lapsed_keys(self, old: ClusterState, new: ClusterState) -> None:
+        """Remember the foreign keys that were dropped or made NOT ENFORCED between ``old`` and ``new``."""
+        before, after = (
+            {(child.oid, key.name) for child, key, _ in list_all_references(state)} for state in (old, new)
+        )
+        self.lapsed_keys.update(before - after)
 
     def record_drops(self, snapshot: RunningSnapshot, old: ClusterState, new: ClusterState) -> None:
         """Remember the definitions of the snapshot's tables that were dropped between ``old`` and ``new``."""
@@ -95,7 +106,21 @@ class SnapshotHistory:
             if index.constraint_id and index.constraint_id not in held:
                 newest = newest.without_constraint(index.constraint_id)
         doubted = {index.number for index in first.definition.unique_indexes if index.may_have_duplicates}
-        return newest.mark_duplicates(doubted, are_possible=True).make_standalone()
+        saved = newest.mark_duplicates(doubted, are_possible=True).make_standalone()
+        return self._limit_constraints(saved, first.definition)
+
+    def _limit_constraints(self, saved: TableDefinition, first: TableDefinition) -> TableDefinition:
+        """Return a definition whose foreign keys and checks promise only what held during the whole snapshot."""
+
+        def limit(key: ForeignKey) -> ForeignKey:
+            old = find_foreign_key(first, key.name)
+            if old is None or not old.is_enforced or (first.oid, key.name) in self.lapsed_keys:
+                return stop_enforcing(key)
+            return replace(key, target=old.target, is_validated=old.is_validated)  # The parent is saved by that name.
+
+        doubted = {check.name for check in first.checks if not check.is_validated}
+        checks = (replace(check, is_validated=False) if check.name in doubted else check for check in saved.checks)
+        return replace(saved.change_foreign_keys(limit), checks=tuple(checks))
 
     def describe(self, uuid: str) -> str:
         """Return the label of a table or partition for the list of failures."""
@@ -136,6 +161,11 @@ def gather_contents(
             for oid, name in first_columns[uuid].items()
             if oid not in oids
         ]
+    parents = (table for table in kept.values() if table.partition is None)
+    whole = {table.name for table in parents if not table.partitioned_by or table.uuid in snapshot.whole_tables}
+    for uuid, table in kept.items():
+        if any(key.target not in whole for key in list_enforced_keys(table)):
+            kept[uuid] = table.change_foreign_keys(lambda key: key if key.target in whole else stop_enforcing(key))
     owners = {table.materialized.owner for table in kept.values() if table.materialized is not None}
     owners.update(view.owner for view in history.first.views.values() if snapshot.has_global_state)
     groups = history.first.objects_of_kind(RuleGroup) if snapshot.has_global_state else []

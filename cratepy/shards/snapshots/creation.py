@@ -28,7 +28,8 @@ from cratepy.errors import (
     SnapshotAlreadyExists,
     StaleRouting,
 )
-from cratepy.model.cluster.commands import EndSnapshot
+from cratepy.model.cluster.commands import EndSnapshot, MarkTransactional
+from cratepy.model.cluster.references import find_references
 from cratepy.model.cluster.snapshots import RunningSnapshot, SnapshotState
 from cratepy.model.cluster.state import ClusterState
 from cratepy.runtime.background import Pause, Task, describe_error
@@ -45,7 +46,7 @@ from cratepy.shards.snapshots.sending import SEND_ACTION, SendShard, ShardSent
 from cratepy.shards.snapshots.unchanged_shards import find_unchanged_shards
 from cratepy.shards.transactions.barriers import list_shards
 from cratepy.shards.transactions.messages import ShardId
-from cratepy.shards.transactions.primaries import describe_shard, find_primary
+from cratepy.shards.transactions.primaries import describe_shard, find_primary, wait_for_state
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.repository.claims import Claim
 from cratepy.storage.repository.layout import SnapshotHead, SnapshotLibrary, SnapshotPart, head_key
@@ -124,6 +125,7 @@ class SnapshotCreator:
         for snapshot in running:
             self._histories[snapshot.id].record_drops(snapshot, old, new)
             self._histories[snapshot.id].record_counters(old, new)
+            self._histories[snapshot.id].record_lapsed_keys(old, new)
             self._histories[snapshot.id].marked.update(new.transactional_tables)
 
     async def run(self) -> None:
@@ -291,6 +293,7 @@ class SnapshotCreator:
         async with trio.open_nursery() as keepers:
             keepers.start_soon(keep_claim)
             await wait_until_reopened(self._cluster, {uuid for uuid, _ in waiting})
+            await self._mark_linked_tables(snapshot)
             marked = set(self._list_marked(snapshot))
             unmarked = [uuid for uuid in snapshot.entries if uuid not in marked]
             outcomes: _Outcomes = {**await find_unchanged_shards(self._cluster, self._repositories, library, unmarked)}
@@ -308,6 +311,14 @@ class SnapshotCreator:
                 name = describe_shard(state if shard[0] in state.tables else self._cluster.state, shard)
                 sent.failures.append((shard[0], f"{name}: {outcome}"))
         return sent
+
+    async def _mark_linked_tables(self, snapshot: RunningSnapshot) -> None:
+        """Put the tables with enforced foreign keys into the cut, so that no child is saved without its parent."""
+        state = self._cluster.state
+        linked = {uuid for uuid in snapshot.entries if not find_references(state, uuid).is_empty}
+        if unmarked := sorted(linked.difference(state.transactional_tables)):
+            command = MarkTransactional(table_uuids=tuple(unmarked), commit_table_uuid=self._clock.new_id())
+            await wait_for_state(self._cluster, (await self._cluster.submit(command)).version)
 
     def _list_marked(self, snapshot: RunningSnapshot) -> list[str]:
         """Return the snapshot's tables and partitions that may have a part of a commit by now."""

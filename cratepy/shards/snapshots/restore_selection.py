@@ -19,10 +19,10 @@ from cratepy.functions.scalar.text.patterns import regexp_replace
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.catalog.expiry import TableExpiry
-from cratepy.model.catalog.foreign_keys import change_foreign_keys
+from cratepy.model.catalog.foreign_keys import list_enforced_keys, stop_enforcing
 from cratepy.model.catalog.names import RelationName, check_relation_name
 from cratepy.model.catalog.roles import Access, Role
-from cratepy.model.catalog.schema import Partition, RestoreSource, SettingValue, TableDefinition
+from cratepy.model.catalog.schema import ForeignKey, Partition, RestoreSource, SettingValue, TableDefinition
 from cratepy.model.catalog.sequences import SavedSequence, SequenceDefinition
 from cratepy.model.cluster.commands import BeginRestore, RestoredTable
 from cratepy.model.cluster.partitions import PartitionValues, partition_columns, unknown_partition_error
@@ -99,13 +99,20 @@ def build_restore_command(
         # This comes first because the error for an invalid new name would show the name of a hidden table.
         authorize_restored_table(selected.table, selected.table.name, state, access)
     new_names = {selected.table.name: _rename_relation(plan, selected.table.name) for selected in chosen}
+    whole = {selected.table.name for selected in chosen if not selected.has_named_partitions}
+
+    def follow_parent(key: ForeignKey) -> ForeignKey:
+        """Return a key with its parent's new name. It stays enforced only if all the rows that it knew come back."""
+        kept = key if key.target in whole else stop_enforcing(key)
+        return replace(kept, target=new_names.get(key.target, key.target))
+
     for selected in chosen:
         name = new_names[selected.table.name]
         authorize_restored_table(selected.table, name, state, access)
         uuid = new_id()
         source = None if selected.table.partitioned_by else RestoreSource(restore_id, selected.table.uuid)
         made = replace(selected.table.make_standalone(), name=name, uuid=uuid, oid=0, version=1, restored_from=source)
-        made = change_foreign_keys(made, lambda key: replace(key, target=new_names.get(key.target, key.target)))
+        made = made.change_foreign_keys(follow_parent)
         if name != selected.table.name:
             made = replace(made, expiry=replace(made.expiry or TableExpiry(), copy_of=selected.table.name))
         if made.materialized is not None:
@@ -172,6 +179,11 @@ def build_restore_command(
         sequences=_keep_permitted(sequences, state, access),
         is_of_this_cluster=is_of_this_cluster,
     )
+    if not state.all_nodes_have(Capability.FOREIGN_KEYS) and any(
+        list_enforced_keys(table.definition) or not all(check.is_validated for check in table.definition.checks)
+        for table in tables
+    ):
+        raise upgrade_needed("The foreign keys and NOT VALID constraints of the snapshot")
     authorize_command(command, state, access)
     return command
 

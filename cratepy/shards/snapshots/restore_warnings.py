@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from cratepy.model.catalog.foreign_keys import list_enforced_keys, list_foreign_keys
 from cratepy.model.catalog.roles import Access, Role
 from cratepy.model.cluster.commands import BeginRestore
 from cratepy.model.cluster.state import ClusterState
@@ -35,6 +36,18 @@ def describe_lost_sequences(
                 f"Sequence '{saved.name}' was not restored, because a table, a view or a sequence of the opposite "
                 "direction has that name. Drop that, and restore METADATA"
             )
+
+
+def describe_unenforced_keys(contents: SnapshotContents, command: BeginRestore) -> Iterator[str]:
+    """Yield a warning for each foreign key that the snapshot has as enforced, and that is restored as recorded."""
+    enforced = {(table.uuid, key.name) for table in contents.tables for key in list_enforced_keys(table)}
+    for table in command.tables:
+        for key in list_foreign_keys(table.definition):
+            if not key.is_enforced and (table.saved_uuid, key.name) in enforced:
+                yield (
+                    f"Foreign key '{key.name}' of '{table.definition.name}' is not enforced, because its parent was "
+                    "not restored with it. Enforce it with ALTER TABLE … VALIDATE CONSTRAINT"
+                )
 
 
 def describe_lost_users(command: BeginRestore, saved_roles: Sequence[Role], after: ClusterState) -> Iterator[str]:

@@ -11,6 +11,7 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, ShardFailed, StaleRouting
+from cratepy.model.cluster.references import is_linked_in_snapshot
 from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.primary.durability import Durability
@@ -89,7 +90,8 @@ class Participant:
         await _compute(local, partial(_check, drafts, terms))
         if local.phase is not Phase.PREPARED:
             raise make_abort_error(local.loss or "its request arrived too late")
-        if not request.is_alone or sum(held.changes.record_count for held in changed if held.changes) > 1:
+        is_single = request.is_alone and sum(held.changes.record_count for held in changed if held.changes) <= 1
+        if not is_single or is_linked_in_snapshot(self._cluster.state, (held.shard[0] for held in changed)):
             return Parts(await _compute(local, partial(_encode, local.id, changed)))
         await self._commit_alone(local, changed)
         return Parts([])

@@ -32,7 +32,7 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Fold, Stored
 from cratepy.sql.analyze.ddl import dispatch
 from cratepy.sql.analyze.ddl.column_definitions import plan_array_types
-from cratepy.sql.analyze.ddl.sequences import plan_truncate_restart
+from cratepy.sql.analyze.ddl.dependent_keys import plan_key_drops, plan_truncate
 from cratepy.sql.analyze.dml import copy_from, copy_to, inserts, update_delete
 from cratepy.sql.analyze.dml.added_aggregates import add_aggregates
 from cratepy.sql.analyze.dml.copy_streams import analyze_copy_stream
@@ -212,7 +212,7 @@ def _analyze_by_kind(
             return restore, "REFRESH"
         case statement_tree.AlterTableNode(action="add") if view := find_owned_rollup(context, node.name):
             return AnalyzedDirect(plan=add_aggregates(context, node, view), columns=None, tag="ALTER"), "ALTER"
-        case statement_tree.DeleteNode() if script := plan_truncate_restart(context, node):
+        case statement_tree.DeleteNode(is_truncate=True) if script := plan_truncate(context, node, parsed.text):
             return AnalyzedDirect(plan=script, columns=None, tag="TRUNCATE TABLE"), "TRUNCATE TABLE"
         case statement_tree.InsertNode():
             return inserts.analyze_insert(context, node), "INSERT 0"
@@ -258,7 +258,11 @@ def _analyze_by_kind(
         analyzed = analyze_replication_statement(context, node)
         return analyzed, analyzed.tag
     if isinstance(node, statement_tree.DdlStatement):
-        return dispatch.analyze_ddl(context, node)
+        statement, tag = dispatch.analyze_ddl(context, node)
+        script = (
+            plan_key_drops(context, node, parsed.text, statement.plan) if type(statement) is AnalyzedDirect else None
+        )
+        return (statement, tag) if script is None else wrap_plan(script, tag)
     if isinstance(node, statement_tree.SessionStatement):
         return sessions.analyze_session_statement(context, node)
     assert_never(node)

@@ -41,7 +41,7 @@ class ForeignKeyNode(msgspec.Struct, frozen=True, kw_only=True):
     is_enforced: bool | None = None
     #: False for NOT VALID.
     is_valid: bool = True
-    #: For the key of a column, the offset of its first character, and the index of the token after it.
+    #: For the key of a column, the index of its first token, and the offset of the token after it.
     span: tuple[int, int] | None = None
 
 
@@ -177,7 +177,7 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
 
     ``action`` is add, set, reset, rename, rename_column, drop, drop_constraint, set_default, drop_default, open, close,
     add_check, add_primary_key, set_not_null, drop_not_null, set_type, set_index, owner, add_foreign_key, move, reroute,
-    add_unique or rename_constraint.
+    add_unique, rename_constraint, validate_constraint or alter_constraint. The last has its clauses after the name.
     For reroute, ``names`` holds the command, and ``settings`` holds the shard, node, target and options. For owner,
     ``names`` is empty for CURRENT_USER. For move, it holds the repository, or is empty for LOCAL.
     """
@@ -208,6 +208,12 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     foreign_keys: tuple[ForeignKeyNode, ...] = ()
     #: For an add whose columns have UNIQUE constraints, the text of the action without those.
     without_uniques: str = ""
+    #: For an add whose columns have foreign keys, the text of the action without those.
+    without_foreign_keys: str = ""
+    #: False for an add_check with NOT VALID.
+    is_valid: bool = True
+    #: True for a drop or drop_constraint with CASCADE.
+    cascade: bool = False
     #: ALTER TABLE ONLY: existing partitions are not changed.
     is_only: bool = False
     #: The WITH (…) clause after SET or RESET.
@@ -281,6 +287,9 @@ class DeleteNode(msgspec.Struct, frozen=True, kw_only=True):
     tables: tuple[TableNode, ...] = ()
     #: TRUNCATE, which also deletes the rows written since the last refresh.
     is_truncate: bool = False
+    #: The further tables that a TRUNCATE names, and whether it has CASCADE.
+    truncated_too: tuple[tuple[str, ...], ...] = ()
+    cascade: bool = False
     restarts_identity: bool = False
 
 
@@ -745,6 +754,7 @@ class ChangeIndexNode(msgspec.Struct, frozen=True, kw_only=True):
     text: str = ""
     #: True for REINDEX TABLE, which has the name of a table.
     is_table: bool = False
+    cascade: bool = False
 
 
 class CommentNode(msgspec.Struct, frozen=True, kw_only=True):

@@ -26,7 +26,7 @@ _ROLE_OPTIONS: Final = (
     "(?:no)?(?:superuser|createdb|createrole|inherit|replication|bypassrls)|in (?:role|group|database)|role|admin|sysid"
 )
 _TABLE_ACTIONS: Final = (
-    r"validate constraint|(?:enable|disable|force|no force) row level security|(?:no )?inherit|not of|of"
+    r"(?:enable|disable|force|no force) row level security|(?:no )?inherit|not of|of"
     r"|(?:attach|detach) partition|(?:enable|disable) (?:(?:always|replica) )?(?:rule|trigger)|depends on extension"
 )
 _CONSTRUCTS: Final = (

@@ -16,7 +16,9 @@ from cratepy.errors import (
     CheckViolation,
     CrateError,
     DuplicateStatement,
+    ForeignKeyViolation,
     InvalidStatementName,
+    MissingPrivilege,
     NotNullViolation,
     SQLParseError,
     TooManyRequests,
@@ -27,7 +29,12 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.exact_values import raw_value
-from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.cut_keys import WarningText
+from cratepy.model.catalog.dump_hints import ENFORCED_HINT
+from cratepy.model.catalog.foreign_keys import find_foreign_key
+from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.schema import ForeignKey
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.partitions import check_all_blocks
 from cratepy.model.plan.expressions import Literal
@@ -40,6 +47,7 @@ from cratepy.model.plan.plans import (
     ScriptPlan,
 )
 from cratepy.sql.analyze.expression.coercion import to_exact_numeric
+from cratepy.statements.session.orphans import check_no_orphans
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import TEXT, TypeKind, innermost
 from cratepy.types.digit_times import spell_digit_times
@@ -153,7 +161,15 @@ async def add_constraint(session: Session, compiled: CompiledStatement, _paramet
     second check succeeds, the constraint is removed again.
     """
     assert isinstance(compiled.plan, ConstraintPlan)
-    await _check_rows(session, compiled.plan)
+    try:
+        await _check_rows(session, compiled.plan)
+    except ForeignKeyViolation as error:
+        if not compiled.text.rstrip().endswith(ENFORCED_HINT):
+            raise
+        # Our own dump has read each table at another moment. The restored key should at least protect new rows.
+        result = await run_text(session, compiled.text.rstrip().removesuffix(ENFORCED_HINT) + " ENFORCED NOT VALID")
+        result.notices += (WarningText(f"The foreign key is NOT VALID: {error.message}"),)
+        return result
     for _ in range(limits.ROUTING_RETRIES_MAX):
         with contextlib.suppress(VersionConflict):
             return await _add_and_check(session, compiled)
@@ -171,7 +187,9 @@ async def _add_and_check(session: Session, compiled: CompiledStatement) -> Resul
         if not verifications.is_supported:
             await stack.enter_async_context(_undo_on_failure(session, plan))
         elif not _is_verified(plan):
-            verification = await stack.enter_async_context(verifications.verify(table.oid, plan.constraint))
+            verification = await stack.enter_async_context(
+                verifications.verify(table.oid, plan.constraint, former_state=plan.former_state)
+            )
             table = replace(table, unverified=(*table.unverified, verification))
         step = CommandPlan(command=ChangeTable(definition=table), awaits_writes_to=table.uuid)
         result = await session.execute(replace(compiled, plan=step, may_recompile=False))
@@ -183,7 +201,7 @@ async def _add_and_check(session: Session, compiled: CompiledStatement) -> Resul
 
 def _is_verified(plan: ConstraintPlan) -> bool:
     """Return True if the table has the constraint already, and no other statement is still verifying it."""
-    return not plan.undo and all(
+    return not (plan.undo or plan.former_state) and all(
         verification.constraint != plan.constraint for verification in plan.command.definition.unverified
     )
 
@@ -191,6 +209,9 @@ def _is_verified(plan: ConstraintPlan) -> bool:
 async def _check_rows(session: Session, plan: ConstraintPlan) -> None:
     """Raise a violation error if a row does not satisfy the constraint, and a CrateError if some cannot be read."""
     name = quoted_name(plan.table.schema, plan.table.name)
+    if (key := find_foreign_key(plan.command.definition, str(plan.constraint))) is not None and not plan.condition:
+        await _check_parents(session, plan.table, key)
+        return
 
     def check_readable() -> None:
         # A query leaves out closed partitions.
@@ -205,6 +226,20 @@ async def _check_rows(session: Session, plan: ConstraintPlan) -> None:
         error = NotNullViolation if isinstance(plan.constraint, int) else CheckViolation
         raise error(f"Some rows of {plan.table} do not satisfy {plan.condition}")
     check_readable()
+
+
+async def _check_parents(session: Session, child: RelationName, key: ForeignKey) -> None:
+    """Raise ForeignKeyViolation if a row lacks its parent. Its values need the privilege to read both tables."""
+    access = Access(session.services.cluster.state.roles, session.user)
+    if not all(access.may("DQL", name.schema, name.name) for name in (child, key.target)):
+        raise MissingPrivilege(f"Missing 'DQL' privilege for user '{session.user}' on a table of the foreign key")
+
+    async def query(text: str) -> Sequence[Sequence[Any]]:
+        for name in () if session.transaction.is_enabled else dict.fromkeys((child, key.target)):
+            await run_text(session, f"REFRESH TABLE {quoted_name(name.schema, name.name)}")
+        return await collect_rows(await run_text(session, text))
+
+    await check_no_orphans(query, child, key)
 
 
 @contextlib.asynccontextmanager

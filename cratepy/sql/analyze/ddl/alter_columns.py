@@ -16,7 +16,7 @@ from collections.abc import Callable
 import msgspec
 
 from cratepy.errors import Fault, ResourceUnknown, SQLParseError, UnsupportedFeature, VersionConflict
-from cratepy.model.catalog.foreign_keys import change_foreign_keys, list_foreign_keys
+from cratepy.model.catalog.foreign_keys import list_foreign_keys
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.key_rules import list_generated
 from cratepy.model.catalog.names import check_key_name, quoted_name
@@ -33,7 +33,7 @@ from cratepy.model.catalog.sort_keys import change_sort_key
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.commands import ChangeTable, Command
-from cratepy.model.plan.plans import ConstraintPlan, RewritePlan
+from cratepy.model.plan.plans import CommandPlan, ConstraintPlan, RewritePlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, column_at, with_column
 from cratepy.sql.analyze.ddl.index_definitions import with_index
@@ -42,6 +42,7 @@ from cratepy.sql.analyze.ddl.object_keys import drop_keys, rename_key
 from cratepy.sql.analyze.ddl.sequences import with_identity
 from cratepy.sql.analyze.ddl.table_definitions import analyze_check_constraints, check_new_column_name
 from cratepy.sql.analyze.ddl.unique_constraints import check_index_name
+from cratepy.sql.analyze.ddl.validations import check_not_being_validated
 from cratepy.sql.analyze.expression.partition_clause import is_partitioned_by
 from cratepy.sql.analyze.expression.stored_expressions import (
     format_stored_sql,
@@ -128,7 +129,7 @@ def _drop_columns(node: statement_tree.AlterTableNode, table: TableDefinition) -
     gone = set(names)
     if len(gone) == len(table.columns):
         raise UnsupportedFeature("Dropping all columns of a table is not allowed")
-    table = change_foreign_keys(table, lambda key: key if gone.isdisjoint(key.columns) else None)
+    table = table.change_foreign_keys(lambda key: key if gone.isdisjoint(key.columns) else None)
     return replace(
         table,
         columns=tuple(column for column in table.columns if column.name not in gone),
@@ -229,7 +230,7 @@ def _rename_column(table: TableDefinition, old: str, new: str) -> TableDefinitio
         sql = rename_column_in_sql(known.sql, old, new)
         return SubcolumnDefault(moved(known.path), sql, format_stored_sql(sql) if known.is_generated else None)
 
-    table = change_foreign_keys(table, lambda key: replace(key, columns=tuple(map(moved, key.columns))))
+    table = table.change_foreign_keys(lambda key: replace(key, columns=tuple(map(moved, key.columns))))
     columns = tuple(map(column, table.columns))
     ordinals = tuple(map(moved, table.ordinals))
     return replace(
@@ -268,7 +269,7 @@ def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinit
     if (index := _find_unique_constraint(table, name)) is not None:
         return replace(table, sorted_indexes=tuple(other for other in table.sorted_indexes if other != index))
     if _has_foreign_key(table, name):
-        return change_foreign_keys(table, lambda key: None if key.name == name else key)
+        return table.change_foreign_keys(lambda key: None if key.name == name else key)
     left = tuple(check for check in table.checks if check.name != name)
     if len(left) == len(table.checks) and not node.if_exists:
         names = ", ".join(check.name for check in table.checks)
@@ -282,7 +283,8 @@ def _rename_constraint(context: Context, table: TableDefinition, old: str, new: 
     if (index := _find_unique_constraint(table, old)) is not None:
         return with_index(table, replace(index, name=new))
     if _has_foreign_key(table, old):
-        return change_foreign_keys(table, lambda key: replace(key, name=new) if key.name == old else key)
+        check_not_being_validated(table, old)
+        return table.change_foreign_keys(lambda key: replace(key, name=new) if key.name == old else key)
     if table.primary_key and old == primary_key_name(table):
         return replace(table, primary_key_name=new)
     if any(verification.constraint == old for verification in table.unverified):
@@ -320,7 +322,9 @@ def _with_default(context: Context, node: statement_tree.AlterTableNode, table: 
     return with_column(table, replace(column, default_sql=sql, identity=None))
 
 
-def add_constraint(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> ConstraintPlan:
+def add_constraint(
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition
+) -> ConstraintPlan | CommandPlan:
     """Return the plan for ADD CHECK or SET NOT NULL, with the condition to verify and the SQL that
     undoes the change.
     """
@@ -345,6 +349,9 @@ def add_constraint(context: Context, node: statement_tree.AlterTableNode, table:
             raise SQLParseError(
                 f"a foreign key of the same name is already declared [{check.name}]", fault=Fault.DUPLICATE_CONSTRAINT
             )
+        if not node.is_valid and context.target.has_not_valid_checks:
+            changed = replace(table, checks=(*table.checks, replace(check, is_validated=False)))
+            return CommandPlan(command=ChangeTable(definition=changed), awaits_writes_to=table.uuid)
         changed = replace(table, checks=(*table.checks, check))
         condition, undo = check.sql, f"DROP CONSTRAINT {quoted_name(check.name)}"
         constraint = check.name

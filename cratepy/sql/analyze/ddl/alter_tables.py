@@ -11,7 +11,6 @@ from collections.abc import Sequence
 import msgspec
 
 from cratepy.errors import Fault, OperationOnInaccessibleRelation, SQLParseError, UnsupportedFeature
-from cratepy.model.catalog.foreign_keys import change_foreign_keys, list_foreign_keys
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS, may_hold_conflicts
 from cratepy.model.catalog.names import RelationName, check_column_name, check_relation_name
@@ -50,9 +49,14 @@ from cratepy.model.settings.values import boolean_value, parse_active_shards, ti
 from cratepy.sql.analyze.admin.settings import check_changeable, check_table_setting_name, table_settings
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl import alter_columns, rewrites, table_definitions
+from cratepy.sql.analyze.ddl import alter_columns, rewrites, table_definitions, validations
 from cratepy.sql.analyze.ddl.column_definitions import resolve_column_type
-from cratepy.sql.analyze.ddl.foreign_keys import with_foreign_keys
+from cratepy.sql.analyze.ddl.foreign_keys import (
+    is_enforced,
+    list_column_keys,
+    plan_columns_then_keys,
+    with_foreign_keys,
+)
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
 from cratepy.sql.analyze.ddl.indexes import custom_analyzers, nested_indexes, subcolumn_indexes
 from cratepy.sql.analyze.ddl.new_columns import plan_new_columns, plan_new_keys
@@ -104,12 +108,11 @@ def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Comman
             node = msgspec.structs.replace(node, columns=tuple(new))
             return _plan_add_columns(context, node, table)
         case "add_foreign_key":
-            changed = with_foreign_keys(context, table, (), node.foreign_keys)
-            known = list_foreign_keys(table)
-            changed = change_foreign_keys(
-                changed, lambda key: key if key in known else msgspec.structs.replace(key, is_validated=False)
-            )
-            return NoOperationPlan() if changed == table else ChangeTable(definition=changed)
+            return validations.add_foreign_key(context, node, table)
+        case "validate_constraint":
+            return validations.validate_constraint(context, node, table)
+        case "alter_constraint":
+            return validations.alter_constraint(context, node, table)
         case "add_unique":
             return add_unique(context, node, table)
         case "add_check" | "set_not_null":
@@ -279,6 +282,9 @@ def _plan_add_columns(
     target = analyze_generated_columns(context, target, node.columns)
     key = tuple(path for path, written in walk_declarations(node.columns) if written.is_primary_key)
     uniques = list_column_uniques(node.columns)
+    has_values = any(column.default or column.generated or column.identity for column in node.columns)
+    if (has_values or key or uniques) and any(is_enforced(context, new) for new in list_column_keys(node.columns)):
+        return plan_columns_then_keys(context, node, target)
     if uniques and (key or context.accepts_unenforced_unique):
         return add_unique_columns(context, node, target)
     target = with_foreign_keys(context, target, node.columns)

@@ -52,6 +52,7 @@ from cratepy.sql.analyze.ddl import materialized_views, table_definitions, text_
 from cratepy.sql.analyze.ddl.alter_tables import AlterPlan, alter_table, swap_tables
 from cratepy.sql.analyze.ddl.blob_tables import create_blob_table
 from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
+from cratepy.sql.analyze.ddl.dependent_keys import check_may_drop, plan_drop_tables
 from cratepy.sql.analyze.ddl.foreign import analyze_foreign_ddl
 from cratepy.sql.analyze.ddl.owners import change_owner
 from cratepy.sql.analyze.ddl.sequences import analyze_sequence_ddl, drop_sequences
@@ -245,6 +246,8 @@ def _create_schema(context: Context, node: statement_tree.CreateSchemaNode) -> t
 def _drop(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
     """Analyze DROP TABLE, SEQUENCE, TYPE, VIEW or SCHEMA, and return the statement with its command tag."""
     match node.kind:
+        case "table" if len(node.names) > 1:
+            return wrap_plan(plan_drop_tables(context, node), "DROP")
         case "table":
             return _drop_table(context, node)
         case "sequence":
@@ -276,6 +279,8 @@ def _drop_table(context: Context, node: statement_tree.DropNode) -> tuple[Analyz
     table = catalog.table(node.names[0], "DROP")
     if table.materialized is not None:
         raise OperationOnInaccessibleRelation(f'"{table.name}" is not a table. Use DROP MATERIALIZED VIEW')
+    if not node.cascade:
+        check_may_drop(context, table)
     return _wrap_command(DropTable(name=table.name, if_exists=node.if_exists, cascade=node.cascade), "DROP")
 
 

@@ -18,21 +18,23 @@ from cratepy.errors import (
     InvalidForeignKey,
     InvalidTableDefinition,
     OperationOnInaccessibleRelation,
+    RelationUnknown,
     ResourceUnknown,
     SQLParseError,
     UnsupportedFeature,
 )
 from cratepy.model.catalog.cut_keys import WarningText
-from cratepy.model.catalog.foreign_keys import change_foreign_keys, list_foreign_keys, stop_enforcing
+from cratepy.model.catalog.foreign_keys import format_foreign_key, list_foreign_keys, stop_enforcing
 from cratepy.model.catalog.index_text import list_indexes
-from cratepy.model.catalog.key_targets import check_key_columns
-from cratepy.model.catalog.names import AUDIT_LOG, BLOB_SCHEMA
+from cratepy.model.catalog.key_targets import check_key_columns, format_child_index, has_child_index
+from cratepy.model.catalog.names import AUDIT_LOG, BLOB_SCHEMA, quoted_name
 from cratepy.model.catalog.schema import NO_ACTION, ForeignKey, TableDefinition
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.index_names import choose_name
+from cratepy.model.plan.plans import ScriptPlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
-from cratepy.sql.parse.statement_tree import ColumnDef, ForeignKeyNode
+from cratepy.sql.parse.statement_tree import AlterTableNode, ColumnDef, ForeignKeyNode
 
 #: The foreign keys of one table. They are in the cluster state.
 TABLE_FOREIGN_KEYS_MAX: Final = 256
@@ -50,7 +52,7 @@ def with_foreign_keys(
             raise UnsupportedFeature("A foreign key on a key of an object is not supported")
     for written in (*list_column_keys(columns), *others):
         if is_enforced(context, written):
-            table = _append_key(table, define_enforced_key(context, table, written))
+            table = append_key(table, define_enforced_key(context, table, written))
             continue
         try:
             context.require("A foreign key")
@@ -64,6 +66,28 @@ def with_foreign_keys(
 def list_column_keys(columns: Sequence[ColumnDef]) -> list[ForeignKeyNode]:
     """Return the keys that top-level columns declare, each with its column."""
     return [replace(key, columns=(c.name,)) for c in columns if not c.path for key in c.foreign_keys]
+
+
+def plan_columns_then_keys(context: Context, node: AlterTableNode, target: TableDefinition) -> ScriptPlan:
+    """Plan an ADD COLUMN as statements that add the columns, which ``target`` has, and then validate their keys."""
+    head = f"ALTER TABLE {quoted_name(target.name.schema, target.name.name)}"
+    texts = [node.without_foreign_keys]
+    for written in list_column_keys(node.columns):
+        target_name = quoted_name(*written.target)
+        if is_enforced(context, written):
+            key = define_enforced_key(context, target, written)
+            target = append_key(target, key)
+            texts.append(f"ADD CONSTRAINT {quoted_name(key.name)} {format_foreign_key(key, target_name)} ENFORCED")
+        else:
+            known = list_foreign_keys(target)
+            target = with_foreign_keys(context, target, (), (written,))
+            texts += (
+                f"ADD CONSTRAINT {quoted_name(key.name)} {format_foreign_key(key, target_name)} NOT ENFORCED"
+                for key in list_foreign_keys(target)
+                if key not in known
+            )
+    drops = ", ".join(f"DROP COLUMN {quoted_name(column.name)}" for column in node.columns if not column.path)
+    return ScriptPlan(texts=tuple(f"{head} {text}" for text in texts), are_independent=False, undo=f"{head} {drops}")
 
 
 def is_enforced(context: Context, written: ForeignKeyNode) -> bool:
@@ -98,16 +122,22 @@ def define_enforced_key(context: Context, table: TableDefinition, written: Forei
     return key
 
 
-def find_parent(context: Context, table: TableDefinition, parts: tuple[str, ...]) -> TableDefinition:
+def find_parent(
+    context: Context, table: TableDefinition, parts: tuple[str, ...], *, is_named: bool = True
+) -> TableDefinition:
     """Return the table that an enforced key refers to. That may be ``table``, which the catalog may not have yet.
 
-    A key keeps rows of its parent from being deleted, so it takes the privilege DDL there.
+    A key keeps rows of its parent from being deleted, so it takes the privilege DDL there. Unless the statement
+    has named the parent, an error does not reveal it.
     """
     for name in context.catalog.candidates(parts):
         if name == table.name:
             return table
         if context.catalog.find((name.schema, name.name)) is not None:
             break
+    else:
+        if not is_named:
+            raise RelationUnknown("The table that the foreign key refers to is unknown")
     found = context.catalog.relation(parts, permission="DDL")
     is_internal = found.name == AUDIT_LOG or found.name.schema == BLOB_SCHEMA
     if not isinstance(found, TableDefinition) or found.materialized is not None or is_internal:
@@ -132,6 +162,11 @@ def check_enforceable_key(context: Context, table: TableDefinition, key: Foreign
         if key.on_update not in (NO_ACTION, "RESTRICT") or key.on_delete.startswith("SET"):
             raise SQLParseError("invalid action for foreign key constraint containing generated column")
     check_key_columns(table, key, parent)
+    if not has_child_index(table, key):
+        context.notices.append(
+            f'foreign key "{key.name}" has no index, so each delete from {parent.name.name} scans {table.name.name}. '
+            f"Add one: {format_child_index(table, key)}"
+        )
 
 
 def _resolve(context: Context, table: TableDefinition, written: ForeignKeyNode) -> ForeignKey:
@@ -177,11 +212,11 @@ def _add_key(table: TableDefinition, key: ForeignKey, *, may_replace: bool) -> T
     if key.name in taken - replaceable:
         raise SQLParseError(f'the table has another constraint named "{key.name}"')
     name = key.name or choose_name(table.name.name, "_".join(key.columns), "fkey", taken)
-    table = change_foreign_keys(table, lambda other: None if other.name == name else other)
-    return _append_key(table, replace(key, name=name))
+    table = table.change_foreign_keys(lambda other: None if other.name == name else other)
+    return append_key(table, replace(key, name=name))
 
 
-def _append_key(table: TableDefinition, key: ForeignKey) -> TableDefinition:
+def append_key(table: TableDefinition, key: ForeignKey) -> TableDefinition:
     if len(list_foreign_keys(table)) >= TABLE_FOREIGN_KEYS_MAX:
         raise SQLParseError(f"a table has at most {TABLE_FOREIGN_KEYS_MAX} foreign keys")
     first = column_at(table, key.columns[:1])

@@ -63,6 +63,7 @@ def like_definition(
             if has_indexes and found.is_verified(index)
         ),
     )
+    made = replace(made, checks=tuple(replace(check, is_validated=True) for check in made.checks))
     if "constraints" not in including:
         made = replace(made, primary_key=(), primary_key_name=None, checks=())
         # A unique index that held only thanks to the primary key goes with it.

@@ -241,7 +241,9 @@ def change_type(
         )
     target = with_column(table, _with_type(context, column, new))
     analyze_generated(context, target)
-    checks = tuple(check for check in analyze_checks(context, target) if column.oid in column_ids(check.expression))
+    not_valid = {check.name for check in target.checks if not check.is_validated}
+    validated = (check for check in analyze_checks(context, target) if check.name not in not_valid)
+    checks = tuple(check for check in validated if column.oid in column_ids(check.expression))
     conversion = RowConversion(type_change=_build_type_change(context, column.oid, value, new), checks=checks)
     used = {column.oid}.union(column_ids(value), *(column_ids(check.expression) for check in checks))
     moves_rows = _moves_rows(target, column, value)

@@ -23,7 +23,7 @@ from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.model.catalog.names import check_relation_name, quoted_name
 from cratepy.model.catalog.roles import Permission
 from cratepy.model.catalog.schema import ColumnDefinition, Identity, SequenceOptions, TableDefinition
-from cratepy.model.catalog.sequences import SequenceDefinition, own_sequence, own_sequences
+from cratepy.model.catalog.sequences import SequenceDefinition, own_sequence
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateSequence, DropSequences, SetCounter
 from cratepy.model.cluster.dependencies import find_tables_with_default
@@ -167,13 +167,6 @@ def drop_sequences(context: Context, node: statement_tree.DropNode) -> DropSeque
                 "dropped alone"
             )
     return DropSequences(keys=tuple(sequence.key for sequence in found), cascade=node.cascade)
-
-
-def plan_truncate_restart(context: Context, node: statement_tree.DeleteNode) -> ScriptPlan | None:
-    """Return a script for TRUNCATE … RESTART IDENTITY on a table with sequences, or None for any other DELETE."""
-    owned = own_sequences([context.catalog.table(node.name, "DELETE")] if node.restarts_identity else [])
-    restarts = [f"ALTER SEQUENCE {quoted_name(sequence.name.schema, sequence.name.name)} RESTART" for sequence in owned]
-    return ScriptPlan(texts=(f"TRUNCATE {quoted_name(*node.name)}", *restarts)) if restarts else None
 
 
 # --- INSERT ----------------------------------------------------------------------------------------------------------

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from cratepy.errors import OperationOnInaccessibleRelation
 from cratepy.model.catalog.dump_hints import spell_out_type
-from cratepy.model.catalog.foreign_keys import change_foreign_keys
 from cratepy.model.catalog.names import SYSTEM_SCHEMAS
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.stored_compatibility import show_table
@@ -117,8 +116,8 @@ def _show_create_table(context: Context, node: statement_tree.ShowStatement) -> 
         )
     column = OutputColumn(context.next_id(), f"SHOW CREATE TABLE {found.name}", TEXT)
     shown = show_table(show_table_times(context, found), is_postgres=context.is_postgres)
-    shown = change_foreign_keys(
-        shown, lambda key: key if context.catalog.find((key.target.schema, key.target.name)) else None
+    shown = shown.change_foreign_keys(
+        lambda key: key if context.catalog.find((key.target.schema, key.target.name)) else None
     )
     if context.session.settings.get(CATALOG_TYPES) == POSTGRES:
         shown = replace(

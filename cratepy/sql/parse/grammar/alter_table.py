@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -22,7 +22,7 @@ from cratepy.sql.parse.grammar.table_elements import (
     parse_with_text,
 )
 from cratepy.sql.parse.grammar.type_names import parse_type
-from cratepy.sql.parse.grammar.unenforced import parse_foreign_key, take_deferral
+from cratepy.sql.parse.grammar.unenforced import parse_foreign_key, parse_key_attributes, take_deferral
 from cratepy.sql.parse.statement_tree import AlterTableNode, ColumnDef, ScriptNode, Statement
 from cratepy.sql.parse.tokens import Cursor
 
@@ -84,6 +84,11 @@ def _parse_action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
         return AlterTableNode(name=name, action="rename_column", paths=(old, parse_column_path(cursor)))
     if cursor.take("drop"):
         return _parse_drop(cursor, name)
+    if cursor.take_words("validate", "constraint"):
+        return AlterTableNode(name=name, action="validate_constraint", names=(cursor.name(),))
+    if cursor.take_words("alter", "constraint"):
+        constraint = cursor.name()
+        return AlterTableNode(name=name, action="alter_constraint", names=(constraint, *parse_key_attributes(cursor)))
     if cursor.take("alter"):
         return _parse_alter_column(cursor, name)
     if cursor.key in ("open", "close"):
@@ -151,14 +156,24 @@ def _parse_add(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
         columns.append(parse_column(cursor))
         if if_not_exists:
             optional.append((columns[-1].name, *columns[-1].path))
+    key_spans = (key.span for column in columns for key in column.foreign_keys if key.span is not None)
+    return AlterTableNode(
+        name=name,
+        action="add",
+        columns=tuple(columns),
+        optional_paths=tuple(optional),
+        without_uniques=_cut_spans(cursor, start, _find_unique_spans(columns)),
+        without_foreign_keys=_cut_spans(cursor, start, key_spans),
+    )
+
+
+def _cut_spans(cursor: Cursor, start: int, spans: Iterable[tuple[int, int]]) -> str:
+    """Return the text of the ADD that has just been parsed without some of its constraints, or "" if there are none."""
     pieces = []
-    for first, after in _find_unique_spans(columns):
+    for first, after in spans:
         pieces.append(cursor.snippet(start, first))
         start = after
-    text = "\n".join(("ADD", *pieces, cursor.snippet(start, cursor.index))) if pieces else ""
-    return AlterTableNode(
-        name=name, action="add", columns=tuple(columns), optional_paths=tuple(optional), without_uniques=text
-    )
+    return "\n".join(("ADD", *pieces, cursor.snippet(start, cursor.index))) if pieces else ""
 
 
 def _find_unique_spans(columns: Sequence[ColumnDef]) -> Iterator[tuple[int, int]]:
@@ -183,8 +198,8 @@ def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNo
         check = (constraint, *parse_with_text(cursor))
         cursor.expect(")")
         cursor.take_words("no", "inherit")
-        cursor.take_words("not", "valid")  # The rows are checked all the same.
-        return AlterTableNode(name=name, action="add_check", check=check)
+        is_valid = not cursor.take_words("not", "valid")
+        return AlterTableNode(name=name, action="add_check", check=check, is_valid=is_valid)
     if cursor.take_words("primary", "key", "("):
         key = parse_list(cursor)
         cursor.expect(")")
@@ -206,8 +221,11 @@ def _parse_drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     if cursor.take("constraint"):
         if_exists = cursor.take_words("if", "exists")
         constraint = cursor.name()
-        _ = cursor.take("cascade") or cursor.take("restrict")
-        return AlterTableNode(name=name, action="drop_constraint", names=(constraint,), if_exists=if_exists)
+        cascade = _take_cascade(cursor)
+        return AlterTableNode(
+            name=name, action="drop_constraint", names=(constraint,), if_exists=if_exists, cascade=cascade
+        )
+    cascade = False
     paths: list[tuple[str, ...]] = []
     optional: list[tuple[str, ...]] = []
     while True:
@@ -217,9 +235,16 @@ def _parse_drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
         paths.append(path)
         if if_exists:
             optional.append(path)
-        _ = cursor.take("cascade") or cursor.take("restrict")
+        cascade |= _take_cascade(cursor)
         if cursor.peek(2) == "constraint" or not cursor.take_words(",", "drop"):
-            return AlterTableNode(name=name, action="drop", paths=tuple(paths), optional_paths=tuple(optional))
+            return AlterTableNode(
+                name=name, action="drop", paths=tuple(paths), optional_paths=tuple(optional), cascade=cascade
+            )
+
+
+def _take_cascade(cursor: Cursor) -> bool:
+    """Parse an optional CASCADE or RESTRICT, and return True for the first."""
+    return not cursor.take("restrict") and cursor.take("cascade")
 
 
 def _parse_alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:

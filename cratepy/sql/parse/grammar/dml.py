@@ -8,7 +8,6 @@ from typing import Final
 import msgspec
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
-from cratepy.model.catalog.names import quoted_name
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.expressions import parse_expression, parse_parenthesized_list, parse_value, starts_query
 from cratepy.sql.parse.grammar.queries import (
@@ -143,21 +142,25 @@ def parse_delete(cursor: Cursor) -> statement_tree.DeleteNode:
 
 
 def parse_truncate(cursor: Cursor) -> Statement:
-    """Parse TRUNCATE into a DELETE node, or into a script of one TRUNCATE per table if there are several."""
+    """Parse TRUNCATE into a DELETE node."""
     cursor.advance()
     cursor.take("table")
     cursor.take("only")
     tables = parse_tables(cursor)
     if any(table.partition for table in tables):
         raise UnsupportedFeature("TRUNCATE empties whole tables; DELETE with the partition's values drops a partition")
-    restart = " RESTART IDENTITY" if cursor.take_words("restart", "identity") else ""
-    for ending in (("continue", "identity"), ("cascade",), ("restrict",)):
-        cursor.take_words(*ending)
-    if len(tables) > 1:
-        texts = tuple(f"TRUNCATE {quoted_name(*table.name)}{restart}" for table in tables)
-        return statement_tree.ScriptNode("TRUNCATE TABLE", texts)
+    restarts = cursor.take_words("restart", "identity")
+    cursor.take_words("continue", "identity")
+    cascade = cursor.take("cascade")
+    cursor.take("restrict")
     return statement_tree.DeleteNode(
-        name=tables[0].name, alias=None, where=None, is_truncate=True, restarts_identity=bool(restart)
+        name=tables[0].name,
+        alias=None,
+        where=None,
+        is_truncate=True,
+        truncated_too=tuple(table.name for table in tables[1:]),
+        cascade=cascade,
+        restarts_identity=restarts,
     )
 
 

@@ -165,8 +165,10 @@ def _parse_drop(cursor: Cursor) -> Statement:
     cursor.take("concurrently")
     cursor.take_words("if", "exists")
     names = cursor.parse_list(parse_qualified_name)
-    if not cursor.take("cascade"):
+    cascade = cursor.take("cascade")
+    if not cascade:
         cursor.take("restrict")
     if len(names) > 1:
-        return ScriptNode("DROP INDEX", tuple(f"DROP INDEX {quoted_name(*name)}" for name in names))
-    return ChangeIndexNode(tag="DROP INDEX", name=names[0])
+        texts = tuple(f"DROP INDEX {quoted_name(*name)}{' CASCADE' * cascade}" for name in names)
+        return ScriptNode("DROP INDEX", texts)
+    return ChangeIndexNode(tag="DROP INDEX", name=names[0], cascade=cascade)

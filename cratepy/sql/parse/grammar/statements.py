@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.keywords import format_identifier
-from cratepy.model.catalog.names import BLOB_SCHEMA, quoted_name
+from cratepy.model.catalog.names import BLOB_SCHEMA
 from cratepy.model.catalog.stored_compatibility import find_mark_end, is_postgres_sql, mark_query, unmark_query
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.alter_table import parse_alter_table
@@ -350,10 +350,6 @@ def _parse_drop(cursor: Cursor) -> Statement:
     cascade = cursor.take("cascade")
     if not cascade:
         cursor.take("restrict")
-    if kind == "table" and len(names) > 1:
-        head = "DROP TABLE IF EXISTS" if if_exists else "DROP TABLE"
-        texts = (f"{head} {quoted_name(*name)}{' CASCADE' if cascade else ''}" for name in dict.fromkeys(names))
-        return statement_tree.ScriptNode("DROP", tuple(texts))
     return statement_tree.DropNode(kind=kind, names=names, if_exists=if_exists, cascade=cascade)
 
 

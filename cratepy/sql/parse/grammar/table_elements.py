@@ -196,7 +196,11 @@ def _parse_constraint(
         fields["uniques"] = (*fields.get("uniques", ()), replace(unique, span=(first, cursor.start)))
     elif cursor.take("collate"):
         fields["collation"] = parse_qualified_name(cursor)[-1]
-    elif (foreign_key := parse_foreign_key(cursor, name)) is not None:
+    elif cursor.key in ("references", "foreign"):
+        first = cursor.index - (0 if name is None else 2)
+        if (foreign_key := parse_foreign_key(cursor, name)) is None:
+            return False
+        foreign_key = replace(foreign_key, span=(first, cursor.start))
         fields["foreign_keys"] = (*fields.get("foreign_keys", ()), foreign_key)
     else:
         return False
@@ -328,6 +332,7 @@ def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
             checks.append((name, *parse_with_text(cursor)))
             cursor.expect(")")
             cursor.take_words("no", "inherit")
+            cursor.take_words("not", "valid")  # A new table has no rows, so the constraint is valid all the same.
         elif is_at_unique(cursor):
             cursor.advance()
             fields["uniques"] = (*fields.get("uniques", ()), parse_unique(cursor, name, has_columns=True))

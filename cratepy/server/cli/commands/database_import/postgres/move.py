@@ -52,7 +52,7 @@ class PostgresMove:
             self._client.sql(f"CREATE USER MAPPING FOR CURRENT_USER SERVER {self._server} {_format_options(login)}")
             counters = self._create_types_and_sequences()
             yield
-            self._record_foreign_keys()
+            self._add_foreign_keys()
             for counter in counters:  # The copied rows may have taken further numbers.
                 with self._target.failures.isolate("sequence", counter.name):
                     self._advance(quote_relation(counter.name), counter)
@@ -62,13 +62,23 @@ class PostgresMove:
         finally:
             self._client.sql(drop)
 
-    def _record_foreign_keys(self) -> None:
-        """Record the keys once all tables exist. The report lists each one anyway, because it is not enforced."""
+    def _add_foreign_keys(self) -> None:
+        """Add the keys once all tables exist. One that cannot be enforced is recorded, and listed in the report."""
         for table in self._complete:
             for name, clause in table.foreign_keys.items():
-                add = f"ADD CONSTRAINT {quoted_name(name)} {clause.removesuffix(' NOT ENFORCED')} NOT ENFORCED"
                 with self._target.failures.isolate("foreign key", f"{name} on {table.name}"):
-                    self._target.find_refusal(f"ALTER TABLE {quote_relation(table.name)} {add}")
+                    self._add_foreign_key(table, name, clause)
+
+    def _add_foreign_key(self, table: Table, name: str, clause: str) -> None:
+        target, constraint = quote_relation(table.name), quoted_name(name)
+        if name in self._list_names("SELECT conname FROM pg_constraint WHERE conenforced AND conrelid", target):
+            return
+        add = f"ALTER TABLE {target} ADD CONSTRAINT {constraint} {clause.removesuffix(' NOT ENFORCED')}"
+        if not clause.endswith(" NOT ENFORCED"):
+            self._client.sql(f"ALTER TABLE {target} DROP CONSTRAINT IF EXISTS {constraint}")  # From an earlier run.
+            if self._target.attempt(f"{add} ENFORCED", Consequence.ANSWERS, f"foreign key {name} on {table.name}"):
+                return
+        self._target.find_refusal(f"{add} NOT ENFORCED")
 
     def _create_types_and_sequences(self) -> list[Counter]:
         """Create the types and the sequences, and return the sequences that cratepy has accepted."""

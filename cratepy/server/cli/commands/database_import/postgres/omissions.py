@@ -34,7 +34,7 @@ _ANSWERS: Final = """
     SELECT format('%s %I on %s', CASE contype WHEN 'f' THEN 'foreign key' WHEN 'u' THEN 'unique constraint'
         WHEN 'p' THEN 'primary key' ELSE 'exclusion constraint' END, conname, name)
         FROM pg_constraint JOIN relations r ON r.oid = conrelid
-        WHERE conparentid = 0 AND (contype IN ('f', 'x') OR contype IN ('p', 'u') AND relispartition
+        WHERE conparentid = 0 AND (contype = 'x' OR contype IN ('p', 'u', 'f') AND relispartition
             OR contype = 'u' AND conexclop IS NOT NULL)
     UNION ALL SELECT format('WITHOUT OVERLAPS of %I on %s: only equal periods are refused', conname, name)
         FROM pg_constraint c JOIN relations r ON r.oid = conrelid
