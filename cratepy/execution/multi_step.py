@@ -18,7 +18,7 @@ from cratepy.execution.later_queries import find_source_query
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import rows_of_batch
 from cratepy.execution.writes.followed_rows import FollowedRows
-from cratepy.execution.writes.progress import forbid_retry
+from cratepy.execution.writes.progress import forbid_retry, mention_written
 from cratepy.execution.writes.routing.reserving import LostRounds, RowReserver
 from cratepy.model.plan.plans import (
     DeletePlan,
@@ -79,9 +79,7 @@ async def run_multi_step(
             raise
         forbid_retry(error, written=steps.changed)
         assert isinstance(error, CrateError)
-        raise error.with_message(
-            f"{error} (earlier steps of the statement have changed {steps.changed} rows)"
-        ) from error
+        raise mention_written(error, f"earlier steps of the statement have changed {steps.changed} rows") from error
     if result.columns is None:
         return Result(rowcount=result.rowcount, warnings=steps.warnings)
     return Result(columns=result.columns, rows=rows, warnings=steps.warnings)

@@ -1,5 +1,7 @@
 """Tests the errors of writes in a transaction, and what the DDL of another session does to its commit."""
 
+import re
+
 import psycopg
 import pytest
 
@@ -70,6 +72,7 @@ def test_a_failed_write_names_its_cause_and_leaves_nothing(connect, session, sql
         with pytest.raises(psycopg.Error) as raised:
             write(session, values)
         assert raised.value.sqlstate == sqlstate, name
+        assert not re.search(r"rows were|have changed|applied", str(raised.value)), name
         session.execute("ROLLBACK TO before")
         assert session.execute("SELECT count(*), sum(v) FROM stock").fetchone() == (ROWS + 1, 1), name
         session.execute("ROLLBACK")

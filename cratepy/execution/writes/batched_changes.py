@@ -49,6 +49,7 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, run_path_a
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources import bulk
 from cratepy.resources.work_budget import spend_work
+from cratepy.shards.transactions.handler import get_transaction
 from cratepy.storage.operations import EARLIER_IN_BATCH
 from cratepy.storage.rows.tuple_rows import TupleRow, tuples_to_batch
 from cratepy.support.records import dataclass
@@ -264,6 +265,7 @@ async def _repeat_lost_items(
 
 def explain_later_writes(error: CrateError, later: Iterable[BulkItem]) -> BulkItem:
     """Return the item that stops a batch. The client would take the later ones for skipped, and send them again."""
-    if any(item.rowcount or isinstance(item.error, OutcomeUnknown) for item in later):
+    has_written = any(item.rowcount or isinstance(item.error, OutcomeUnknown) for item in later)
+    if has_written and get_transaction() is None:
         return BulkItem(0, OutcomeUnknown(f"{error.message} (later statements of the batch may have been applied)"))
     return BulkItem(0, error)

@@ -38,7 +38,7 @@ from cratepy.execution.writes.bulk_upserts import bind_update_parameters, can_up
 from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_combine, may_join
 from cratepy.execution.writes.few_rows import FewRowsWriter, StartedRows
 from cratepy.execution.writes.in_order import skip_rows_after_failure
-from cratepy.execution.writes.progress import WriteProgress, add_row_count
+from cratepy.execution.writes.progress import WriteProgress, add_row_count, mention_written
 from cratepy.execution.writes.refused_rows import has_refusing_partition
 from cratepy.execution.writes.returning import returning_result
 from cratepy.execution.writes.routing.pending import InDoubt, PendingWrite, try_single_row_write
@@ -551,8 +551,8 @@ def _report_later_writes(items: list[BulkItem]) -> list[BulkItem]:
     for index, item in enumerate(items):
         if item.error is not None:
             if written := sum(later.rowcount for later in items[index + 1 :]):
-                message = f"{item.error.message} ({written} later statements of the batch were applied)"
-                items[index] = BulkItem(0, item.error.with_message(message))
+                remark = f"{written} later statements of the batch were applied"
+                items[index] = BulkItem(0, mention_written(item.error, remark))
             break
     return items
 

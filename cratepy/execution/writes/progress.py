@@ -34,6 +34,7 @@ from cratepy.execution.writes.rows.column_changes import restart_if_widened
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.services import WriteServices
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, StatementContext
+from cratepy.shards.transactions.handler import get_transaction
 from cratepy.support.records import dataclass
 
 #: The errors after which a session or its client would run the statement again.
@@ -44,6 +45,11 @@ def forbid_retry(error: BaseException | None, *, written: int) -> None:
     """Raise OutcomeUnknown in place of an error that invites a retry. The statement has or may have written rows."""
     if isinstance(error, _RETRIED_ERRORS):
         raise OutcomeUnknown(f"{error} (at least {written} rows were written)") from error
+
+
+def mention_written(error: CrateError, remark: str) -> CrateError:
+    """Add a remark about the rows that stay written to an error. In a transaction, none stay, so it is left out."""
+    return error if get_transaction() is not None else error.with_message(f"{error.message} ({remark})")
 
 
 @dataclass(slots=True)
@@ -116,7 +122,7 @@ class WriteProgress:
         if not self.written or isinstance(error, UnsupportedFeature):
             raise error
         verb = "written" if isinstance(self.plan, InsertPlan) else "changed"
-        raise error.with_message(f"{error.message} ({self.written} rows were {verb})")
+        raise mention_written(error, f"{self.written} rows were {verb}")
 
     async def make_result(self, context: StatementContext) -> Result:
         """Return the count, or the rows of RETURNING."""
@@ -134,4 +140,4 @@ class WriteProgress:
 
 def add_row_count(error: CrateError, *, written: int, count: int) -> CrateError:
     """Return the error of an INSERT … VALUES, which says how many rows were written if it has several."""
-    return error if count == 1 else error.with_message(f"{error.message} ({written} of {count} rows were written)")
+    return error if count == 1 else mention_written(error, f"{written} of {count} rows were written")
