@@ -338,7 +338,8 @@ class PlanExecutor:
                 if plan.new_indexes and (source := state.current(target.uuid)) and source.definition.shards > 1:
                     await self._writes.refresh(RefreshPlan(tables=(target.uuid,)))
                     rows = await self._count(RowCount(table_uuid=target.uuid, table=target.name, columns=()))
-                    check_shrinkable(target, target.sorted_indexes[-1], rows=rows)
+                    index = next(index for index in target.sorted_indexes if index.number == plan.new_indexes[-1])
+                    check_shrinkable(target, index, rows=rows)
                 with _conflict_if_stale(compiled):
                     return await run_rewrite(plan, context, self._cluster, self._clock)
             case SubscribePlan():

@@ -39,6 +39,8 @@ CONSTRUCTS: Final = {
     "A sum of intervals that keeps their hours": Capability.ADDED_FUNCTIONS,
     "generate_series with a time zone": Capability.ADDED_FUNCTIONS,
     "timeofday": Capability.ADDED_FUNCTIONS,
+    "Dropping a primary key": Capability.REPLACED_KEYS,
+    "A primary key USING INDEX": Capability.REPLACED_KEYS,
     "TABLESAMPLE": Capability.ANALYTICAL_SQL,
     "ASOF JOIN": Capability.ANALYTICAL_SQL,
     "A NUMERIC column without a precision": Capability.NEWEST_FUNCTIONS,

@@ -111,6 +111,61 @@ def test_a_new_key_follows_rows_that_change_and_hand_over_their_keys(clauses: st
         run_local_script(script, tmp_path)
 
 
+@pytest.mark.parametrize("clauses", ["", "PARTITIONED BY (d)"])
+@pytest.mark.parametrize("added", ["", ", ADD PRIMARY KEY (v, d)"])
+def test_a_dropped_or_replaced_key_follows_concurrent_writes(clauses: str, added: str, tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node, clauses, key=", PRIMARY KEY (k, d)")
+        async with rewriting(node, f"DROP CONSTRAINT t_pkey{added}"):
+            await run(
+                node,
+                *(f"UPDATE t SET v = '{k + 1}' WHERE k = {k}" for k in range(8, 2, -1)),
+                "DELETE FROM t WHERE k = 2",
+                "INSERT INTO t (k, v, d) VALUES (2, 'again', 0), (3, 'new', 1)",
+            )
+        moved = [(k, str(k + 1)) for k in range(3, 9)]
+        assert await fetch(node, ROWS) == sorted([(1, "1"), (2, "again"), (3, "new"), *moved])
+        await run(node, "INSERT INTO t (k, v) VALUES (4, 'twin')", "UPDATE t SET k = -k", "DELETE FROM t WHERE k > -4")
+        assert await fetch(node, "SELECT count(*), sum(k) FROM t") == [(6, -34)]
+        assert await fetch(node, "SELECT k FROM t WHERE v = '5' AND d = 0") == [(-4,)]
+        assert_no_mirror_is_left(node)
+
+    with mock.patch.object(limits, "CHANGE_PAGE_ROWS", 2):
+        run_local_script(script, tmp_path)
+
+
+@pytest.mark.parametrize("is_master_lost", [False, True])
+def test_a_key_is_replaced_although_a_node_crashes(is_master_lost: bool) -> None:
+    async def script(*nodes: Process) -> None:
+        master, other, survivor = sorted(nodes, key=lambda node: not node.cluster.is_master)
+        lost = master if is_master_lost else other
+        await run(
+            lost,
+            "CREATE TABLE t (k INT PRIMARY KEY, v TEXT) CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 1)",
+            "INSERT INTO t SELECT x, x::text FROM generate_series(1, 8) s(x)",
+        )
+        await trio.sleep(5)
+
+        async def alter() -> None:
+            with pytest.raises(ConnectionLost):
+                await lost.sql("ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (v)")
+
+        async with trio.open_nursery() as nursery:
+            with mock.patch.object(Resizer, "_advance", mock.AsyncMock()):
+                nursery.start_soon(alter)
+                await survivor.cluster.wait_for(is_copied, timeout_s=_TIMEOUT_S)
+                await survivor.sql("UPDATE t SET v = 'changed' WHERE k = 1")
+                lost.world.crash(lost.name, is_power_cut=True)
+        await survivor.cluster.wait_for(
+            lambda state: state.table(RelationName("doc", "t")).definition.primary_key == ("v",), timeout_s=600
+        )
+        await run(survivor, "INSERT INTO t VALUES (1, '1')")
+        assert await fetch(survivor, ROWS) == sorted([(1, "changed"), *((k, str(k)) for k in range(1, 9))])
+        assert await fetch(survivor, "SELECT k FROM t WHERE v = 'changed'") == [(1,)]
+
+    run_script(script, nodes=3)
+
+
 def test_a_concurrent_write_that_does_not_fit_stays_and_ends_the_rewrite(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         for change, write, error, message in (

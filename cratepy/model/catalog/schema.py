@@ -214,7 +214,7 @@ class Rewrite(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     moves_rows: bool
     #: True if a USING expression may change values, which a write block forbids as it forbids an UPDATE.
     changes_values: bool = False
-    #: The numbers of the unique indexes that come with new columns.
+    #: The numbers of the unique indexes that come with new columns, or that the old primary key has enforced.
     new_indexes: tuple[int, ...] = ()
 
 

@@ -149,8 +149,7 @@ def _read_page(copy: Shard, request: ReadChanges, convert: ConvertRows) -> Shard
         page = copy.changes.read(
             request.cursor,
             _ALL_HASHES if moves_rows else request.wanted,
-            # The columns of a new key can be updated until the table has it. Those of an existing key cannot.
-            lists_updates=moves_rows and not table.primary_key,
+            lists_updates=rewrite is not None and moves_rows and _may_update_new_key(table, rewrite.target),
             skips_rows=request.skips_rows,
         )
     except HistoryTrimmed:
@@ -180,6 +179,11 @@ def _read_page(copy: Shard, request: ReadChanges, convert: ConvertRows) -> Shard
         is_last=page.is_last,
         removal=None if (expiry := copy.definition.expiry) is None else expiry.last,
     )
+
+
+def _may_update_new_key(table: TableDefinition, target: TableDefinition) -> bool:
+    """Return True if a row can get another place in a rewrite while it keeps its id, which the present key fixes."""
+    return not table.primary_key or not set(target.primary_key) <= set(table.primary_key)
 
 
 def _convert_page(

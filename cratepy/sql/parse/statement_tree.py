@@ -177,7 +177,8 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
 
     ``action`` is add, set, reset, rename, rename_column, drop, drop_constraint, set_default, drop_default, open, close,
     add_check, add_primary_key, set_not_null, drop_not_null, set_type, set_index, owner, add_foreign_key, move, reroute,
-    add_unique, rename_constraint, validate_constraint or alter_constraint. The last has its clauses after the name.
+    add_unique, replace_primary_key, rename_constraint, validate_constraint or alter_constraint. The last has its
+    clauses after the name.
     For reroute, ``names`` holds the command, and ``settings`` holds the shard, node, target and options. For owner,
     ``names`` is empty for CURRENT_USER. For move, it holds the repository, or is empty for LOCAL.
     """
@@ -203,6 +204,11 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     using: Node | None = None
     #: For add_primary_key, the columns. ``names`` has the constraint's name, if it has one.
     key: tuple[Node, ...] = ()
+    #: The index of an ADD PRIMARY KEY USING INDEX.
+    key_index: str = ""
+    #: For replace_primary_key, the DROP CONSTRAINT and the ADD PRIMARY KEY, and each as a statement of its own.
+    parts: tuple[AlterTableNode, ...] = ()
+    part_texts: tuple[str, ...] = ()
     #: For add_unique, the constraint. With USING INDEX it has no keys, and ``names`` has the index.
     unique: CreateIndexNode | None = None
     foreign_keys: tuple[ForeignKeyNode, ...] = ()

@@ -71,7 +71,6 @@ _CONSTRUCTS: Final = (
         r"^alter table .*(set §without oids|set §access method|drop §expression|§restart|set §generated|§collate) ",
         "ALTER TABLE with {}",
     ),
-    (r"^alter table .*key §using index ", "A primary key USING INDEX"),
     (r"^(?:grant|revoke) .*§with (\w+) option ", "WITH {} OPTION"),
     (
         r"^(?:grant|revoke) (?:\w+ , )*§?(update|delete|truncate|references|trigger|create"

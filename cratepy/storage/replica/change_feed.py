@@ -87,8 +87,8 @@ class ChangeFeed:
         StaleRouting if this copy does not keep tombstones yet, and any error of a refresh.
 
         With ``lists_updates``, the ids of updated rows are among the deletes, and their new versions follow on the same
-        page or a later one. That is only for tables that never use an id twice. With ``skips_rows``, the page has only
-        deletes.
+        page or a later one. In a table with a primary key that includes inserted rows, which may have taken the id of a
+        deleted one. With ``skips_rows``, the page has only deletes.
         """
         core = self._core
         core.wake()  # A cold copy may wait for its repository, which must not happen under the lock.
@@ -112,9 +112,9 @@ class ChangeFeed:
         after = -1 if cursor is None else cursor.rows
         try:
             if lists_updates and cursor is not None:
-                tombstones = sorted(
-                    [*tombstones, *_updates_after(segments, cursor.deletes, core.cache)], key=itemgetter(1)
-                )
+                first_version = 1 if definition.primary_key else 2
+                updates = _updates_after(segments, cursor.deletes, core.cache, first_version=first_version)
+                tombstones = sorted([*tombstones, *updates], key=itemgetter(1))
             deleted = _page_of_deleted_ids(tombstones)
             deletes_end = last if len(deleted) == len(tombstones) else tombstones[len(deleted) - 1][1]
             rows, rows_end = (
@@ -173,12 +173,14 @@ def _page_of_deleted_ids(tombstones: Sequence[tuple[str, int]]) -> list[str]:
     return ids
 
 
-def _updates_after(segments: Sequence[SearchableSegment], after: int, cache: ColumnCache) -> list[tuple[str, int]]:
+def _updates_after(
+    segments: Sequence[SearchableSegment], after: int, cache: ColumnCache, *, first_version: int
+) -> list[tuple[str, int]]:
     """Return the (id, seq_no) of the first rows that were updated after a seq_no: all, or more than fit in a page."""
     found: list[tuple[str, int]] = []
     for rows in list_rows_after(segments, after, (ID, VERSION), cache):
         batch = rows.read((ID, VERSION))
-        is_updated = batch.column(VERSION).to_numpy() > 1
+        is_updated = batch.column(VERSION).to_numpy() >= first_version
         ids = batch.column(ID).filter(pa.array(is_updated))
         found += zip(ids.to_pylist(), rows.seq_nos[is_updated].tolist(), strict=True)
         if len(found) > limits.CHANGE_PAGE_ROWS:

@@ -34,11 +34,13 @@ from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.commands import ChangeTable, Command
 from cratepy.model.plan.plans import CommandPlan, ConstraintPlan, RewritePlan
+from cratepy.model.settings.session_settings import TRANSACTIONS
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, column_at, with_column
 from cratepy.sql.analyze.ddl.index_definitions import with_index
 from cratepy.sql.analyze.ddl.index_keys import adapt_indexes, drop_from_indexes, rename_in_indexes
 from cratepy.sql.analyze.ddl.object_keys import drop_keys, rename_key
+from cratepy.sql.analyze.ddl.primary_keys import has_key_column, plan_dropped_key, without_key
 from cratepy.sql.analyze.ddl.sequences import with_identity
 from cratepy.sql.analyze.ddl.table_definitions import analyze_check_constraints, check_new_column_name
 from cratepy.sql.analyze.ddl.unique_constraints import check_index_name
@@ -67,6 +69,8 @@ def change_table(
     CLOSE.
     """
     match node.action:
+        case "drop" if context.session.settings.get(TRANSACTIONS) == "on" and has_key_column(table, node):
+            return plan_dropped_key(context, table, _drop_columns(node, without_key(table)))
         case "drop":
             changed = _drop_columns(node, table)
             if keys := [path for path in node.paths if len(path) > 1 and _path_exists(table, path)]:
@@ -260,12 +264,9 @@ def _rename_index_paths(index: IndexDefinition, moved: Callable[[str], str]) -> 
 def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
     """Return the definition without the named constraint.
 
-    Raise SQLParseError if there is no such constraint, unless IF EXISTS is given. A primary key cannot be dropped, even
-    with IF EXISTS.
+    Raise SQLParseError if there is no such constraint, unless IF EXISTS is given.
     """
     (name,) = node.names
-    if node.if_exists and table.primary_key and name == primary_key_name(table):
-        raise UnsupportedFeature("A primary key cannot be dropped: it determines the shard of each row")
     if (index := _find_unique_constraint(table, name)) is not None:
         return replace(table, sorted_indexes=tuple(other for other in table.sorted_indexes if other != index))
     if _has_foreign_key(table, name):

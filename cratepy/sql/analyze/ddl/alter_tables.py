@@ -1,7 +1,7 @@
 """Analyzes ALTER TABLE into a command for the master.
 
 This module handles settings, renaming, rerouting and new columns. Changes to existing columns are in ``alter_columns``,
-and those that rewrite all rows are in ``rewrites``.
+and those that rewrite all rows are in ``rewrites`` and ``primary_keys``.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from cratepy.model.settings.values import boolean_value, parse_active_shards, ti
 from cratepy.sql.analyze.admin.settings import check_changeable, check_table_setting_name, table_settings
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl import alter_columns, rewrites, table_definitions, validations
+from cratepy.sql.analyze.ddl import alter_columns, primary_keys, rewrites, table_definitions, validations
 from cratepy.sql.analyze.ddl.column_definitions import resolve_column_type
 from cratepy.sql.analyze.ddl.foreign_keys import (
     is_enforced,
@@ -119,10 +119,14 @@ def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Comman
             return alter_columns.add_constraint(context, node, table)
         case "drop_constraint" if context.dump_mode == RESTORE and node.names == (primary_key_name(table),):
             return NoOperationPlan(notice="DROP CONSTRAINT has no effect: the primary key goes with its table")
+        case "drop_constraint" if primary_keys.names_primary_key(table, node.names[0]):
+            return primary_keys.plan_dropped_key(context, table, primary_keys.without_key(table))
         case "ignored":
             return NoOperationPlan(notice=f"{node.names[0]} has no effect")
         case "add_primary_key":
-            return rewrites.add_primary_key(context, node, table)
+            return primary_keys.add_primary_key(context, node, table)
+        case "replace_primary_key":
+            return primary_keys.replace_primary_key(context, node, table)
         case "set_type":
             return rewrites.change_type(context, node, table)
         case "set_index" if node.columns[0].index == "hnsw":
@@ -294,7 +298,7 @@ def _plan_add_columns(
     if has_key_rules:
         context.require("Adding a key with a default, a constraint or a generation expression")
     if key:
-        return rewrites.add_key_columns(context, table, target, key)
+        return primary_keys.add_key_columns(context, table, target, key)
     if uniques:
         return with_new_constraints(context, plan_new_keys(context, table, target), uniques)
     if has_key_rules:

@@ -61,6 +61,8 @@ def plan_key_drops(context: Context, node: statement_tree.Statement, text: str, 
     match node:
         case statement_tree.AlterTableNode(action="drop" | "drop_constraint"):
             cascade = node.cascade
+        case statement_tree.AlterTableNode(action="replace_primary_key"):
+            cascade = node.parts[0].cascade
         case statement_tree.ChangeIndexNode(tag="DROP INDEX"):
             cascade = node.cascade
         case _:

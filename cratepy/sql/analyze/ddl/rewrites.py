@@ -1,11 +1,11 @@
-"""Analyzes the forms of ALTER TABLE that change a column's type or index, or add a primary key. They rewrite all rows.
+"""Analyzes the forms of ALTER TABLE that change a column's type or index. They rewrite all rows.
 
 The rules and messages follow PostgreSQL's, with one exception: a cast that the statement does not write itself must not
 round or cut a value.
 
 For example, ``ALTER COLUMN x TYPE integer`` fails if a row has 1.5, unless it says ``USING x::integer``. A plan holds
 the *target*, which is the new definition, and the *conversion* of each row. It *moves rows* if their ids or shards may
-change. Start at ``change_type``, ``change_index`` or ``add_primary_key``.
+change. Start at ``change_type`` or ``change_index``.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import CrateError, InvalidTableDefinition, SQLParseError, TypeMismatch, UnsupportedFeature
+from cratepy.errors import CrateError, SQLParseError, TypeMismatch, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.key_rules import list_generated
@@ -29,7 +29,6 @@ from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Liter
 from cratepy.model.plan.plans import NoOperationPlan, RewritePlan
 from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, RowConversion, TypeChange
 from cratepy.model.plan.walk import column_ids
-from cratepy.model.settings.session_settings import RESTORE
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import (
@@ -41,7 +40,7 @@ from cratepy.sql.analyze.ddl.column_definitions import (
 )
 from cratepy.sql.analyze.ddl.index_keys import adapt_indexes
 from cratepy.sql.analyze.ddl.indexes import column_index, custom_analyzers
-from cratepy.sql.analyze.ddl.table_definitions import analyze_key_columns, check_key_column
+from cratepy.sql.analyze.ddl.table_definitions import check_key_column
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.session_zone import build_cast
@@ -121,53 +120,6 @@ def with_added_columns(table: TableDefinition, added: AddColumns) -> TableDefini
     )
     check_total_columns(target)
     return target
-
-
-# --- ADD PRIMARY KEY -------------------------------------------------------------------------------------------------
-
-
-def add_primary_key(
-    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition
-) -> RewritePlan | NoOperationPlan:
-    """Analyze ADD PRIMARY KEY. It does nothing if the table has exactly this key."""
-    key, name = analyze_key_columns(table, node.key), next(iter(node.names), None)
-    if table.primary_key == key:
-        if context.dump_mode == RESTORE:  # A dump of our own tables has the key in a hint too.
-            return NoOperationPlan()
-        return NoOperationPlan(notice=f'table "{table.name}" already has this primary key, skipping')
-    if table.primary_key:
-        raise InvalidTableDefinition(f'multiple primary keys for table "{table.name}" are not allowed')
-    if any(check.name == name for check in table.checks):
-        raise SQLParseError(f"a check constraint of the same name is already declared [{name}]")
-    if context.accepts_unenforced and not context.target.has_table_rewrites:
-        return NoOperationPlan(notice=f"PRIMARY KEY ({', '.join(key)}) is not added: some nodes are not upgraded")
-    return _plan_new_key(context, table, replace(table, primary_key_name=name), key)
-
-
-def add_key_columns(
-    context: Context, table: TableDefinition, target: TableDefinition, key: tuple[str, ...]
-) -> RewritePlan:
-    """Analyze ADD COLUMN … PRIMARY KEY, which extends the primary key of an empty table by the new columns ``key``."""
-    for name in key:
-        check_key_column(target, name)
-    return _plan_new_key(context, table, target, (*table.primary_key, *key))
-
-
-def _plan_new_key(
-    context: Context, table: TableDefinition, target: TableDefinition, key: tuple[str, ...]
-) -> RewritePlan:
-    """Return the plan that rewrites a table to the definition ``target`` with this primary key."""
-    clustered_by = None if table.primary_key == (table.clustered_by,) else table.clustered_by
-    for clause, names in (("PARTITIONED BY", table.partitioned_by), ("CLUSTERED BY", (clustered_by,))):
-        for name in names:
-            if name is not None and name not in key:
-                raise UnsupportedFeature(f'The primary key of "{table.name}" must include its {clause} column {name}')
-    if len(key) == 1 and not table.partitioned_by:
-        clustered_by = key[0]
-    columns = tuple(replace(column, is_nullable=False) if column.name in key else column for column in target.columns)
-    target = replace(target, columns=columns, primary_key=key, clustered_by=clustered_by)
-    used = (column.oid for column in columns if column.name in key or column not in table.columns)
-    return plan_rewrite(context, table, target, RowConversion(), used=used, moves_rows=True)
 
 
 # --- ALTER COLUMN SET INDEX ------------------------------------------------------------------------------------------

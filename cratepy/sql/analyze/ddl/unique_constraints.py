@@ -74,6 +74,18 @@ def _place_table(context: Context, table: TableDefinition) -> TableDefinition:
     return table
 
 
+def shrink_for_indexes(context: Context, table: TableDefinition, plan: RewritePlan) -> RewritePlan:
+    """Return the rewrite that drops a table's primary key, with one shard if an index has relied on that key."""
+    target = plan.target
+    if table.partitioned_by or not _may_shrink(context, table):
+        return plan  # The master refuses the change if an index could not be enforced.
+    for index in target.unique_indexes:
+        if not can_enforce(target, index) and not has_routing_columns(target, index):
+            context.notices.append(describe_single_shard(target, index))
+            return replace(plan, target=replace(target, shards=1), new_indexes=(index.number,))
+    return plan
+
+
 def create_unique_index(context: Context, node: CreateIndexNode) -> Plan:
     """Analyze CREATE UNIQUE INDEX."""
     with _tolerate_errors(context):
@@ -240,6 +252,14 @@ def _plan_change(table: TableDefinition, index: SortedIndexDefinition) -> Comman
 
 def _adopt_index(context: Context, table: TableDefinition, name: str, node: CreateIndexNode) -> CommandPlan:
     """Return the plan of ADD UNIQUE USING INDEX, which turns a unique index into a constraint."""
+    index = find_adoptable_index(context, table, name)
+    if node.name != name:
+        check_index_name(context, table, node.name)
+    return _plan_change(table, replace(index, name=node.name or name, is_constraint=True, deferral=node.deferral))
+
+
+def find_adoptable_index(context: Context, table: TableDefinition, name: str) -> SortedIndexDefinition:
+    """Return the index that a constraint names with USING INDEX. Raise an error unless it can become one."""
     index = next((index for index in table.sorted_indexes if index.name == name), None)
     if index is None:
         raise ResourceUnknown(f'index "{name}" does not exist on table "{table.name.name}"')
@@ -257,9 +277,7 @@ def _adopt_index(context: Context, table: TableDefinition, name: str, node: Crea
         if applies:
             raise OperationOnInaccessibleRelation(f'index "{name}" {obstacle}')
     _check_enforced(context, table, name)
-    if node.name != name:
-        check_index_name(context, table, node.name)
-    return _plan_change(table, replace(index, name=node.name or name, is_constraint=True, deferral=node.deferral))
+    return index
 
 
 def _check_placement(context: Context, table: TableDefinition, index: SortedIndexDefinition) -> bool:

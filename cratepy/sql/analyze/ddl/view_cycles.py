@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from cratepy.errors import CrateError, ViewCycle
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ViewDefinition
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.state_reads import get_whole_state
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
@@ -22,12 +23,17 @@ def refuse_view_cycle(context: Context, view: ViewDefinition, *, replaces: Relat
     """
     state = get_whole_state(context.catalog.state)
     others = {key: known for key, known in state.views.items() if known.name != replaces}
-    catalog = CatalogView(replace(state, views={**others, str(view.name): view}), context.catalog.search_path)
-    select = tree.Select((), tables=(tree.TableName((view.name.schema, view.name.name)),))
-    trial = Context(catalog, context.session, context.fold, context.new_uuid, ())
     try:
-        analyze_query(trial, tree.Query(select), parent=None, with_names={})
+        try_reading(context, replace(state, views={**others, str(view.name): view}), view.name)
     except ViewCycle:
         raise
     except CrateError:
         return  # CREATE VIEW reports other faults of the query itself, and a broken view may be renamed.
+
+
+def try_reading(context: Context, state: ClusterState, name: RelationName) -> None:
+    """Raise the error that a query of a relation would get in another cluster state."""
+    catalog = CatalogView(state, context.catalog.search_path)
+    select = tree.Select((), tables=(tree.TableName((name.schema, name.name)),))
+    trial = Context(catalog, context.session, context.fold, context.new_uuid, ())
+    analyze_query(trial, tree.Query(select), parent=None, with_names={})

@@ -45,10 +45,18 @@ def parse_alter_table(cursor: Cursor) -> Statement:
     partition = parse_partition(cursor)
     head = f"ALTER TABLE {cursor.snippet(start, cursor.index)}\n"
     texts: list[str] = []
+    previous: AlterTableNode | None = None
     while not texts or cursor.take(","):
         start = cursor.start
         node = _parse_action(cursor, name)
-        texts.append(head + cursor.snippet(start, cursor.index))
+        text = cursor.snippet(start, cursor.index)
+        if previous is not None and (previous.action, node.action) == ("drop_constraint", "add_primary_key"):
+            parts, part_texts = (previous, node), (texts[-1], head + text)
+            node = AlterTableNode(name=name, action="replace_primary_key", parts=parts, part_texts=part_texts)
+            texts[-1] += f"\n, {text}"
+        else:
+            texts.append(head + text)
+        previous = node
     if len(texts) > 1:
         cursor.needs_constants |= cursor.parameters > 0
         return ScriptNode("ALTER", tuple(texts), are_independent=False)
@@ -200,6 +208,10 @@ def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNo
         cursor.take_words("no", "inherit")
         is_valid = not cursor.take_words("not", "valid")
         return AlterTableNode(name=name, action="add_check", check=check, is_valid=is_valid)
+    if cursor.take_words("primary", "key", "using", "index"):
+        index, names = cursor.any_word(), (constraint,) if constraint else ()
+        take_deferral(cursor)
+        return AlterTableNode(name=name, action="add_primary_key", key_index=index, names=names)
     if cursor.take_words("primary", "key", "("):
         key = parse_list(cursor)
         cursor.expect(")")
