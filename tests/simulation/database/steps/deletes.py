@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.layouts import PARTITION_COLUMN, find_day, find_start_ms
-from tests.simulation.database.model import SUPERUSER, Database
+from tests.simulation.database.model import SUPERUSER, Database, RowKey
 from tests.simulation.database.steps.maintenance import Refresh
 from tests.simulation.database.steps.step import Step, require, require_column, require_table
 from tests.simulation.database.steps.writes import format_key_condition, make_point, require_writer
@@ -101,3 +101,39 @@ class Increment(Step):
         layout = database.tables[self.table].layout
         condition = f"{layout.series_column} = {format_literal(layout.series_values[self.series])}"
         await cluster.sql(f"UPDATE {self.table} SET {self.column} = {self.column} + 1 WHERE {condition}")
+
+
+@dataclass(frozen=True)
+class MoveRow(Step):
+    """UPDATE in a transaction that moves a row to another day, and so to another key, shard or partition."""
+
+    table: str
+    series: str
+    day: int
+    time_ms: int
+    new_day: int
+
+    @classmethod
+    def draw(cls, choices: Choices) -> Step:
+        table = choices.pick_table()
+        return cls(table, *make_point(choices.pick_stored_key(table), {})[:3], find_day(choices.make_key(table)[1]))
+
+    def _list_keys(self) -> list[RowKey]:
+        return [(self.series, find_start_ms(day) + self.time_ms) for day in (self.day, self.new_day)]
+
+    def apply(self, database: Database) -> None:
+        table, (old, new) = require_table(database, self.table), self._list_keys()
+        require(old in table.rows and new not in table.rows and not database.is_disk_full)
+        row = table.rows[old]
+        table.store(old, None)
+        table.store(new, row)
+
+    async def run(self, cluster: Cluster, database: Database) -> None:
+        old, new = self._list_keys()
+        condition = format_key_condition(database.tables[self.table], old)
+        client = await cluster.connect_postgres()
+        try:
+            await client.query("SET transactions = on")
+            await client.query(f"UPDATE {self.table} SET time = {new[1]} WHERE {condition}")
+        finally:
+            client.connection.close()

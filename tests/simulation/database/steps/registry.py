@@ -34,11 +34,18 @@ SUBJECTS: Final[dict[str, tuple[type[Step], ...]]] = {
     "loading": (writes.Bulk, writes.Prepared, writes.Copy, writes.Upload, writes.ArrowStream),
     "agents": (writes.LineProtocol, writes.RemoteWrite, writes.Otlp, writes.ShipLogs),
     "retries": (retries.RepeatLogs,),
-    "deletes": (deletes.Delete, deletes.DeleteDay),
+    "deletes": (deletes.Delete, deletes.DeleteDay, deletes.MoveRow),
     "types": (writes.Widen, writes.Conflict),
     "columns": (columns.AddColumn, columns.DropColumn, columns.RenameColumn, columns.RetypeColumn),
     "keys": (columns.AddKey, columns.DropKey, columns.RenameKey),
-    "tables": (tables.CreateTable, tables.DropTable, tables.AddPrimaryKey, maintenance.SetSortKey, maintenance.Resize),
+    "tables": (
+        tables.CreateTable,
+        tables.DropTable,
+        tables.AddPrimaryKey,
+        tables.DropPrimaryKey,
+        maintenance.SetSortKey,
+        maintenance.Resize,
+    ),
     "storage": (maintenance.Refresh, maintenance.Flush, maintenance.Optimize, maintenance.Idle),
     "retention": (retention.SetRetention, retention.PassDays, retention.Expire),
     "sizes": (size_limits.ExpireBySize, size_limits.MoveBySize, passing_sizes.ChangeUnderSizeLimit),
@@ -97,6 +104,11 @@ CANNOT_MEET: Final[dict[tuple[type[Step], type[Step]], str]] = {
         pair: "Log records go only to the table of logs, which their first request creates."
         for step in (writes.LineProtocol, writes.RemoteWrite, writes.Otlp, tables.CreateTable)
         for pair in permutations((retries.RepeatLogs, step))
+    },
+    **{
+        pair: "Only the tables that a statement has created lose their primary key."
+        for step in (writes.RemoteWrite, writes.Otlp, writes.ShipLogs, retries.RepeatLogs)
+        for pair in permutations((tables.DropPrimaryKey, step))
     },
     **dict.fromkeys(permutations((writes.ShipLogs, tables.CreateTable)), "The first write creates the table of logs."),
 }

@@ -1,4 +1,4 @@
-"""The steps that create and drop tables, and give them a primary key."""
+"""The steps that create and drop tables, and add or drop their primary keys."""
 
 from __future__ import annotations
 
@@ -106,3 +106,16 @@ class AddPrimaryKey(TableStep):
         table = database.tables[self.table]
         key = _format_primary_key(table.layout.series_column, is_partitioned=table.is_partitioned)
         await cluster.sql(f"ALTER TABLE {self.table} ADD {key}")
+
+
+class DropPrimaryKey(TableStep):
+    """Drops the primary key of a table that no agent has created, which rewrites it."""
+
+    def apply(self, database: Database) -> None:
+        table = require_table(database, self.table)
+        require(table.has_primary_key and table.layout is DECLARED)
+        table.has_primary_key = False
+        table.rewrites += 1
+
+    async def run(self, cluster: Cluster, database: Database) -> None:
+        await cluster.sql(f"ALTER TABLE {self.table} DROP CONSTRAINT {self.table}_pkey")
