@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from cratepy.support.records import dataclass
 from harness.processes import START_TIMEOUT_S, Node, free_ports, polls, tail
+from tests.server.auth.logins import sign_token
 
 PASSWORD = "cörrect horse"
 DRIVERS = Path(__file__).parents[3] / ".drivers"
@@ -103,7 +104,7 @@ def place(pki: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Endpo
                     f"CREATE USER tim WITH (jwt = {{iss = '{address}', username = 'tim', aud = 'logins'}})"
                 )
             claims = {"iss": address, "username": "tim", "aud": "logins"}
-            yield Endpoint(http, psql, pki, jwt.encode(claims, key, algorithm="RS256", headers={"kid": "a"}))
+            yield Endpoint(http, psql, pki, sign_token(claims, key))
         finally:
             node.stop()
             issuer.shutdown()

@@ -35,6 +35,12 @@ def tls_config(pki: Path, **changed: Any) -> NodeConfig:
 KEYS = {name: rsa.generate_private_key(public_exponent=65537, key_size=2048) for name in ("a", "b")}
 
 
+def sign_token(claims: dict[str, Any], key: Any, *, algorithm: str = "RS256", key_id: str = "a") -> str:
+    """Return a token that is signed with a private key or a secret. PyJWT deprecates passing those directly."""
+    as_jwk = jwt.PyJWK(jwt.get_algorithm_by_name(algorithm).to_jwk(key, as_dict=True), algorithm)
+    return jwt.encode(claims, as_jwk, algorithm=algorithm, headers={"kid": key_id})
+
+
 class Issuer:
     """A web server that publishes public keys."""
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-import jwt
 import pytest
 import trio
 
@@ -17,6 +16,7 @@ from cratepy.model.catalog.roles import JwtIdentity, Role
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.http.login import HttpLogin
 from tests.fake_clock import FakeClock
+from tests.server.auth.logins import sign_token
 from tests.server.fakes import Fakes
 
 ANN = Role(
@@ -74,7 +74,7 @@ def test_other_clients_are_trusted_under_any_name(headers: dict[str, str]) -> No
 def test_a_browser_under_another_name_has_to_prove_its_user() -> None:
     page = BROWSERS[0] | {"host": "pages.example"}
     assert _log_in(page | _basic(b"ann:pw")) == "ann"
-    unsigned = jwt.encode({"iss": "no address", "username": "ann"}, "x" * 32)
+    unsigned = sign_token({"iss": "no address", "username": "ann"}, "x" * 32, algorithm="HS256")
     for claim in (_basic(b"crate:"), _basic(b"crate:x"), _basic(b"ann:x"), {"authorization": f"Bearer {unsigned}"}):
         with pytest.raises(Unauthorized):
             _log_in(page | claim)

@@ -14,7 +14,6 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import jwt
 import msgspec
 import psycopg
 import pytest
@@ -29,7 +28,7 @@ from cratepy.server.http.listener import HttpServer
 from cratepy.server.postgres.listener import PostgresServer
 from cratepy.support.records import dataclass
 from tests.named_limits import limits
-from tests.server.auth.logins import KEYS, Issuer, tls_config
+from tests.server.auth.logins import KEYS, Issuer, sign_token, tls_config
 from tests.server.fakes import Fakes, serving
 
 PASSWORD = "correct horse"
@@ -152,9 +151,7 @@ def test_every_login_ends_as_the_rules_say(pki: Path, issuer: Issuer, monkeypatc
             jwt=JwtIdentity(iss=issuer.address, username="ann@x"),
         )
     }
-    token = jwt.encode(
-        {"iss": issuer.address, "username": "ann@x", "aud": "c"}, KEYS["a"], algorithm="RS256", headers={"kid": "a"}
-    )
+    token = sign_token({"iss": issuer.address, "username": "ann@x", "aud": "c"}, KEYS["a"])
     rules: list[Rule] = []
     wrong: list[tuple[Rule, Login, str | None]] = []
     seen: Counter[str | None] = Counter()

@@ -6,7 +6,6 @@ import socket
 import threading
 from typing import Any
 
-import jwt
 import pytest
 import trio
 
@@ -16,14 +15,14 @@ from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Rule
 from tests.fake_clock import FakeClock
 from tests.named_limits import limits
-from tests.server.auth.logins import KEYS, Issuer
+from tests.server.auth.logins import KEYS, Issuer, sign_token
 
 
 def _token(issuer: Issuer, *, key: str = "a", signed_with: str = "a", algorithm: str = "RS256", **claims: Any) -> str:
     given = {"iss": issuer.address, "username": "ann@x", "aud": "cluster", "exp": 1_700_000_100} | claims
     given = {name: value for name, value in given.items() if value is not None}
     secret: Any = KEYS[signed_with] if algorithm.startswith("RS") else "x" * 64
-    return jwt.encode(given, secret, algorithm=algorithm, headers={"kid": key})
+    return sign_token(given, secret, algorithm=algorithm, key_id=key)
 
 
 def _authenticator(issuer: Issuer, clock: FakeClock, *rules: Rule) -> Authenticator:
