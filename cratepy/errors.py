@@ -560,14 +560,14 @@ class LockNotAvailable(VersionConflict):
     sqlstate = "55P03"
 
 
-class TransactionTooLarge(SQLParseError):
-    sqlstate = "54000"
+class TransactionTooLarge(StatementTooLong):
+    """The rows of a transaction would not fit into one commit record."""
 
 
 class CommitUnknown(CrateError):
     """A transaction may have committed. Unlike after OutcomeUnknown, asking another copy cannot settle that."""
 
-    code, sqlstate, label = 5030, "40003", "NodeDisconnectedException"
+    code, sqlstate, label = 5030, "40003", "CommitUnknownException"
 
 
 class RelationAlreadyExists(CrateError):

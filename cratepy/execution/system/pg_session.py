@@ -30,7 +30,8 @@ def _pg_settings(view: SystemView) -> Iterator[Row]:
             "name": definition.name,
             "setting": definition.default if given is None else str(given),
             "short_desc": definition.description,
-            "vartype": definition.type,
+            "vartype": "enum" if definition.keywords else definition.type,
+            "enumvals": list(definition.keywords) or None,
             "boot_val": definition.default,
             "reset_val": definition.default,
         }

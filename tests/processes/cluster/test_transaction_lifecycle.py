@@ -26,15 +26,17 @@ def test_a_stopping_node_lets_the_blocks_of_its_own_and_of_other_nodes_commit(tm
             "CREATE TABLE t (id INT PRIMARY KEY) CLUSTERED INTO 2 SHARDS "
             f"""WITH (number_of_replicas = 0, "routing.allocation.require._name" = '{stopping.name}')"""
         )
-        with begin(stopping, "INSERT INTO t VALUES (1), (2)") as near:
-            with begin(staying, "INSERT INTO t VALUES (3), (4), (5), (6)") as far:
-                stopping.process.send_signal(signal.SIGTERM)
-                assert any(not stopping.is_ready() for _ in polls(60))
-                near.execute("INSERT INTO t VALUES (7)")
-                near.execute("COMMIT")
-                far.execute("SELECT pg_sleep(1)")
-                far.execute("INSERT INTO t VALUES (8)")
-                far.execute("COMMIT")
+        with (
+            begin(stopping, "INSERT INTO t VALUES (1), (2)") as near,
+            begin(staying, "INSERT INTO t VALUES (3), (4), (5), (6)") as far,
+        ):
+            stopping.process.send_signal(signal.SIGTERM)
+            assert any(not stopping.is_ready() for _ in polls(60))
+            near.execute("INSERT INTO t VALUES (7)")
+            near.execute("COMMIT")
+            far.execute("SELECT pg_sleep(1)")
+            far.execute("INSERT INTO t VALUES (8)")
+            far.execute("COMMIT")
         assert stopping.process.wait(60) == 0
         stopping.start()
         wait_for(staying, "SELECT count(*) FROM t", [[8]])
