@@ -10,7 +10,7 @@ from cratepy.execution.column_values import to_storage_array
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.updater import ReadRows
-from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, ColumnDefinition
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.storage.rows.ids import ids_at, make_ids
 from cratepy.storage.rows.versions import Version, make_versions, versions_at
@@ -54,9 +54,10 @@ def returning_rows_from_search(found: FoundRows, indexes: list[int], layout: Tab
     columns = {}
     for key, array in found.columns.items():
         if key in layout.by_oid:
-            array = to_storage_array(array, layout.by_oid[key].type)
-        # Arrow cannot take from string views. Only ``_raw`` and ``_doc`` are views here.
-        columns[key] = (array.cast(pa.string()) if array.type == pa.string_view() else array).take(rows)
+            columns[key] = to_storage_array(array, layout.by_oid[key].type).take(rows)
+        elif key in SYSTEM_COLUMN_IDS.values():
+            # Arrow cannot take from string views. Only ``_raw`` and ``_doc`` are views here.
+            columns[key] = (array.cast(pa.string()) if array.type == pa.string_view() else array).take(rows)
     return WrittenRows(
         layout=layout,
         positions=indexes,

@@ -100,12 +100,15 @@ class WriteProgress:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if isinstance(error, ExceptionGroup):  # An INSERT writes its batches in a nursery.
-            self.raise_if_partly_written(error.exceptions[0])
-        elif error is not None:
-            self.raise_if_partly_written(error)
-            if isinstance(error, CrateError) and not self.may_have_written:
-                restart_if_replaced(error, self.services.cluster.state, self.plan)
+        # An INSERT writes its batches in a nursery. A MERGE or a WITH query has to recognize the error of this step.
+        cause = error.exceptions[0] if isinstance(error, ExceptionGroup) else error
+        if not isinstance(cause, CrateError | StaleRouting):
+            return
+        self.raise_if_partly_written(cause)
+        if isinstance(cause, CrateError) and not self.may_have_written:
+            restart_if_replaced(cause, self.services.cluster.state, self.plan)
+        if cause is not error:
+            raise cause
 
     async def finish(self, context: StatementContext, *, count: int | None = None) -> Result:
         """Return the result, or raise the first error. ``count`` is the number of rows of a VALUES list."""

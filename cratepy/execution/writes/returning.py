@@ -61,12 +61,12 @@ class WrittenRows:
         """Return the same rows with their positions increased by ``rows``."""
         return replace(self, positions=[position + rows for position in self.positions]) if rows else self
 
-    def keep_columns_of(self, items: tuple[Item, ...]) -> WrittenRows:
-        """Return the rows without the columns that these items of RETURNING do not read."""
+    def keep_columns_of(self, items: tuple[Item, ...], joined: dict[int, pa.Array]) -> WrittenRows:
+        """Return the rows with those of their own and the ``joined`` columns that these items of RETURNING read."""
         read = referenced_columns(items)
-        if any(column.name in ("_doc", "_raw") for column in read.values()):
-            return self
-        return replace(self, columns={key: array for key, array in self.columns.items() if key in read})
+        reads_all = any(column.name in ("_doc", "_raw") for column in read.values())
+        own = {key: array for key, array in self.columns.items() if key in read or reads_all}
+        return replace(self, columns=own | {key: array for key, array in joined.items() if key in read})
 
 
 def returning_columns(items: tuple[Item, ...]) -> tuple[OutputColumn, ...]:

@@ -18,7 +18,6 @@ from functools import partial
 from typing import Any
 
 import numpy as np
-import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import (
@@ -186,15 +185,19 @@ class UpdateDeleteExecutor:
             for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
                 ids: list[str] = []
                 for part in parts:
+                    candidates = await self._candidates(plan, part)
                     if isinstance(plan, UpdatePlan):
-                        outcome = await self._update_found(plan, part, context, progress, sizer)
+                        outcome = await self._update_found(plan, candidates, context, progress, sizer)
                     else:
-                        outcome = await self._delete_found(plan, part, context)
-                    written = len(outcome.written)
+                        outcome = await self._delete_found(plan, part, candidates, context)
+                    pieces = [
+                        piece.keep_columns_of(plan.returning, candidates.take_joined(piece.positions))
+                        for piece in outcome.pieces
+                    ]
                     if progress.followed is not None:
                         progress.followed.record(part.ids, outcome.written)
                     progress.add_batch(
-                        read=len(part.ids), written=written, pieces=outcome.pieces, errors=outcome.errors
+                        read=len(part.ids), written=len(outcome.written), pieces=pieces, errors=outcome.errors
                     )
                     if outcome.errors:
                         return
@@ -218,20 +221,18 @@ class UpdateDeleteExecutor:
     async def _update_found(
         self,
         plan: UpdatePlan,
-        found: FoundRows,
+        candidates: Candidates,
         context: StatementContext,
         progress: WriteProgress,
         sizer: bulk.BatchSizer,
     ) -> UpdateOutcome:
-        candidates = await self._candidates(plan, found)
         # A later failure has to report the rows that were changed before it, which only the updater does.
-        if len(found.ids) == 1 and not (progress.read or candidates.computed):
-            begin = partial(
-                self._singles.begin_found, plan, self._services.layout_of(plan), found.ids[0], found.seen[0], context
-            )
+        if len(candidates.ids) == 1 and candidates.seen and not (progress.read or candidates.computed):
+            layout = self._services.layout_of(plan)
+            begin = partial(self._singles.begin_found, plan, layout, candidates.ids[0], candidates.seen[0], context)
             if await try_single_row_write(begin):
                 return UpdateOutcome(written={0})
-        outcome = await self._updater.update(
+        return await self._updater.update(
             candidates,
             update_changes(plan),
             context,
@@ -240,17 +241,16 @@ class UpdateDeleteExecutor:
             scope="all",
             moves=progress.moves,
         )
-        outcome.pieces = [piece.keep_columns_of(plan.returning) for piece in outcome.pieces]
-        return outcome
 
-    async def _delete_found(self, plan: DeletePlan, found: FoundRows, context: StatementContext) -> UpdateOutcome:
+    async def _delete_found(
+        self, plan: DeletePlan, found: FoundRows, candidates: Candidates, context: StatementContext
+    ) -> UpdateOutcome:
         if plan.returning:
             columns = found.columns | {SYSTEM_COLUMN_IDS["_id"]: IdArray.of(found.ids).array}
             if errors := await compute_inline_or_in_thread(
                 context, try_returning, self._services.engine, plan.returning, columns, len(found.ids), context
             ):
                 return UpdateOutcome(errors=errors)
-        candidates = await self._candidates(plan, found)
         # A delete by key removes whichever row has the key now. A search or RETURNING refers to the version seen.
         read = key_read(plan.find)
         is_by_key = read is not None and read.filter is None and not (plan.returning or plan.expects_version)
@@ -351,6 +351,7 @@ class UpdateDeleteExecutor:
                 pending = newer.positions
                 if returning:
                     columns = newer.columns | newer.list_system_columns(candidates.ids, returning)
+                    columns |= candidates.take_joined(pending)
                     if errors := await compute_inline_or_in_thread(
                         context, try_returning, self._services.engine, returning, columns, len(pending), context
                     ):
@@ -377,10 +378,10 @@ class UpdateDeleteExecutor:
     async def _candidates(self, plan: UpdatePlan | DeletePlan, found: FoundRows) -> Candidates:
         """Combine found rows with their shards and the recheck condition, as input for the optimistic loop."""
         definition = definition_of(self._cluster, plan.table_uuid, plan.table)
-        results: dict[int, pa.Array] = {}
-        if isinstance(plan, UpdatePlan):
-            # The oid of a column that was added since the statement was compiled may be the id of a subquery's result.
-            results = found.subquery_columns(plan.find.columns, plan.table_columns or definition.columns)
+        # The oid of a column that was added since the statement was compiled may be the id of a subquery's result.
+        planned = (isinstance(plan, UpdatePlan) and plan.table_columns) or definition.columns
+        needs_results = isinstance(plan, UpdatePlan) or plan.returning
+        results = found.subquery_columns(plan.find.columns, planned) if needs_results else {}
         return Candidates(
             definition=definition,
             ids=found.ids,

@@ -91,11 +91,16 @@ class Candidates:
     searched: Mapping[int, pa.Array] = field(default_factory=dict)
     #: If True, a row that no longer has the version seen is left unchanged.
     is_pinned: bool = False
-    #: The subquery results that the search computed for the new values, keyed by column id.
+    #: The results of subqueries and the columns of joined tables that the search has returned, by column id.
     computed: Mapping[int, pa.Array] = field(default_factory=dict)
     #: For an upsert by unique indexes: the arbiter of each candidate, and the proposed rows. A row that no longer has
     #: the proposed key counts as missing.
     key_conflicts: tuple[Sequence[int], Mapping[int, pa.Array]] | None = None
+
+    def take_joined(self, positions: Sequence[int]) -> dict[int, pa.Array]:
+        """Return what the search has found for some rows in other tables, for RETURNING."""
+        joined = {key: array for key, array in self.computed.items() if key not in SYSTEM_COLUMN_IDS.values()}
+        return _take_columns(joined, list(positions))
 
 
 @dataclass(slots=True)

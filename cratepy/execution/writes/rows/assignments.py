@@ -143,8 +143,9 @@ def apply_changes(
     run_checks(block, changes.checks, engine, context, shown=layout.columns)
     reject_truncated_fractions(changes.returning, block.columns, layout, block.errors)
     if changes.returning and not block.errors:
-        # Unlike its other system columns, a row keeps its id.
-        kept = {key: array for key, array in columns.items() if key == SYSTEM_COLUMN_IDS["_id"]}
+        # A row keeps its id and its partners in a join, but not its other system columns.
+        replaced = {key for name, key in SYSTEM_COLUMN_IDS.items() if name != "_id"}
+        kept = {key: array for key, array in (others or {}).items() if key not in replaced}
         block.errors.update(try_returning(engine, changes.returning, block.columns | kept, count, context))
     return block, grown
 

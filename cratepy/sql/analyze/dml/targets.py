@@ -17,6 +17,7 @@ from cratepy.errors import (
     Fault,
     GeneratedAlways,
     InvalidColumnName,
+    RelationUnknown,
     SQLParseError,
     UnsupportedFeature,
 )
@@ -419,30 +420,39 @@ def _resolve_assignment_target(
     return shown, kind, column
 
 
-def returning_items(context: Context, items: tuple[tree.SelectItem, ...], source: TableSource) -> tuple[Item, ...]:
-    """Analyze the items of RETURNING. They refer to the table's columns by oid."""
-    if not items:
-        return ()
-    scope = Scope(sources=[source])
-    a = ExpressionAnalyzer(context, scope, clause="RETURNING")
+def returning_items(
+    context: Context, items: tuple[tree.SelectItem, ...], source: TableSource, joined: Scope | None = None
+) -> tuple[Item, ...]:
+    """Analyze the items of RETURNING. They refer to the table's columns by oid.
+
+    ``joined`` also has the tables of FROM or USING. It applies only to an item that needs them, because ``*`` and a
+    name that both sides have stand for the changed table in earlier releases.
+    """
     found: list[Item] = []
     for item in items:
-        if isinstance(item.expression, tree.Star):
-            for name, column in scope.expand_star(item.expression.qualifier):
-                found.append(Item(context.next_id(), name, column))
-            continue
-        name = item.alias if item.alias is not None else item_name(item.expression, is_postgres=context.is_postgres)
-        value = a.analyze(item.expression)
-        if is_undetermined(value.type) and _reads_untyped_array(value, source):
-            # A driver learns the result's type before the write types the column. Text can show any element.
-            value = cast_to(context, value, with_element(value.type, TEXT))
-        elif is_undetermined(value.type):  # The write itself may give a key its first value.
-            value = default_to_any_json(value) if value.type.element is None else read_key_as_array(context, value)
-        found.append(Item(context.next_id(), name, show_scales(context, value)))
+        try:
+            found += _analyze_returned(context, item, source, Scope(sources=[source]))
+        except (ColumnUnknown, RelationUnknown, SQLParseError):
+            if joined is None:
+                raise
+            found += _analyze_returned(context, item, source, joined)
     if context.session.settings.get(TRANSACTIONS) == "on":
         if any(column.name == "_seq_no" for column in referenced_columns(found).values()):
             raise UnsupportedFeature("RETURNING _seq_no is not supported with transactions: the commit assigns it")
     return tuple(found)
+
+
+def _analyze_returned(context: Context, item: tree.SelectItem, source: TableSource, scope: Scope) -> list[Item]:
+    if isinstance(item.expression, tree.Star):
+        return [Item(context.next_id(), name, column) for name, column in scope.expand_star(item.expression.qualifier)]
+    name = item.alias if item.alias is not None else item_name(item.expression, is_postgres=context.is_postgres)
+    value = ExpressionAnalyzer(context, scope, clause="RETURNING").analyze(item.expression)
+    if is_undetermined(value.type) and _reads_untyped_array(value, source):
+        # A driver learns the result's type before the write types the column. Text can show any element.
+        value = cast_to(context, value, with_element(value.type, TEXT))
+    elif is_undetermined(value.type):  # The write itself may give a key its first value.
+        value = default_to_any_json(value) if value.type.element is None else read_key_as_array(context, value)
+    return [Item(context.next_id(), name, show_scales(context, value))]
 
 
 def _reads_untyped_array(value: Expression, source: TableSource) -> bool:

@@ -66,7 +66,7 @@ def analyze_update(
     if "series_id" not in assigned:
         context.notices += warn_of_changed_labels(table, assigned)
     where = analyze_where(context, scope, node.where)
-    returning = returning_items(context, node.returning, source)
+    returning = returning_items(context, node.returning, source, None if join is None else scope)
     generated, checks = (
         stored_expressions.analyze_generated(context, table),
         stored_expressions.analyze_checks(context, table),
@@ -111,7 +111,7 @@ def analyze_delete(
     scope, source = stored_expressions.table_scope(context, table, node.alias)
     join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
     where = analyze_where(context, scope, node.where)
-    returning = returning_items(context, node.returning, source)
+    returning = returning_items(context, node.returning, source, None if join is None else scope)
     expects_version = not is_merge and _expects_version(where[0] if where else None)
     find, recheck = _build_find_query(context, table, source, join, where, [item.expression for item in returning])
     has_query = recheck.needs_query and not (is_merge or expects_version)
