@@ -1055,6 +1055,11 @@ class Shard:
         return len(self._core.held.segments)
 
     @property
+    def deleted_rows(self) -> int:
+        """Return how many rows of the open segments were deleted or replaced before the last refresh."""
+        return sum(live.deleted for live in self._core.open_segments)
+
+    @property
     def needs_refresh(self) -> bool:
         """Return True if the next search must refresh first, because a search on another copy may have seen newer
         operations.

@@ -13,7 +13,7 @@ from cratepy.model.cluster.partitions import resolve_shard_key
 from cratepy.model.cluster.state import ClusterState
 from cratepy.resources import bulk
 from cratepy.storage.read.read_budget import ReadBudget
-from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.rows.ids import IdArray, are_all_rows
 from cratepy.storage.shard import Shard
 from cratepy.types.value_sizes import ELEMENT_BYTES
 
@@ -55,4 +55,5 @@ def read_local_columns(
         batches.append(found[1])
     unordered = np.concatenate(indexes)
     order = np.argsort(unordered)
-    return unordered[order], pa.concat_batches(batches).take(pa.array(order))
+    rows = pa.concat_batches(batches) if len(batches) > 1 else batches[0]
+    return unordered[order], rows if are_all_rows(order, len(order)) else rows.take(pa.array(order))

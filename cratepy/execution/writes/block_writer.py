@@ -492,11 +492,12 @@ class BlockWriter:
             outcome.skipped.update(block_rows[i] for i in duplicates)
             return []
         assert isinstance(valid.rows, pa.RecordBatch), "rows of series are never updated on a conflict"
-        rows = valid.rows.take(pa.array(duplicates, type=pa.int64()))
+        rows = valid.rows if len(duplicates) == len(valid.ids) else valid.rows.take(pa.array(duplicates, pa.int64()))
         proposed = _excluded_columns(program, block.layout, rows)
         ids = ids_at(valid.ids, duplicates)
-        arbiters = [reason.number if isinstance(reason, KeyRefusal) else PRIMARY_KEY for reason in reasons.values()]
+        arbiters = []
         if KeyRefusal in map(type, reasons.values()):
+            arbiters = [reason.number if isinstance(reason, KeyRefusal) else PRIMARY_KEY for reason in reasons.values()]
             pairs = zip(ids, reasons.values(), strict=True)
             ids = [reason.owner if isinstance(reason, KeyRefusal) else row_id for row_id, reason in pairs]
         elif isinstance(ids, IdArray):
@@ -505,7 +506,7 @@ class BlockWriter:
             Candidates(
                 definition=block.layout.definition,
                 ids=ids,
-                key_conflicts=None if set(arbiters) == {PRIMARY_KEY} else (arbiters, proposed),
+                key_conflicts=None if set(arbiters) <= {PRIMARY_KEY} else (arbiters, proposed),
                 shards=np.take(valid.shards, duplicates).tolist(),
                 computed={key: values.take([block_rows[i] for i in duplicates]) for key, values in conflict.parameters},
             ),

@@ -11,7 +11,7 @@ Bulk requests that address rows by key and assign constants run in a single pass
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
@@ -465,6 +465,7 @@ class UpdateDeleteExecutor:
             # Clients sort their keys to avoid deadlocks, so the rows are locked in that order. No item syncs.
             return await execute_one_by_one(self.change, plan, context, parameter_rows, stops_at_error=True)
         if not is_by_one_key(plan) or (isinstance(plan, UpdatePlan) and not self._sets_only_constants(plan)):
+            run: Callable[..., Awaitable[list[BulkItem]]]
             run = self._batched.update if isinstance(plan, UpdatePlan) else execute_one_by_one
             items = await run(self.change, plan, context, parameter_rows, stops_at_error=stops_at_error)
             return _mark_missing_keys(plan, items, context, parameter_rows)

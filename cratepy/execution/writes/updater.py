@@ -63,7 +63,7 @@ from cratepy.resources.memory import LEDGER, Use
 from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.storage.operations import ConflictRule, FailureScope, KeyRefusal
-from cratepy.storage.rows.ids import IdArray, ids_at
+from cratepy.storage.rows.ids import IdArray, are_all_rows, ids_at
 from cratepy.storage.rows.versions import Version, list_differences, make_versions, versions_at
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
@@ -702,8 +702,8 @@ def _list_others(positions: list[int], some: list[int]) -> list[int]:
 
 
 def _take_columns(columns: Mapping[int, pa.Array], positions: list[int]) -> dict[int, pa.Array]:
-    indexes = pa.array(positions, type=pa.int64()) if columns else None
-    return {key: array.take(indexes) for key, array in columns.items()}
+    indexes = np.array(positions if columns else (), np.int64)
+    return {key: array if are_all_rows(indexes, len(array)) else array.take(indexes) for key, array in columns.items()}
 
 
 def _take_rows(values: TargetValues, positions: list[int]) -> TargetValues:

@@ -108,7 +108,7 @@ INLINE_REFRESHES_MAX: Final = 16
 INLINE_CHECKED_SHARDS_MAX: Final = 256
 #: Asks a node to perform an action on shards, and returns the shards that it does not have.
 _Ask = Callable[[str, list[tuple[str, int]]], Awaitable[list[tuple[str, int]]]]
-_R = TypeVar("_R", ShardsOf, OptimizeShards, UpdateIndexes)
+_R = TypeVar("_R", bound=ShardsOf | OptimizeShards | UpdateIndexes)
 
 
 class WriteService:

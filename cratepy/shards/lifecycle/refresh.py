@@ -60,6 +60,10 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+#: Merges wait while a refresh shows this many newly deleted rows, since they would copy rows that are about to go.
+_MASS_DELETE_ROWS: Final = 4_096
+#: They wait for longer than the default interval of refreshes, which shows whether more deletes have followed.
+_MASS_DELETE_WAIT_S: Final = 2.0
 #: A head that nobody searches is still refreshed this often, so that the first dashboard finds its samples sorted.
 UNSEARCHED_HEAD_REFRESH_S: Final = 60.0
 #: Setting ``refresh_interval``; CrateDB's default.
@@ -132,6 +136,16 @@ class _ShardTimes:
     has_lines_since: float = math.inf
     #: True once the shard was found to be left behind by a backfill, which happens at most once.
     is_retired: bool = False
+    #: The deleted rows in its segments when it last wanted a merge, and until when merges wait for further deletes.
+    deleted_rows: int = 0
+    deleting_until: float = -math.inf
+
+    def is_deleting(self, shard: Shard, now: float) -> bool:
+        """Return True if merges should wait for a large DELETE or UPDATE. They never wait once segments pile up."""
+        earlier, self.deleted_rows = self.deleted_rows, shard.deleted_rows
+        if self.deleted_rows - earlier >= _MASS_DELETE_ROWS:
+            self.deleting_until = now + _MASS_DELETE_WAIT_S
+        return now < self.deleting_until and shard.segment_count < 2 * limits.MERGE_SEGMENTS
 
 
 class Schedule:
@@ -263,7 +277,7 @@ class Schedule:
             if is_quiet and (seen.has_leftovers or shard.is_unflushed):
                 seen.has_leftovers = False
                 due.merge_leftovers.append(shard)
-        if shard.wants_merge and not shard.is_maintenance_deferred:
+        if shard.wants_merge and not shard.is_maintenance_deferred and not seen.is_deleting(shard, now):
             due.merge.append(shard)
         sync_s = duration_ms(settings, "translog.sync_interval", TRANSLOG_SYNC_INTERVAL_MS) / 1000
         if shard.synced_position >= shard.position:

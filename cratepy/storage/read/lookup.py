@@ -224,7 +224,7 @@ def find_rows(state: ShardState, wanted: WantedIds) -> RowLocations:
             places, numbers = places[is_left[places]], numbers[is_left[places]]
         if len(numbers) and live.deletes is not None:
             # An id is alive in at most one segment.
-            alive = ~np.fromiter(map(live.deletes.__contains__, numbers.tolist()), dtype=bool, count=len(numbers))
+            alive = ~live.are_dead(numbers)
             places, numbers = places[alive], numbers[alive]
         if len(numbers):
             holder_of[places] = len(holders)

@@ -80,8 +80,15 @@ class IdArray(Sequence[str]):
 
     def take(self, positions: np.ndarray) -> IdArray:
         """Return the ids at these positions, with their hashes if already computed."""
+        if are_all_rows(positions, len(self)):
+            return self  # It keeps what it has computed, and shares what it computes later.
         hashes = None if self._hashes is None else self._hashes[positions]
         return IdArray(self.array.take(pa.array(positions)), hashes=hashes, recipe=self.recipe)
+
+
+def are_all_rows(positions: Sequence[int] | np.ndarray, count: int) -> bool:
+    """Return True if the positions are those of ``count`` rows in their order, so that taking them changes nothing."""
+    return len(positions) == count and np.array_equal(positions, np.arange(count))
 
 
 def make_ids(column: pa.Array) -> Sequence[str]:

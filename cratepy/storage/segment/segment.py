@@ -26,6 +26,7 @@ import bisect
 import operator
 import re
 import struct
+from array import array
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
@@ -505,11 +506,16 @@ class LiveSegment:
         """Return True if the row at this position of the segment is deleted."""
         return self.deletes is not None and row in self.deletes
 
+    def are_dead(self, rows: np.ndarray) -> np.ndarray:
+        """Return a mask of the rows at these positions that are deleted."""
+        dead = BitMap(array("I", rows.astype(np.uint32).tobytes())) & (self.deletes or BitMap())
+        return np.isin(rows, np.asarray(dead.to_array()))
+
     def live_positions(self) -> np.ndarray:
         """Return the positions of the rows that are not deleted (int64)."""
         alive: np.ndarray = np.ones(self.segment.rows, dtype=bool)
         if self.deletes is not None:
-            alive[np.array(self.deletes, dtype=np.int64)] = False
+            alive[np.asarray(self.deletes.to_array())] = False
         return np.flatnonzero(alive)
 
 

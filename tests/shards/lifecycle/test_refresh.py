@@ -44,6 +44,8 @@ class Shard:
     is_replica: bool = False
     is_unflushed: bool = True
     wants_merge: bool = False
+    deleted_rows: int = 0
+    segment_count: int = 1
     wants_space: bool = False
     is_idle: bool = False
     needs_attention: bool = True
@@ -206,6 +208,20 @@ def test_leftovers_are_merged_once_although_a_flush_has_followed_the_last_write(
         (True, False),
         (False, True),
     ]
+
+
+@pytest.mark.parametrize(
+    ("rows_per_s", "segments", "expected"),
+    [(50_000, 3, [4, 5]), (100, 3, list(range(6))), (50_000, 16, list(range(6)))],
+)
+def test_merges_wait_for_the_end_of_a_large_delete(rows_per_s: int, segments: int, expected: list[int]) -> None:
+    shard: Any = Shard(wants_merge=True, segment_count=segments)
+    schedule, merged = Schedule(), []
+    for second in range(6):
+        shard.deleted_rows += rows_per_s if second < 3 else 0
+        if schedule.find_due_work([shard], float(second))[0].merge:
+            merged.append(second)
+    assert merged == expected
 
 
 def test_the_leftover_segments_of_an_inactive_shard_are_merged() -> None:
