@@ -31,6 +31,7 @@ from cratepy.errors import (
     RelationUnknown,
     StaleRouting,
     TooManyRequests,
+    TransactionNeeded,
     ViewLost,
 )
 from cratepy.execution.abandoned_work import STOPPING_S_MAX
@@ -55,6 +56,7 @@ from cratepy.execution.doubtful_reads import DoubtfulReads
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.external.files.copy_to import CopyToExecutor
 from cratepy.execution.external.files.local_copy import LocalCopy
+from cratepy.execution.external.files.options import parse_copy_options
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.fast_path import FastPath
 from cratepy.execution.ingest_counts import IngestCounts
@@ -62,8 +64,11 @@ from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry
 from cratepy.execution.lock_reports import LockReports
 from cratepy.execution.locking.table_rows import LockServices
+from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
 from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor, RollupHistory
+from cratepy.execution.references.service import ForeignKeys
+from cratepy.execution.references.skipped_rows import write_valid_items
 from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
 from cratepy.execution.routing_retry import Recompile, RoutingRetrier
 from cratepy.execution.row_statements import RowStatements
@@ -87,6 +92,7 @@ from cratepy.model.cluster.rule_states import GroupState
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FileCall, FileTable
+from cratepy.model.plan.key_checks import may_cascade
 from cratepy.model.plan.plans import (
     CompiledStatement,
     CopyFromPlan,
@@ -233,6 +239,9 @@ class ExecutionService:
             find_shards=self._writes.find_shards,
             follow_rows=self._writes.follow_rows,
         )
+        self.foreign_keys = ForeignKeys(
+            cluster=cluster, clock=clock, transactions=transactions, reader=reader, run=self._run_unlogged
+        )
         self._doubts = DoubtfulReads(cluster)
         self._fast_path = FastPath(
             cluster=cluster,
@@ -358,6 +367,38 @@ class ExecutionService:
         await self._check_master(compiled.plan)
         if isinstance(compiled.plan, CopyFromPlan | CopyToPlan) and not compiled.plan.waits:
             return self._copy_in_background(replace(compiled, plan=replace(compiled.plan, waits=True)), context)
+        if type(compiled.plan) is QueryPlan:
+            return await self._execute_job(compiled, context, timeout_s=timeout_s)
+        run = partial(self._execute_job, timeout_s=timeout_s)
+        return await self._enforce_keys(compiled, context, run, skips_rows=_skips_rows(compiled, context))
+
+    async def _enforce_keys(
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        run: Callable[[CompiledStatement, StatementContext], Awaitable[_T]],
+        *,
+        skips_rows: bool = False,
+    ) -> _T:
+        """Call ``run``, and give it the transaction that its foreign keys need if the session has none."""
+        if not compiled.needs_transaction:
+            try:
+                return await run(compiled, context)
+            except TransactionNeeded:
+                if self.rerouting.recompile is None or not compiled.may_recompile:
+                    raise
+            compiled = await self.rerouting.recompile(compiled, context, (), None)
+        if skips_rows:
+            with self.foreign_keys.skipping_rows(context):
+                return await run(compiled, context)
+        if context.transaction_id:
+            return await run(compiled, context)
+        async with self.foreign_keys.own_transaction(context) as own:
+            return await run(compiled, own)
+
+    async def _execute_job(
+        self, compiled: CompiledStatement, context: StatementContext, *, timeout_s: float | None
+    ) -> Result:
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
         result = await self._run_job(job, compiled, context, partial(self._dispatch, job, context))
         # The statement may have waited for a shard to be opened.
@@ -368,6 +409,25 @@ class ExecutionService:
         else:
             self._jobs.finish(job, error=None, rowcount=result.rowcount)
         return result
+
+    async def _run_unlogged(self, compiled: CompiledStatement, context: StatementContext) -> list[tuple[Any, ...]]:
+        """Run a statement of a foreign key, which is a part of a client's statement, and return its rows."""
+        job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=None)
+
+        async def run(current: CompiledStatement) -> Result:
+            if isinstance(current.plan, QueryPlan):
+                return await self._start_query(job, current.plan, current, context, lambda _error, _rows: None)
+            return await self._dispatch(job, context, current)
+
+        try:
+            with self.transactions.enter(context):
+                return await collect_rows(await self.rerouting.run_with_retries(job, compiled, context, run))
+        except Exception as raised:
+            raise to_client_error(raised, job_id=context.job_id, name_of=self._node_name) from None
+        finally:
+            job.stop(None)
+            self._jobs.discard(job)
+            self.transactions.unpin(context.job_id)
 
     def _warn_of_doubts(self, plan: Plan, context: StatementContext, *, has_begun: bool) -> None:
         for warning in self._doubts.list_warnings(plan, has_begun=has_begun):
@@ -467,6 +527,18 @@ class ExecutionService:
         if compiled.literals:
             parameter_rows = [compiled.literals] * len(parameter_rows)
         await self._check_master(compiled.plan)
+        run = partial(self._run_bulk, parameter_rows=parameter_rows, timeout_s=timeout_s, stops_at_error=stops_at_error)
+        return await self._enforce_keys(compiled, context, run)
+
+    async def _run_bulk(
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        *,
+        parameter_rows: Sequence[Sequence[Any]],
+        timeout_s: float | None,
+        stops_at_error: bool,
+    ) -> list[BulkItem]:
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
 
         done: list[BulkItem] = []
@@ -476,6 +548,8 @@ class ExecutionService:
             rows = parameter_rows[len(done) :] if done else parameter_rows
             with job.scope():
                 await self._admission.admit(job, current)
+                if current.needs_transaction and context.transaction_id and not self.foreign_keys.is_postponed(context):
+                    return await self._write_checked_items(current, context, rows, stops_at_error=stops_at_error)
                 try:
                     rest = await self._writes.bulk(current.plan, context, rows, stops_at_error=stops_at_error)
                 except StaleInBulk as stale:
@@ -497,6 +571,23 @@ class ExecutionService:
         self._jobs.finish(job, error=None, rowcount=rowcount)
         return items
 
+    async def _write_checked_items(
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        parameter_rows: Sequence[Sequence[Any]],
+        *,
+        stops_at_error: bool,
+    ) -> list[BulkItem]:
+        """Write a batch whose items may violate foreign keys. After StaleRouting, none of them is written."""
+        plan, savepoint = compiled.plan, partial(self.foreign_keys.savepoint, context)
+        write = partial(self._writes.bulk, plan, context, stops_at_error=stops_at_error)
+        in_turn = not isinstance(plan, InsertPlan) or may_cascade(plan, self._cluster.state)
+        async with savepoint():
+            return await write_valid_items(
+                parameter_rows, write, savepoint, in_turn=in_turn, stops_at_error=stops_at_error
+            )
+
     async def execute_in_turn(
         self,
         compiled: CompiledStatement,
@@ -512,6 +603,18 @@ class ExecutionService:
         to find the rows that an earlier item has written to a new partition.
         """
         await self._check_master(compiled.plan)
+        run = partial(self._run_in_turn, parameter_rows=parameter_rows, admit_item=admit_item, timeout_s=timeout_s)
+        return await self._enforce_keys(compiled, context, run)
+
+    async def _run_in_turn(
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        *,
+        parameter_rows: Sequence[Sequence[Any]],
+        admit_item: Callable[[Sequence[Any]], Awaitable[CompiledStatement]],
+        timeout_s: float | None,
+    ) -> list[BulkItem]:
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
         job.is_bulk = True
 
@@ -526,15 +629,22 @@ class ExecutionService:
             dispatch = partial(self._dispatch, job, item_context)
             result = await self.rerouting.run_with_retries(job, current, item_context, dispatch)
             context.warnings.update(dict.fromkeys(result.warnings))
+            await self._finish_keys(job, context)
             return BulkItem(max(result.rowcount, 0))
 
+        async def run_alone(rows: Sequence[Sequence[Any]]) -> list[BulkItem]:
+            return [await run_item(rows[0])]
+
         async def run_items(_: CompiledStatement) -> list[BulkItem]:
+            if self.foreign_keys.is_own(context):  # The session expects each item to fail by itself.
+                savepoint = partial(self.foreign_keys.savepoint, context)
+                return await write_valid_items(parameter_rows, run_alone, savepoint, in_turn=True, stops_at_error=False)
             items = []
             for parameters in parameter_rows:
                 try:
                     items.append(await run_item(parameters))
                 except CrateError as error:
-                    if job.is_stopped or isinstance(error, JobKilled) or context.transaction_id:
+                    if job.is_stopped or isinstance(error, JobKilled | TransactionNeeded) or context.transaction_id:
                         raise
                     items.append(BulkItem(0, error.without_frames()))
             return items
@@ -560,18 +670,21 @@ class ExecutionService:
             self._batch_inserts = await run_in_thread(self._load_batch_inserts)
         insert = self._batch_inserts.try_insert if is_trial else partial(self._batch_inserts.insert, ids=ids)
         await self._check_master(compiled.plan)
-        job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
 
-        async def write(current: CompiledStatement) -> BatchResult:
+        async def write(job: Job, current: CompiledStatement) -> BatchResult:
             assert isinstance(current.plan, InsertPlan)
             with job.scope():
                 await self._admission.admit(job, current)
                 return await insert(current.plan, context, batch, flat)
 
-        result = await self._run_job(job, compiled, context, write)
-        context.tally.calls = 0 if is_trial else 1
-        self._jobs.finish(job, error=None, rowcount=result.written)
-        return result
+        async def run(current: CompiledStatement, _context: StatementContext) -> BatchResult:
+            job = self._jobs.start(context, classification=classify_plan(current.plan), timeout_s=timeout_s)
+            result = await self._run_job(job, current, context, partial(write, job))
+            context.tally.calls = 0 if is_trial else 1
+            self._jobs.finish(job, error=None, rowcount=result.written)
+            return result
+
+        return await self._enforce_keys(compiled, context, run, skips_rows=not context.transaction_id)
 
     def admit_stream(self, session_id: int, table_uuid: str) -> contextlib.AbstractAsyncContextManager[None]:
         """Return a context manager within which all of a session's writes to a table are on one side of a rewrite."""
@@ -602,7 +715,10 @@ class ExecutionService:
         before = self._cluster.state
         try:
             with self.transactions.enter(context):
-                return await self.rerouting.run_with_retries(job, compiled, context, run)
+                result = await self.rerouting.run_with_retries(job, compiled, context, run)
+            if context.transaction_id and type(compiled.plan) is not QueryPlan:
+                await self._finish_keys(job, context)
+            return result
         except Exception as raised:
             error = self._fail_job(job, raised)
             if (name := await self._undo_creation(job, before)) is not None and isinstance(error, CrateError):
@@ -614,6 +730,12 @@ class ExecutionService:
             self._fail_job(job, raised)  # A variable for the result would make a cycle that no reply ends.
             await self._undo_creation(job, before)
             raise
+
+    async def _finish_keys(self, job: Job, context: StatementContext) -> None:
+        """Run the checks and actions of foreign keys for the rows that a statement has written."""
+        if self.foreign_keys.has_unchecked(context):
+            with job.scope():
+                await self.foreign_keys.finish_statement(context)
 
     async def _undo_creation(self, job: Job, before: ClusterState) -> RelationName | None:
         """Drop the table that a failed CREATE TABLE AS has created since ``before``. Return its name if it remains."""
@@ -880,6 +1002,15 @@ class ExecutionService:
         """Return the node's name, or its id if it is not in the cluster."""
         node = self._cluster.state.nodes.get(node_id)
         return node.name if node is not None else node_id
+
+
+def _skips_rows(compiled: CompiledStatement, context: StatementContext) -> bool:
+    """Return True for a COPY FROM that reports its invalid rows, and goes on."""
+    if not isinstance(plan := compiled.plan, CopyFromPlan):
+        return False
+    if not context.transaction_id or plan.returns_summary:
+        return True
+    return parse_copy_options(plan.options, plan.format).ignore_errors
 
 
 def _reads_tables(plan: QueryPlan) -> bool:

@@ -23,6 +23,7 @@ from cratepy.execution.engine.constants import compute_constants, fold
 from cratepy.execution.engine.engine import Engine, start_loop_thread
 from cratepy.execution.engine.stream import StreamLoop
 from cratepy.execution.multi_step import collect_rows
+from cratepy.execution.references.service import KEY_STATEMENT_SETTINGS
 from cratepy.execution.rows.batch_expressions import evaluate_on_arrays
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
@@ -198,6 +199,8 @@ class StatementServices:
             rule_states=self.execution.rule_states,
             audit=AuditRecorder(clock),
         )
+        self.execution.foreign_keys.compile = self._compile_for_key
+        self.execution.foreign_keys.on_commit = self.for_sessions.committed.add
         self.files = RealFileSystem() if files is None else files
         saved_entries = SavedEntries(self.files, path)
         self.audit = AuditWriter(cluster, self.for_sessions, self.execution.jobs, saved_entries)
@@ -233,6 +236,14 @@ class StatementServices:
             await session.aclose()
         value: int | None = rows[0][0]
         return value
+
+    async def _compile_for_key(
+        self, text: str, types: tuple[DataType, ...], search_path: tuple[str, ...]
+    ) -> CompiledStatement:
+        """Compile a lookup or an action of a foreign key. The search path gives access to temporary tables."""
+        view = SessionView(user=SUPERUSER, search_path=search_path, settings=KEY_STATEMENT_SETTINGS)
+        view_key = ("foreign key", search_path)
+        return await self.for_sessions.compiler.compile(text, parameter_types=types, view=view, view_key=view_key)
 
     async def _recompile(
         self,

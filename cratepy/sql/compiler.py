@@ -15,6 +15,8 @@ import dataclasses
 import functools
 from collections.abc import Callable, Mapping, Sequence, Set
 
+import msgspec
+
 from cratepy.errors import (
     FunctionUnknown,
     RelationUnknown,
@@ -30,6 +32,7 @@ from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.audit_events import changes_audit_log
 from cratepy.model.plan.authorization import authorize_plan
+from cratepy.model.plan.key_checks import needs_transaction, with_transactions
 from cratepy.model.plan.plans import (
     CompiledStatement,
     DeletePlan,
@@ -43,7 +46,7 @@ from cratepy.model.plan.relations import PartitionColumn
 from cratepy.model.plan.statement_tally import StatementShape
 from cratepy.model.plan.statistics import Statistics, no_statistics
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
-from cratepy.model.settings.session_settings import CATALOG_TYPES, DUMP, DUMP_MODE
+from cratepy.model.settings.session_settings import CATALOG_TYPES, DUMP, DUMP_MODE, TRANSACTIONS
 from cratepy.plan_analysis.older_forms import fold_to_milliseconds
 from cratepy.sql.analyze.analyzer import analyze
 from cratepy.sql.analyze.catalog import CatalogView, list_rollups
@@ -142,6 +145,23 @@ def compile_text(
         context = dataclasses.replace(planner_context, paths=own_paths).with_materialized(analysis)
         planned = plan_statement(analysis.statement, context)
         authorize_plan(planned.plan, state, catalog.access)
+        has_key_checks = needs_transaction(planned.plan, state)
+        if has_key_checks and session.settings.get(TRANSACTIONS) != "on":
+            # A session without transactions gets one for this statement, which needs another plan.
+            compiled += compile_text(
+                parsed.text,
+                parameter_types=parameter_types,
+                session=msgspec.structs.replace(session, settings=with_transactions(session.settings)),
+                state=state,
+                handler_id=handler_id,
+                fold=fold,
+                new_id=new_id,
+                estimates=estimates,
+                statistics=statistics,
+                busy_nodes=busy_nodes,
+                chars_max=chars_max,
+            )
+            continue
         compiled.append(
             CompiledStatement(
                 text=parsed.text,
@@ -163,6 +183,7 @@ def compile_text(
                 reads_catalog=analysis.reads_catalog,
                 calls_user_functions=analysis.calls_user_functions,
                 notices=analysis.notices,
+                needs_transaction=has_key_checks,
                 sees_blob_parts=session.sees_blob_parts,
                 is_ingest=session.is_ingest,
                 refusal=_find_refusal(planned.plan, analysis.tag, catalog),

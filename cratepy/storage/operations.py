@@ -7,7 +7,7 @@ Elasticsearch 7 ("optimistic concurrency control"). A new row starts at version 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 import pyarrow as pa
@@ -76,6 +76,24 @@ class ConflictRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 DEFAULT_RULE: Final = ConflictRule()
 
 
+class KeyColumns(NamedTuple):
+    """The stored names of the columns that matter to a table's foreign keys, in one version of the cluster state."""
+
+    sources: tuple[str, ...]
+    #: Those that a child could refer to. Only a change of these has to wait for the locks of children.
+    unique: tuple[str, ...]
+    state_version: int
+
+
+class KeyChanges(msgspec.Struct, frozen=True, array_like=True):
+    """The SQL values of written rows in their `KeyColumns`. Inserts lack ``old``, and deletes ``new``."""
+
+    ids: list[str]
+    old: dict[str, list[Any]]
+    new: dict[str, list[Any]]
+    state_version: int
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriteBatch:
     """Rows to write to, or delete from, one shard. Each row is accepted or refused individually, in order."""
@@ -107,6 +125,8 @@ class WriteBatch:
     rule: ConflictRule | None = None
     #: If this is set, the rows go into the draft of that transaction, which the caller has created.
     transaction: TransactionStamp | None = None
+    #: The columns whose changes the result has to report, in a transaction.
+    key_columns: KeyColumns | None = None
 
     def __post_init__(self) -> None:
         assert len(self.ids) > 0, "an empty batch is the caller's to skip"
@@ -129,6 +149,7 @@ class WriteResult:
     versions: Sequence[int]
     #: The primary term in which the rows were written. For a retry, this can be an earlier term.
     primary_term: int
+    key_changes: KeyChanges | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

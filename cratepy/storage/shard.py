@@ -19,7 +19,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -70,7 +70,14 @@ from cratepy.storage.operations import (
 )
 from cratepy.storage.read.column_lookup import get_columns
 from cratepy.storage.read.fetching import ShardView
-from cratepy.storage.read.lookup import ShardState, are_all_new_ids, get_rows, last_buffered_seq_no, read_located
+from cratepy.storage.read.lookup import (
+    ShardState,
+    are_all_new_ids,
+    get_rows,
+    last_buffered_seq_no,
+    list_missing_ids,
+    read_located,
+)
 from cratepy.storage.read.read_budget import BudgetSpent, ReadBudget
 from cratepy.storage.read.scanning import ChooseBlocks, LiveBlock, live_blocks, stores_large_integer
 from cratepy.storage.replica.change_feed import ChangeFeed
@@ -354,7 +361,7 @@ class Shard:
             self._maintainer.enforce_limits(len(batch.ids))
         # A draft must rest on durable rows. With a unique index, any write may have freed one of its keys.
         elif not self.definition.unique_indexes and self.position_to_await(batch.ids) is None:
-            return WriteResult(NO_POSITION, result.failures, result.first_seq_no, result.versions, result.primary_term)
+            return replace(result, position=NO_POSITION)
         return result
 
     def write_row(
@@ -544,6 +551,15 @@ class Shard:
         except SegmentDamaged as error:
             raise core.health.fail_with(error) from error
         return found if core.layout is layout else None
+
+    def list_missing(self, ids: Sequence[str]) -> list[str]:
+        """Return those of the ids for which :meth:`get` would find no row."""
+        core = self._core
+        core.raise_if_unusable()
+        try:
+            return list_missing_ids(self._get_latest_state(), ids)
+        except SegmentDamaged as error:
+            raise core.health.fail_with(error) from error
 
     def are_all_new(self, ids: Sequence[str], rows: pa.RecordBatch | None = None) -> bool:
         """Return True if the ids are distinct and none has a row.

@@ -16,14 +16,16 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, ShardUnavailable, StaleRouting
+from cratepy.errors import CrateError, ShardUnavailable, StaleRouting, TransactionNeeded
 from cratepy.execution.bound_statement import RowWrite, bind_statement
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.writes.replaced_tables import is_replaced
+from cratepy.execution.writes.routing.checked_writes import CHECKED_WRITE
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.write_delays import get_write_delay_ms
 from cratepy.model.plan.authorization import authorize_plan
+from cratepy.model.plan.key_checks import needs_transaction
 from cratepy.model.plan.plans import CompiledStatement, CopyFromPlan, DeletePlan
 from cratepy.shards.primary.primary_routing import wait_for_routing
 from cratepy.shards.primary.write_barrier import EARLIER_WRITES, EarlierWrites, WritesEnded
@@ -62,7 +64,9 @@ class WriteAdmission:
         state = self._cluster.state
         if not (self._cluster.has_master and self._jobs.has_capacity) or _is_held(state, table_uuid):
             return False
-        if get_write_delay_ms(state, table_uuid):
+        if get_write_delay_ms(state, table_uuid) or compiled.needs_transaction:
+            return False
+        if state.version > compiled.state_version and needs_transaction(compiled.plan, state):
             return False
         try:
             _check_plan(compiled, user, state)
@@ -94,11 +98,15 @@ class WriteAdmission:
         is_admitted = bool(admitted) and admitted >= set(map(state.current_uuid, uuids))
         # A reader of a distributed COPY works for a statement that has been admitted on its own node.
         is_reader = isinstance(compiled.plan, CopyFromPlan) and compiled.plan.share is not None
+        is_first = not job.written_tables
         if not is_admitted:
             job.written_tables = ()
             if not is_reader:
                 state = await self._wait_until_open(tuple(uuid for uuid in uuids if not _is_in_transaction(uuid)))
         _check_plan(compiled, job.context.user, state)
+        # The validation of a new key waits for a job that has been admitted before.
+        if is_first and not (get_transaction() or CHECKED_WRITE.get()) and needs_transaction(compiled.plan, state):
+            raise TransactionNeeded("A table of the statement has just got a foreign key. Run the statement again")
         _record_in_transaction(uuids, state)
         job.record_writes(uuids, state_version=job.writes_since if job.written_tables else state.version)
 

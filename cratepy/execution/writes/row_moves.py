@@ -113,6 +113,7 @@ class RowMover:
             await self._insert(block, context)
             table_uuid = block.layout.definition.uuid
             transaction.moves.append(MovedIds(step=transaction.step, table_uuid=table_uuid, old=old_ids, new=block.ids))
+            transaction.keys.note_moves(table_uuid, old_ids, block.ids)
 
     async def _insert(self, block: RowBlock, context: StatementContext) -> None:
         definition = block.layout.definition

@@ -74,6 +74,7 @@ from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_concurrently, run_in_thread, run_in_turns, run_stoppable
 from cratepy.shards.lifecycle.invalid_indexes import record_failures, retry_unrecordable
 from cratepy.shards.primary.durability import Durability
+from cratepy.shards.primary.key_guard import KeyGuard
 from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing, wait_until_reopened
 from cratepy.shards.primary.remote_writes import RemoteWrites
 from cratepy.shards.primary.write_requests import (
@@ -138,6 +139,8 @@ class WriteService:
         self._optimizing = limit_threads("optimizing", 1)
         self._building = limit_threads("index builds", INDEX_BUILDS_MAX)
         self._primary = PrimaryWriter(store=store, durability=durability)
+        guard = KeyGuard(lambda: cluster.state)
+        self._primary.admit, self._primary.has_parents = guard.admit, guard.has_parents
         if reader.transactions is not None:
             self._primary.open_draft = reader.transactions.drafts.join
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)

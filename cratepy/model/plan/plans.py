@@ -783,7 +783,7 @@ class TransactionPlan(msgspec.Struct, frozen=True, tag_field="$", tag="transacti
     """The plan of a transaction control statement.
 
     ``action`` is begin, commit, rollback, savepoint, release or rollback_to, or set or set_default for transaction
-    modes. With set_snapshot, ``name`` is the snapshot.
+    modes. With set_snapshot, ``name`` is the snapshot. SET CONSTRAINTS is defer_constraints or check_constraints.
     """
 
     action: str
@@ -792,6 +792,8 @@ class TransactionPlan(msgspec.Struct, frozen=True, tag_field="$", tag="transacti
     #: True for AND CHAIN, which begins the next block at once.
     is_chained: bool = False
     isolation: str | None = None
+    #: The table and the name of each foreign key that SET CONSTRAINTS names, or None for ALL.
+    constraints: tuple[tuple[RelationName, str], ...] | None = None
 
 
 class ReceiverTestPlan(msgspec.Struct, frozen=True, tag_field="$", tag="receiver_test", kw_only=True):
@@ -1066,6 +1068,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     calls_user_functions: bool = False
     #: True if ``text`` is compiled again when the routing is stale. Otherwise the statement fails.
     may_recompile: bool = True
+    #: True if the statement could violate a foreign key. It is then planned for a transaction, and has to get one.
+    needs_transaction: bool = False
     #: True if the client may have received the types of ``columns``, so that recompiling must not change them.
     is_described: bool = False
     #: See :class:`SessionView`.

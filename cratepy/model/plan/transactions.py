@@ -7,8 +7,9 @@ from typing import Final, Literal
 
 import msgspec
 
-#: What a request does about a row that is held. A probe only reports such rows, and locks none.
-WaitPolicy = Literal["wait", "skip", "nowait", "probe"]
+#: What a request does about a row that is held. A probe only reports such rows, and locks none. ``existing``
+#: skips them, and also reports the ids that have no row.
+WaitPolicy = Literal["wait", "skip", "nowait", "probe", "existing"]
 #: If several clauses name one table, the policy that comes last here applies.
 WAIT_POLICIES: Final[tuple[WaitPolicy, ...]] = ("wait", "skip", "nowait")
 

@@ -8,6 +8,7 @@ remain.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
 
@@ -93,7 +94,9 @@ async def copy_from_client(
     context, started = session.make_context(compiled, ()), clock.monotonic()
     target = (await session.compile(plan.statement)).plan
     assert isinstance(target, InsertPlan)
-    async with session.services.execution.admit_stream(session.id, target.table_uuid):
+    # A row may refer to one in a later batch. Only a COPY that skips rows has to check each batch by itself.
+    checks = nullcontext() if plan.format.skips_errors else session.transaction.as_one_statement(compiled)
+    async with session.services.execution.admit_stream(session.id, target.table_uuid), checks:
         result = await _receive_rows(plan, session, client, next_message)
     session.services.execution.count_stream(context, took_s=clock.monotonic() - started, rows=result.rowcount)
     return result

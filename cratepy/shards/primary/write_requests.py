@@ -23,7 +23,7 @@ import pyarrow as pa
 from cratepy.model.plan.transactions import TransactionStamp
 from cratepy.storage.drafts.locks import Blocker
 from cratepy.storage.head.series_keys import SeriesKey
-from cratepy.storage.operations import ConflictRule, KeyRefusal, WriteResult
+from cratepy.storage.operations import ConflictRule, KeyChanges, KeyRefusal, WriteResult
 from cratepy.storage.rows.ids import IdArray
 
 WRITE: Final = "shard/write"
@@ -81,6 +81,7 @@ class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):
     row: bytes | None = None
     #: With the status ``stale``: what the write has to wait for, if a transaction is in its way.
     blocker: Blocker | None = None
+    key_changes: KeyChanges | None = None
 
 
 class NodeWrite(msgspec.Struct, frozen=True, kw_only=True):
@@ -109,6 +110,7 @@ def make_done_reply(result: WriteResult) -> ShardWritten:
         first_seq_no=result.first_seq_no,
         primary_term=result.primary_term,
         versions=list(result.versions),
+        key_changes=result.key_changes,
     )
 
 

@@ -69,6 +69,9 @@ class PrimaryWriter:
         self.reservations = RowReservations()
         #: Creates the draft for a write of a transaction. It is set on a node that has transactions.
         self.open_draft: Callable[[Shard, TransactionStamp], object] = lambda _copy, _stamp: None
+        #: Is set in the writer for statements. See :meth:`KeyGuard.admit`.
+        self.admit: Callable[[Shard, WriteBatch], WriteBatch] = lambda _copy, batch: batch
+        self.has_parents: Callable[[Shard], bool] = lambda _copy: False
 
     def local_shard(self, table_uuid: str, shard: int, allocation_id: str) -> Shard:
         """Return the open shard copy with this allocation id. Raises StaleRouting if it is not on this node."""
@@ -94,7 +97,7 @@ class PrimaryWriter:
             return None
         if batch.transaction is not None:
             self.open_draft(copy, batch.transaction)
-        result = self._write_row(copy, batch)
+        result = self._write_row(copy, self.admit(copy, batch))
         if batch.holder and result is not None:
             self.reservations.record_write(batch.holder, copy.definition.name, batch.ids)
         return result
@@ -116,6 +119,8 @@ class PrimaryWriter:
         if copy.is_over_quota or copy.is_idle or self._looks_full(is_small=True):
             return None
         self._check_blocks(copy.definition, "insert")
+        if self.has_parents(copy):
+            return None
         before = copy.position
         written = run_if_warm(
             copy.write_row, id, row, primary_term=primary_term, is_awaited=copy.is_synchronous, operation=operation
@@ -139,6 +144,8 @@ class PrimaryWriter:
         before, are_new = copy.position, None
         with contextlib.suppress(CrateError, StaleRouting):  # The caller's next attempt gets the error again.
             self._check_blocks(copy.definition, "insert")
+            if self.has_parents(copy):
+                return None
             are_new = run_if_warm(copy.write_rows, rows, primary_term=primary_term, is_awaited=copy.is_synchronous)
         self._unchecked_bytes += copy.position - before
         return are_new
@@ -198,14 +205,14 @@ class PrimaryWriter:
         for copy, batch in batches:
             if batch.transaction is not None:
                 self.open_draft(copy, batch.transaction)
-        done = _write_each(batches, self._begin_no_sync, Shard.write_nowait) if is_small else []
+        done = _write_each(batches, self.admit, self._begin_no_sync, Shard.write_nowait) if is_small else []
         if not (rest := batches[len(done) :]):
             return done
         # A write that has started is never abandoned, because its outcome would be unknown.
         with trio.CancelScope(shield=bool(done)):
             write = _write_cold if is_small else Shard.write
             threads = self._threads.for_table(rest[0][0].definition.name)
-            done += await run_in_thread(_write_each, rest, self._begin_sync, write, limiter=threads)
+            done += await run_in_thread(_write_each, rest, self.admit, self._begin_sync, write, limiter=threads)
         return done
 
     @property
@@ -220,7 +227,7 @@ class PrimaryWriter:
 
         The caller must have checked `has_capacity`.
         """
-        return _write_each(batches, self._begin_sync, Shard.write)
+        return _write_each(batches, self.admit, self._begin_sync, Shard.write)
 
     def _begin_sync(self, copy: Shard, position: int) -> None:
         """Start syncing a shard's translog now, so that it overlaps with writing the next shard.
@@ -398,6 +405,7 @@ def _write_cold(copy: Shard, batch: WriteBatch) -> WriteResult:
 
 def _write_each(
     batches: Sequence[tuple[Shard, WriteBatch]],
+    admit: Callable[[Shard, WriteBatch], WriteBatch],
     begin_sync: Callable[[Shard, int], None],
     write: Callable[[Shard, WriteBatch], WriteResult | None],
 ) -> list[WriteResult | CrateError | StaleRouting]:
@@ -409,7 +417,7 @@ def _write_each(
     for copy, batch in batches:
         try:
             check_writable(copy.definition, batch.kind)
-            if (result := write(copy, batch)) is None:
+            if (result := write(copy, admit(copy, batch))) is None:
                 break
             results.append(result)
             begin_sync(copy, result.position)

@@ -13,7 +13,9 @@ from cratepy.model.plan.transactions import TransactionStamp
 from cratepy.shards.transactions.local_drafts import make_abort_error
 from cratepy.shards.transactions.messages import ShardId
 from cratepy.shards.transactions.moved_rows import MovedIds
+from cratepy.shards.transactions.pending_keys import PendingKeys, WrittenKeys
 from cratepy.shards.transactions.primaries import PrimaryTarget, describe_shard, find_primary
+from cratepy.storage.operations import KeyChanges
 
 
 class Transaction:
@@ -39,6 +41,7 @@ class Transaction:
         self.failure: CrateError | None = None
         self.is_committing = False
         self.has_successor = False
+        self.keys = PendingKeys()
 
     def check(self) -> None:
         """Raise the error of a transaction that has been rolled back."""
@@ -55,8 +58,10 @@ class Transaction:
         self.contacted[node_id] = self.step
         return self.make_stamp()
 
-    def confirm(self, shard: ShardId, target: PrimaryTarget) -> None:
-        """Record that a primary has a draft. Raises TransactionAborted if it has been replaced meanwhile."""
+    def confirm(self, shard: ShardId, target: PrimaryTarget, keys: KeyChanges | None) -> None:
+        """Record that a primary has a draft, and the keys that it has written. Raises TransactionAborted."""
+        if keys is not None:
+            self.keys.written.append(WrittenKeys(self.step, shard, keys))
         if shard not in self.primaries:
             self.primaries[shard] = target
             if target.node_id not in self.nodes:

@@ -13,13 +13,17 @@ from typing import Final
 
 import trio
 
+from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, StaleRouting
 from cratepy.model.plan.transactions import LockMode
+from cratepy.resources.work_budget import run_if_warm
+from cratepy.runtime.tasks import run_in_thread
+from cratepy.shards.primary.durability import Durability
 from cratepy.shards.transactions import messages
 from cratepy.shards.transactions.local_drafts import LocalDrafts
 from cratepy.shards.transactions.messages import LockReply, LockRows, LockWait, ShardId
-from cratepy.shards.transactions.primaries import get_leased_primary
+from cratepy.shards.transactions.primaries import get_leased_primary, wait_for_state
 from cratepy.storage.drafts.draft import Draft
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -57,10 +61,17 @@ class LockQueues:
     """Answers `LockRows`, and lists the waits of this node."""
 
     def __init__(
-        self, *, cluster: ClusterService, store: ShardStore, drafts: LocalDrafts, hurry_forgetting: Callable[[], None]
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        durability: Durability,
+        drafts: LocalDrafts,
+        hurry_forgetting: Callable[[], None],
     ) -> None:
         self._cluster = cluster
         self._store = store
+        self._durability = durability
         self._drafts = drafts
         self._hurry_forgetting = hurry_forgetting
         #: A session runs one statement, so the queues are bounded by the connections of the cluster.
@@ -89,6 +100,7 @@ class LockQueues:
         ]
 
     async def _on_lock(self, _source: str, request: LockRows) -> LockReply:
+        await wait_for_state(self._cluster, request.state_version)
         copy, _ = get_leased_primary(self._cluster, self._store, request.shard)
         await self._drafts.wait_for_commits(copy)
         if copy.is_sealed:
@@ -100,7 +112,19 @@ class LockQueues:
             await self._wait_in_queue(waiter)
         if isinstance(waiter.outcome, Exception):
             raise waiter.outcome
+        if request.policy == "existing" and waiter.outcome is not None and draft is not None:
+            missing = await self._list_missing(copy.for_transaction(draft.transaction_id), request.ids)
+            return LockReply(is_done=True, refused=list({*waiter.outcome.refused, *missing}))
         return waiter.outcome or LockReply(is_done=False)
+
+    async def _list_missing(self, view: Shard, ids: list[str]) -> list[str]:
+        """Return the ids that have no row, once the rows of the others are durable."""
+        is_quick = len(ids) <= limits.GET_INLINE_KEYS and not view.is_idle
+        if not is_quick or (missing := run_if_warm(view.list_missing, ids)) is None:
+            missing = await run_in_thread(view.list_missing, ids)
+        if (position := view.position_to_await(ids)) is not None:
+            await self._durability.wait([(view.without_view(), position)])
+        return missing
 
     async def _wait_in_queue(self, waiter: _Waiter) -> None:
         shard = waiter.request.shard

@@ -114,6 +114,7 @@ async def wait_for_rows(
                 session=session,
                 since_ms=since_ms,
                 policy=policy,
+                state_version=cluster.state.version if blocker.mode is LockMode.KEY_SHARE else 0,
             )
             reply: LockReply = await cluster.transport.request(
                 target.node_id, messages.LOCK, request, reply_type=LockReply
@@ -125,7 +126,7 @@ async def wait_for_rows(
     with nullcontext() if statement is None else statement.context.tally.count_lock_wait("transactionid"):
         refused = await limit_wait(cluster, session, ask, timeout_s) if policy == "wait" else await ask()
     if transaction is not None and blocker.mode is not None and policy != "probe" and len(refused) < len(ids):
-        transaction.confirm(shard, target)
+        transaction.confirm(shard, target, None)
     return refused
 
 

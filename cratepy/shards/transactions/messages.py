@@ -50,6 +50,8 @@ class LockRows(msgspec.Struct, frozen=True, kw_only=True):
     #: The wall time at which the wait began. It keeps the place in the queue when the request is renewed.
     since_ms: int
     policy: WaitPolicy = "wait"
+    #: The cluster state that the primary must have, so that it knows the foreign key which relies on the lock.
+    state_version: int = 0
 
 
 class LockReply(msgspec.Struct, frozen=True):

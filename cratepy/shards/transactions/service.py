@@ -10,7 +10,7 @@ from typing import Final, Literal
 import trio
 
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CommitUnknown, CrateError
+from cratepy.errors import CommitUnknown, CrateError, InternalError
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.runtime.background import Task
@@ -63,7 +63,11 @@ class Transactions:
             table=self.table,
         )
         self.queues = LockQueues(
-            cluster=cluster, store=store, drafts=drafts, hurry_forgetting=self._recovery.hurry_forgetting
+            cluster=cluster,
+            store=store,
+            durability=durability,
+            drafts=drafts,
+            hurry_forgetting=self._recovery.hurry_forgetting,
         )
         self.advisory = AdvisoryLocks(cluster, clock)
         self.moves = RecentMoves(cluster, clock)
@@ -108,6 +112,7 @@ class Transactions:
         """Return a transaction that continues the steps and advisory locks of one that commits within its block."""
         successor = self.begin(transaction.session_id)
         successor.step, transaction.has_successor = transaction.step, True
+        successor.keys.modes = transaction.keys.modes
         successor.contact(self._cluster.node_id)  # Its session has to end it, even if it writes nothing.
         return successor
 
@@ -118,6 +123,8 @@ class Transactions:
         spared: Collection[str] = transaction.nodes
         try:
             transaction.check()
+            if not transaction.keys.is_checked:
+                raise InternalError("The transaction was rolled back, because its foreign keys were not checked")
             with self.moves.committing(transaction.id, transaction.moves) if transaction.moves else nullcontext():
                 if transaction.nodes and not await self._committer.commit(transaction):
                     spared = ()
@@ -170,6 +177,7 @@ class Transactions:
     async def undo(self, transaction: Transaction, first_step: int) -> None:
         """Remove the writes and locks from a step on, as ROLLBACK TO does. Raises TransactionAborted."""
         transaction.step += 1
+        transaction.keys.undo(first_step)
         await self._send_undo(transaction, Undo(transaction.make_stamp(), first_step))
         await self.advisory.confirm_release(self.advisory.end_steps(transaction, first_step))
         transaction.check()

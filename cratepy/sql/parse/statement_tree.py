@@ -390,6 +390,8 @@ class TransactionStatement(msgspec.Struct, frozen=True, kw_only=True):
     is_read_only: bool | None = None
     #: True for AND CHAIN, which begins the next block at once.
     is_chained: bool = False
+    #: The names of SET CONSTRAINTS, or none for ALL.
+    constraints: tuple[tuple[str, ...], ...] = ()
 
 
 class KillStatement(msgspec.Struct, frozen=True):

@@ -6,12 +6,16 @@ written nor locked a row is simply kept for the next statements, so that reads n
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import AsyncIterator
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cratepy.errors import CommitUnknown, CrateError, InFailedTransaction, UnsupportedFeature, upgrade_needed
 from cratepy.execution.bound_statement import BoundStatement, StatementKind
 from cratepy.execution.statement_views import needs_pin
 from cratepy.model.plan import plans
+from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.transactions.handler import Transaction
 from cratepy.statements.session.transaction_block import TransactionBlock
@@ -191,6 +195,8 @@ class OpenTransaction:
 
     async def commit(self) -> None:
         """End the transaction. Raises CommitUnknown, or another CrateError if it has been rolled back instead."""
+        if self.current is not None and not self.current.keys.is_checked:
+            await self._check_deferred_keys()
         if (transaction := self._take()) is not None:
             self.is_committing = True
             try:
@@ -199,6 +205,35 @@ class OpenTransaction:
                 self.is_committing = False
             for table_uuid in transaction.tables:  # Sessions without transactions refresh these before they scan.
                 self._session.services.committed.add(table_uuid)
+
+    async def _check_deferred_keys(self) -> None:
+        """Run the checks that have waited for the commit, and roll the rows back if one fails."""
+        check = partial(self._session.services.execution.foreign_keys.check_deferred, is_final=True)
+        try:
+            await self._session.check_keys("COMMIT", check)
+        except CrateError:
+            if (transaction := self._take()) is not None:
+                await self._session.services.execution.transactions.roll_back(transaction)
+            raise
+
+    @contextlib.asynccontextmanager
+    async def as_one_statement(self, compiled: CompiledStatement) -> AsyncIterator[None]:
+        """Put off the checks and actions of foreign keys until the block ends, if the session has transactions."""
+        if not self.is_enabled:
+            yield
+            return
+        self.get_id()
+        assert self.current is not None
+        keys = self.current.keys
+        keys.is_postponed = True
+        try:
+            yield
+        finally:
+            keys.is_postponed = False
+        if keys.written:
+            await self._session.check_keys(
+                compiled.text, self._session.services.execution.foreign_keys.finish_statement
+            )
 
     async def roll_back(self) -> None:
         if (transaction := self._take()) is not None:

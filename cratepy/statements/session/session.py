@@ -44,6 +44,7 @@ from cratepy.execution.distributed.freshness import Freshness
 from cratepy.execution.distributed.rollup_reads import RollupReads
 from cratepy.execution.local_view import JobProgress
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
+from cratepy.execution.references.service import ForeignKeys
 from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
 from cratepy.execution.row_statements import RowStatement, RowStatements
 from cratepy.execution.sequences import Sequences
@@ -198,6 +199,7 @@ class Execution(Protocol):
     """The subset of ``execution.service.ExecutionService`` that sessions use."""
 
     cluster_totals: ClusterTotals
+    foreign_keys: ForeignKeys
     rollup_reads: RollupReads
     row_statements: RowStatements
     transactions: Transactions
@@ -727,6 +729,24 @@ class Session:
         if not isinstance(error, JobKilled):  # A cancelled compilation is logged under its own job id.
             self.services.execution.log_compile_failure(self._make_unplanned_context(text), error)
 
+    async def check_keys(self, text: str, check: Callable[[StatementContext], Awaitable[None]]) -> None:
+        """Await a check of the transaction's foreign keys, as a job of the statement with this text."""
+        self._update_view()
+        context = replace(
+            self._make_unplanned_context(text),
+            transaction_id=self.transaction.get_id(),
+            transaction_start_ms=self.transaction.started_ms,
+            lock_timeout_s=self.settings.lock_timeout_s,
+            search_path=self.settings.search_path,
+            settings=self._context_settings,
+        )
+        outer_job_id, self.running_job_id = self.running_job_id, context.job_id
+        try:
+            with self.services.execution.compile_job(context, timeout_s=self.settings.statement_timeout_s):
+                await check(context)
+        finally:
+            self.running_job_id = outer_job_id
+
     def _make_unplanned_context(self, text: str) -> StatementContext:
         """Return a new job context, with secrets masked, for a statement that has no plan yet."""
         services = self.services
@@ -1026,7 +1046,7 @@ class Session:
         self, statements: Sequence[tuple[CompiledStatement, Sequence[Sequence[Any]], list[str] | None]]
     ) -> list[BatchResult | None]:
         """Run INSERTs for a few rows of parameters each. One whose result is None has to be run as a batch instead."""
-        if self.transaction.is_enabled:
+        if self.transaction.is_enabled or any(compiled.needs_transaction for compiled, _, _ in statements):
             return [None] * len(statements)
         bounds = [bind_statement(compiled.plan) for compiled, _, _ in statements]
         for (compiled, _, _), bound in zip(statements, bounds, strict=True):

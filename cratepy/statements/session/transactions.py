@@ -6,6 +6,7 @@ With transactions off, they only maintain the status that clients expect, and wa
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from cratepy.errors import CrateError, InFailedTransaction, NoActiveTransaction, TooManyRequests, UnsupportedFeature
@@ -39,6 +40,8 @@ async def run_transaction_statement(
     assert isinstance(plan, TransactionPlan)
     if status == "E" and plan.action not in ("commit", "rollback", "rollback_to"):
         raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
+    if plan.action in ("defer_constraints", "check_constraints"):
+        return await _set_constraints(session, compiled, plan)
     if status == "I" and plan.action not in ("begin", "set_default"):
         warning: str | None = "there is no transaction in progress"
         if session.transaction.is_enabled:
@@ -66,6 +69,23 @@ async def run_transaction_statement(
             await session.transaction.roll_back_to(session.transaction_block.find_savepoint(plan.name))
         warning = _change_block(session, plan)
     return Result(rowcount=0, warnings=(warning,) if warning else ())
+
+
+async def _set_constraints(session: Session, compiled: CompiledStatement, plan: TransactionPlan) -> Result:
+    """Defer some foreign keys, or make them immediate and check what they have put off."""
+    if not session.transaction.is_enabled:
+        return Result(notices=("SET CONSTRAINTS does nothing: constraints are checked when a row is written",))
+    session.transaction.note_start()
+    session.transaction.get_id()
+    current, is_deferred = session.transaction.current, plan.action == "defer_constraints"
+    assert current is not None
+    current.contact(session.services.cluster.node_id)  # Its session has to end it, even if it writes nothing.
+    current.keys.set_mode(current.step, plan.constraints, is_deferred=is_deferred)
+    if not is_deferred and not current.keys.is_checked:
+        check = partial(session.services.execution.foreign_keys.check_deferred, is_final=False)
+        await session.check_keys(compiled.text, check)
+    is_in_block = session.transaction_status != "I" or session.is_in_script
+    return Result(warnings=() if is_in_block else ("SET CONSTRAINTS can only be used in transaction blocks",))
 
 
 async def _end_implicit(session: Session, plan: TransactionPlan) -> None:

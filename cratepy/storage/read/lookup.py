@@ -233,6 +233,14 @@ def find_rows(state: ShardState, wanted: WantedIds) -> RowLocations:
     return RowLocations(tuple(holders), holder_of, rows)
 
 
+def list_missing_ids(state: ShardState, ids: Sequence[str]) -> list[str]:
+    """Return the ids that have no live row."""
+    if len(ids) <= _SINGLE_LOOKUPS_MAX:
+        return [row_id for row_id in ids if find_row(state, row_id) is None]
+    holders = find_rows(state, WantedIds(IdArray.of(ids))).holder_of
+    return list(map(ids.__getitem__, np.flatnonzero(holders < 0).tolist()))
+
+
 def versions_of(holder: RowHolder, rows: np.ndarray) -> np.ndarray:
     """Return the ``_version`` of each of the given ascending rows of a write buffer or segment (int64)."""
     return _read_system_column(holder, VERSION, rows)

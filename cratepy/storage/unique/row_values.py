@@ -47,10 +47,11 @@ def hash_block(key: UniqueKey, block: BufferBlock, rows: range, layout: Layout) 
     """Return the hashes of the keys of some rows of a block."""
     if len(rows) < ARRAY_ROWS_MIN:
         return [key.hash_row(open_row(block, row, layout)) for row in rows]
-    return key.hash_rows(partial(_read_array, block, rows, layout), len(rows))
+    return key.hash_rows(partial(read_array, block, rows, layout), len(rows))
 
 
-def _read_array(block: BufferBlock, rows: range, layout: Layout, source: str) -> pa.Array:
+def read_array(block: BufferBlock, rows: range, layout: Layout, source: str) -> pa.Array:
+    """Return the stored values of a column or sub-column for some rows of a block."""
     leaf = layout.subcolumns.get(source)
     array = block.slice_column(source if leaf is None else leaf.base, rows.start, rows.stop)
     if array is None:

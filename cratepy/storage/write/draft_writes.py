@@ -19,7 +19,7 @@ from cratepy.storage.drafts.changes import DraftChanges
 from cratepy.storage.drafts.draft import BaseVersion, Draft, DraftWrite
 from cratepy.storage.drafts.locks import Blocker, RowLocked
 from cratepy.storage.index.unique_keys import list_unique_keys
-from cratepy.storage.operations import KeyRefusal, WriteBatch
+from cratepy.storage.operations import KeyChanges, KeyRefusal, WriteBatch
 from cratepy.storage.read.lookup import RowLocation, RowLocations, row_version_info, seq_nos_of
 from cratepy.storage.rows.ids import ids_at
 from cratepy.storage.rows.versions import VersionArray
@@ -32,7 +32,12 @@ _NO_VERSION: Final = (0, -1)
 
 
 def check_locks(
-    core: ShardCore, batch: WriteBatch, decision: Decision, unique: UniqueCheck | None, writer: Draft | None
+    core: ShardCore,
+    batch: WriteBatch,
+    decision: Decision,
+    unique: UniqueCheck | None,
+    writer: Draft | None,
+    mode: LockMode,
 ) -> None:
     """Raise RowLocked if the outcome of any row depends on another transaction."""
     drafts = core.drafts
@@ -52,7 +57,7 @@ def check_locks(
             for draft in drafts.list_committing([ids[row] for row in missing]):
                 raise RowLocked(Blocker(None, draft.transaction_id, draft.revision))
             ids = [row_id for row, row_id in enumerate(ids) if row not in missing]
-        drafts.check_rows(ids, _choose_mode(batch), writer)
+        drafts.check_rows(ids, mode, writer)
     if batch.kind == "delete":
         drafts.check_deletes(ids)
     if unique is not None:
@@ -71,10 +76,11 @@ def add_to_draft(
     decision: Decision,
     unique: UniqueCheck | None,
     locations: Mapping[str, RowLocation] | RowLocations,
+    mode: LockMode,
 ) -> None:
     """Add the accepted rows of a batch to the draft of its transaction. Raises the errors of :meth:`Draft.add`."""
     assert batch.transaction is not None
-    draft, step, mode = core.drafts.get_open(batch.transaction), batch.transaction.step, _choose_mode(batch)
+    draft, step = core.drafts.get_open(batch.transaction), batch.transaction.step
     ids, rows, versions = list(batch.ids), batch.rows, decision.versions
     if decision.accepted is not None:
         if batch.kind != "insert":
@@ -150,7 +156,11 @@ def decide_committed(
     return replace(decision, versions=[max(pair) for pair in zip(decision.versions, changes.versions, strict=True)])
 
 
-def _choose_mode(batch: WriteBatch) -> LockMode:
+def choose_mode(batch: WriteBatch, changes: KeyChanges | None = None) -> LockMode:
     """Return the lock that a write takes. Only an UPDATE that assigns to a unique key has a rule beyond its row."""
+    if batch.kind == "index" and batch.key_columns is not None and batch.key_columns.unique:
+        # ORMs assign all columns of a parent. That must not wait for its children unless a key gets another value.
+        is_same = changes is None or all(changes.old[key] == changes.new[key] for key in batch.key_columns.unique)
+        return LockMode.NO_KEY_UPDATE if is_same else LockMode.UPDATE
     keeps_keys = batch.kind == "index" and (batch.rule is None or batch.rule.scope == "row")
     return LockMode.NO_KEY_UPDATE if keeps_keys else LockMode.UPDATE

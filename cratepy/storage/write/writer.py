@@ -66,7 +66,8 @@ from cratepy.storage.translog.records import NO_SCHEMA, LoggedRows, RecordHeader
 from cratepy.storage.translog.series_records import HeadNumbering
 from cratepy.storage.unique.checks import UniqueCheck
 from cratepy.storage.write.decisions import Decision, decide, decide_all_new, decide_distinct
-from cratepy.storage.write.draft_writes import add_to_draft, check_locks, check_new_rules, decide_committed
+from cratepy.storage.write.draft_writes import add_to_draft, check_locks, check_new_rules, choose_mode, decide_committed
+from cratepy.storage.write.key_changes import read_key_changes
 from cratepy.storage.write.sealed_times import check_sealed_times
 from cratepy.storage.write.series_writes import find_head, find_uncertain_rows
 from cratepy.types.utf8 import find_invalid_utf8, is_utf8
@@ -150,7 +151,7 @@ class ShardWriter:
             except SegmentDamaged as error:
                 raise core.health.fail_with(error) from error
             if core.drafts.is_active or (core.drafts.recorded and batch.kind == "delete"):
-                check_locks(core, batch, decision, None, None)
+                check_locks(core, batch, decision, None, None, choose_mode(batch))
             if batch.versions is not None:
                 is_all_new = decision.is_all_new and max(batch.versions) == 1
                 decision = replace(decision, versions=batch.versions, is_all_new=is_all_new)
@@ -170,7 +171,7 @@ class ShardWriter:
             if decision is None or (decision.failures and rule.scope != "row"):
                 decision = decide(batch, self._locate(batch), first_seq_no, unique)
         if core.drafts.is_active:
-            check_locks(core, batch, decision, unique, None)
+            check_locks(core, batch, decision, unique, None, choose_mode(batch))
         if not rule.is_trial:
             self._log_and_apply(batch, decision, first_seq_no, is_awaited=is_awaited)
             unique.record_written(decision.accepted)
@@ -194,7 +195,7 @@ class ShardWriter:
 
     def _write_draft(self, batch: WriteBatch, stamp: TransactionStamp) -> WriteResult:
         """Check a batch of a transaction like any other, and add it to that transaction's draft. Raises RowLocked."""
-        core, rule, unique = self._core, batch.rule or DEFAULT_RULE, None
+        core, rule, unique, keys_changed = self._core, batch.rule or DEFAULT_RULE, None, None
         assert not isinstance(batch.rows, SeriesRows)
         if isinstance(batch.rows, TupleRow):
             batch.rows.serialize()  # A lone surrogate must fail its statement, and not the commit.
@@ -213,12 +214,16 @@ class ShardWriter:
                         decision = decide_distinct(batch, locations)
                     else:
                         decision = decide(batch, locations, first_seq_no, unique)
-                check_locks(core, batch, decision, unique, draft)
+                    if batch.key_columns is not None and not rule.is_trial:
+                        keys_changed = read_key_changes(batch, decision.accepted, state, layout)
+                mode = choose_mode(batch, keys_changed)
+                check_locks(core, batch, decision, unique, draft, mode)
                 if not rule.is_trial:
-                    add_to_draft(core, batch, decision, unique, locations)
+                    add_to_draft(core, batch, decision, unique, locations, mode)
             except SegmentDamaged as error:
                 raise core.health.fail_with(error) from error
-        return WriteResult(core.log.position, decision.failures, first_seq_no, decision.versions, batch.primary_term)
+        failures, versions = decision.failures, decision.versions
+        return WriteResult(core.log.position, failures, first_seq_no, versions, batch.primary_term, keys_changed)
 
     def check_changes(self, draft: Draft, changes: DraftChanges, primary_term: int) -> None:
         """Raise an error unless the copy would still accept a draft's rows. Once they have committed, it has to."""

@@ -40,6 +40,7 @@ from cratepy.execution.external.files.turns import Turns
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.early_columns import EarlyColumns
+from cratepy.execution.writes.routing.checked_writes import CHECKED_WRITE
 from cratepy.model.plan.plans import CopyFromPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
@@ -92,7 +93,7 @@ class CopyFromExecutor:
         number, readers = plan.share or (0, 1)
         if context.transaction_id and not (options.ignore_errors or plan.returns_summary):
             options = replace(options, fail_fast=True)
-        helpers = None if context.transaction_id else self._find_helpers(plan, options, uris)
+        helpers = None if context.transaction_id or CHECKED_WRITE.get() else self._find_helpers(plan, options, uris)
         # Files that are small beside a reader's share keep all readers busy without help.
         helped_bytes_min = 0 if readers == 1 else sum(file.size_bytes for file in files) // (2 * readers)
         files = [file for file in files if zlib.crc32(file.uri.encode(errors="replace")) % readers == number]

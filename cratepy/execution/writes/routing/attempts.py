@@ -232,7 +232,7 @@ class RetryingWrite:
                     self._record_failure(error, sent_at)
                 else:
                     if self._transaction is not None:
-                        self._transaction.confirm(self._shard_id, target)
+                        self._transaction.confirm(self._shard_id, target, reply.key_changes)
                     return reply
             await self._wait_before_retry(state)
 

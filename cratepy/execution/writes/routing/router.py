@@ -42,6 +42,7 @@ from cratepy.execution.writes.routing.attempts import (
     find_remote_primary,
     has_enough_copies,
 )
+from cratepy.execution.writes.routing.checked_writes import CHECKED_WRITE
 from cratepy.execution.writes.routing.first_writer import may_be_dropped_by_another
 from cratepy.execution.writes.routing.node_writes import FirstAttempt, NodeWriter, lacks_first_encoding
 from cratepy.execution.writes.routing.pending import (
@@ -170,7 +171,7 @@ class WriteRouter:
         if not self._primary.has_capacity or may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             return None
         try:
-            if get_transaction() is not None or has_scattered_keys(writes, self._cluster.state):
+            if get_transaction() or CHECKED_WRITE.get() or has_scattered_keys(writes, self._cluster.state):
                 return None
             local, remote = self._split_local_and_remote(self._split(writes))
         except PartitionUnknown:
@@ -202,6 +203,9 @@ class WriteRouter:
 
         Raises PartitionUnknown, before writing anything, if a partition was dropped after the rows were assigned to it.
         """
+        if (check := CHECKED_WRITE.get()) is not None:
+            report: WriteReport = await check(writes, partial(self.write, wants_versions=wants_versions))
+            return report
         if may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             await self._cluster.submit(KeepTable(writes.definition.uuid))
         if started is None and has_scattered_keys(writes, self._cluster.state):
@@ -434,9 +438,8 @@ class WriteRouter:
             if result is None:
                 return None
             if transaction is not None:
-                transaction.confirm(
-                    (definition.uuid, copy.shard), PrimaryTarget(node_id, copy.allocation_id, primary_term)
-                )
+                target = PrimaryTarget(node_id, copy.allocation_id, primary_term)
+                transaction.confirm((definition.uuid, copy.shard), target, result.key_changes)
             started = None if has_key_refusal(result.failures) else (result.position, bool(result.failures))
         if started is None:
             return None

@@ -33,6 +33,7 @@ from cratepy.model.settings.cluster_values import parse_cluster_value
 from cratepy.model.settings.declarations import JOBS_LOG_FILTER, JOBS_LOG_PERSISTENT_FILTER
 from cratepy.model.settings.session_settings import TRANSACTIONS
 from cratepy.model.settings.values import text_value
+from cratepy.sql.analyze.admin.constraint_modes import resolve_constraints
 from cratepy.sql.analyze.admin.job_filters import check_job_filter
 from cratepy.sql.analyze.admin.roles import check_role
 from cratepy.sql.analyze.admin.session_values import analyze_session_value
@@ -56,6 +57,8 @@ _TAGS: Final = {
     "release": "RELEASE",
     "rollback_to": "ROLLBACK",
     "set_snapshot": "SET",
+    "defer_constraints": "SET CONSTRAINTS",
+    "check_constraints": "SET CONSTRAINTS",
     "set": "SET",
     "set_default": "SET",
 }
@@ -79,6 +82,7 @@ def analyze_session_statement(context: Context, node: statement_tree.SessionStat
                 is_read_only=node.is_read_only,
                 is_chained=node.is_chained,
                 isolation=node.isolation,
+                constraints=resolve_constraints(context, node),
             )
             return wrap_plan(block, _TAGS[node.action])
         case statement_tree.ScriptNode():

@@ -26,7 +26,6 @@ _NO_OP_REASONS: Final = {
     "create index": _NO_INDEXES,
     "alter index": "only RENAME TO has an effect",
     "drop index": _NO_INDEXES,
-    "set constraints": "constraints are checked when a row is written",
 }
 #: The unsupported kinds of objects, and what to use instead.
 _UNSUPPORTED_OBJECTS: Final = {

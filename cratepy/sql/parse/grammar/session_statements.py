@@ -5,7 +5,6 @@ from __future__ import annotations
 from cratepy.errors import UnsupportedFeature
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.expressions import parse_expression
-from cratepy.sql.parse.grammar.postgres_statements import parse_no_op_statement
 from cratepy.sql.parse.grammar.queries import parse_qualified_name, parse_query
 from cratepy.sql.parse.grammar.table_elements import parse_setting_name, parse_setting_value, parse_settings
 from cratepy.sql.parse.statement_tree import Statement
@@ -14,9 +13,13 @@ from cratepy.sql.parse.tree import Node
 
 
 def parse_set(cursor: Cursor) -> Statement:
-    if cursor.peek() == "constraints" and (no_op := parse_no_op_statement(cursor)) is not None:
-        return no_op
     cursor.advance()
+    if cursor.take("constraints"):
+        names = () if cursor.take("all") else cursor.parse_list(parse_qualified_name)
+        if not (is_deferred := cursor.take("deferred")):
+            cursor.expect("immediate")
+        action = "defer_constraints" if is_deferred else "check_constraints"
+        return statement_tree.TransactionStatement(action=action, constraints=names)
     if cursor.take("global"):
         scope = "global persistent" if cursor.take("persistent") else "global"
         if scope == "global":

@@ -1,0 +1,307 @@
+"""Checks the keys that a transaction has written, and runs the actions of foreign keys, at the end of a statement.
+
+For the keys that parents have lost, it changes the children or makes sure that there are none. For the keys that
+children have got, it locks the parents. An action is a statement too, whose writes join the end of a queue. That gives
+PostgreSQL's order without any recursion.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections import deque
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from itertools import compress
+from typing import Final, NamedTuple
+
+import trio
+
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, ShardUnavailable, StaleRouting, TransactionTooLarge
+from cratepy.execution.references.key_statements import STATEMENT_KEYS_MAX, KeySearch, KeyStatement, RunStatement
+from cratepy.execution.references.key_values import Key, KeySide, convert_keys, get_child_side, get_parent_side
+from cratepy.execution.references.parents import ParentLocks
+from cratepy.execution.references.violations import explain_failed_action, make_orphan_error, make_referenced_error
+from cratepy.execution.scan.row_reader import RowReader
+from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.schema import NO_ACTION
+from cratepy.model.cluster.partitions import check_all_blocks, make_shard_key
+from cratepy.model.cluster.references import Reference, find_references
+from cratepy.model.plan.plans import StatementContext
+from cratepy.shards.transactions.handler import Transaction
+from cratepy.shards.transactions.pending_keys import WrittenKeys
+from cratepy.shards.transactions.primaries import wait_for_state
+from cratepy.storage.operations import KeyChanges
+
+#: The length of the longest chain of rows that a cascade follows.
+CASCADE_DEPTH_MAX: Final = 100_000
+#: Handling a write takes at least as long as handling so many rows.
+_ENTRY_ROWS: Final = 32
+
+
+class _Statement(NamedTuple):
+    """The writes of a client's statement, which has the depth 0, or of an action."""
+
+    depth: int
+    written: list[WrittenKeys]
+    moves: dict[str, dict[str, str]]
+
+
+class KeyChecker:
+    """The checks at the end of one statement, or at a commit. Its methods raise CrateError."""
+
+    def __init__(
+        self,
+        transaction: Transaction,
+        context: StatementContext,
+        *,
+        cluster: ClusterService,
+        reader: RowReader,
+        parents: ParentLocks,
+        run: RunStatement,
+    ) -> None:
+        self._transaction = transaction
+        self._pending = transaction.keys
+        self._context = context
+        self._cluster = cluster
+        self._reader = reader
+        self._parents = parents
+        self._run = run
+        self._is_final = False
+        self._turn_rows = 0
+        self._queue = deque[_Statement]()
+        self._depth = -1
+        #: If this is set, it gets the error of each child without a parent by its id, in place of raising the first.
+        self.orphans: dict[str, CrateError] | None = None
+
+    async def finish_statement(self) -> None:
+        """Handle the writes of the statement and of its cascades, apart from the checks that are deferred."""
+        self._queue_writes()
+        while self._queue:
+            self._depth, written, moves = self._queue.popleft()
+            await self._wait_for_keys(max(entry.changes.state_version for entry in written))
+            for table_uuid, entries in self._group_by_table(written).items():
+                if table_uuid in moves:
+                    entries = await trio.to_thread.run_sync(_join_moves, entries, moves[table_uuid])
+                if await self._handle(table_uuid, entries, has_acted=False):
+                    self._pending.deferred += entries
+        if self._pending.ends_with_statement:
+            await self._check_deferred(is_final=True)
+
+    def _queue_writes(self) -> None:
+        """Move the writes of the statement that has just ended to the queue."""
+        pending = self._pending
+        if pending.written and self._depth >= CASCADE_DEPTH_MAX:
+            raise TransactionTooLarge(f"The actions of foreign keys follow a chain of at most {CASCADE_DEPTH_MAX} rows")
+        if pending.written:
+            self._queue.append(_Statement(self._depth + 1, pending.written, pending.moves))
+            pending.written, pending.moves = [], {}
+
+    async def check_deferred(self, *, is_final: bool) -> None:
+        """Run the deferred checks of the keys that have become immediate, or else all before a commit."""
+        await self.finish_statement()
+        await self._check_deferred(is_final=is_final)
+
+    async def _check_deferred(self, *, is_final: bool) -> None:
+        self._is_final = is_final
+        for table_uuid, entries in self._group_by_table(self._pending.deferred).items():
+            await self._handle(table_uuid, entries, has_acted=True)
+        if is_final:
+            self._pending.deferred = []
+
+    async def _wait_for_keys(self, state_version: int) -> None:
+        """Wait until this node knows every key that the primaries knew."""
+        try:
+            await wait_for_state(self._cluster, state_version)
+        except StaleRouting as stale:
+            raise ShardUnavailable(f"The foreign keys cannot be checked, because {stale}") from stale
+
+    def _group_by_table(self, written: Iterable[WrittenKeys]) -> dict[str, list[WrittenKeys]]:
+        tables, groups = self._cluster.state.tables, dict[str, list[WrittenKeys]]()
+        for entry in written:
+            if (table := tables.get(entry.shard[0])) is None:
+                raise self._transaction.fail("one of its tables has been replaced or dropped")
+            partition = table.definition.partition
+            groups.setdefault(entry.shard[0] if partition is None else partition.table_uuid, []).append(entry)
+        return groups
+
+    async def _handle(self, table_uuid: str, entries: Sequence[WrittenKeys], *, has_acted: bool) -> bool:
+        """Handle the writes to one table, and return True if a check of them has been deferred."""
+        references, has_deferred = find_references(self._cluster.state, table_uuid), False
+        for reference in references.from_children:
+            for is_delete in (True, False):
+                action = reference.key.on_delete if is_delete else reference.key.on_update
+                if has_acted and action != NO_ACTION:
+                    continue
+                of_kind = [entry for entry in entries if entry.changes.old and is_delete != bool(entry.changes.new)]
+                if of_kind and action == NO_ACTION and self._is_deferred(reference):
+                    has_deferred = True
+                elif due := self._take_due(of_kind, reference, are_parents=True):
+                    await self._handle_parents(reference, due, action)
+        children = [entry for entry in entries if entry.changes.new and entry.changes.ids]
+        for reference in references.to_parents if children else ():
+            if self._is_deferred(reference):
+                has_deferred = True
+            elif due := self._take_due(children, reference, are_parents=False):
+                await self._check_children(reference, due)
+        return has_deferred
+
+    def _is_deferred(self, reference: Reference) -> bool:
+        return not self._is_final and self._pending.is_deferred(reference)
+
+    def _take_due(self, entries: list[WrittenKeys], reference: Reference, *, are_parents: bool) -> list[WrittenKeys]:
+        """Return the writes that a key has not handled yet, and mark them. A failure takes the marks back."""
+        name = (reference.child.name, reference.key.name), are_parents
+        due = [entry for entry in entries if name not in entry.checked]
+        for entry in due:
+            entry.checked[name] = self._transaction.step
+        return due
+
+    # --- parents that have lost their keys ---
+
+    async def _handle_parents(self, reference: Reference, entries: Sequence[WrittenKeys], action: str) -> None:
+        parent, child, is_delete = get_parent_side(reference), get_child_side(reference), not entries[0].changes.new
+        old_keys: list[Key] = []
+        new_keys: list[Key] = []
+        for entry in entries:
+            await self._take_turn(entry)
+            old, new = parent.read_keys(entry.changes.old), parent.read_keys(entry.changes.new)
+            are_lost = [None not in key and key != kept for key, kept in zip(old, new or [()] * len(old), strict=True)]
+            old_keys += compress(old, are_lost)
+            new_keys += compress(new, are_lost)
+        if not old_keys:
+            return
+        check_all_blocks(self._cluster.state, child.table, "READ")  # A query would leave out closed partitions.
+        search = KeySearch(child, parent.types)
+        if action == "CASCADE":
+            await self._act(reference, search.delete(old_keys) if is_delete else search.replace(old_keys, new_keys))
+        elif action.startswith("SET "):
+            await self._act(reference, search.reset(old_keys, action.removeprefix("SET "), reference.key.columns))
+        # A default may be the very key that is gone, so that the children have not changed.
+        if action not in ("CASCADE", "SET NULL"):
+            for start in range(0, len(old_keys), STATEMENT_KEYS_MAX):
+                keys = old_keys[start : start + STATEMENT_KEYS_MAX]
+                await self._refuse_children(reference, keys, may_be_replaced=action != "RESTRICT")
+
+    async def _act(self, reference: Reference, statements: Iterable[KeyStatement]) -> None:
+        for statement in statements:
+            try:
+                await self._run(statement, self._context)
+            except CrateError as error:
+                raise explain_failed_action(error, reference, self._make_access()) from None
+            self._queue_writes()
+
+    async def _refuse_children(self, reference: Reference, keys: Sequence[Key], *, may_be_replaced: bool) -> None:
+        """Raise ForeignKeyViolation if a child has one of these keys, unless another parent may have it by now."""
+        parent, child = get_parent_side(reference), get_child_side(reference)
+        found = await self._find_child(KeySearch(child, parent.types), keys)
+        if found is not None and may_be_replaced:
+            exist = await self._parents.lock(parent, keys, self._context)
+            if any(exist):
+                lost = list(compress(keys, map(operator.not_, exist)))
+                found = await self._find_child(KeySearch(child, parent.types), lost)
+        if found is not None:
+            (converted,) = convert_keys([found], child.types, parent.types)
+            raise make_referenced_error(reference, converted or keys[0], self._make_access())
+
+    async def _find_child(self, search: KeySearch, keys: Sequence[Key]) -> Key | None:
+        # The lock makes this wait for a transaction that is deleting the child.
+        for statement in search.lock(keys, is_one_enough=True):
+            if rows := await self._run(statement, self._context):
+                return rows[0]
+        return None
+
+    # --- children that have got keys ---
+
+    async def _check_children(self, reference: Reference, entries: Sequence[WrittenKeys]) -> None:
+        child, distinct = get_child_side(reference), dict[Hashable, Key]()
+        for entry in entries:
+            await self._take_turn(entry)
+            distinct.update(child.index_keys(_list_new_keys(child, entry.changes)[1]))
+        keys, violating = list(distinct.values()), list[Key]()
+        for start in range(0, len(keys), STATEMENT_KEYS_MAX):
+            violating += await self._list_violating(reference, keys[start : start + STATEMENT_KEYS_MAX])
+        if not violating:
+            return
+        identities = set(child.identify(violating))
+        for entry in entries:
+            await self._take_turn(entry)
+            for row_id, key in await self._list_orphans(child, entry, identities):
+                error = make_orphan_error(reference, key, self._make_access())
+                if self.orphans is None:
+                    raise error
+                self.orphans.setdefault(row_id, error)
+
+    async def _list_violating(self, reference: Reference, keys: Sequence[Key]) -> list[Key]:
+        """Lock the parents of some children's keys, and return the keys that are not allowed."""
+        parent, child = get_parent_side(reference), get_child_side(reference)
+        violating = [key for key in keys if 0 < key.count(None) < len(key)] if reference.key.is_full_match else []
+        whole = [key for key in keys if None not in key]
+        converted = convert_keys(whole, child.types, parent.types)
+        violating += compress(whole, map(operator.not_, converted))
+        if wanted := list(filter(None, converted)):
+            exist = await self._parents.lock(parent, wanted, self._context)
+            violating += compress(compress(whole, converted), map(operator.not_, exist))
+        return violating
+
+    async def _list_orphans(
+        self, child: KeySide, entry: WrittenKeys, identities: set[Hashable]
+    ) -> Iterator[tuple[str, Key]]:
+        """Return the rows of a write that have one of some keys, and have not been changed or deleted since."""
+        ids, keys = _list_new_keys(child, entry.changes)
+        suspects = list(compress(ids, map(identities.__contains__, child.identify(keys))))
+        uuid, shard_key = entry.shard
+        if child.table.partitioned_by and (partition := self._cluster.state.tables.get(uuid)) is not None:
+            shard_key = make_shard_key(partition.definition.oid, shard_key)
+        rows = await self._reader.read(child.table, suspects, [shard_key] * len(suspects), child.sources)
+        self._transaction.check()
+        present = list(filter(None, rows))
+        pairs = zip(compress(suspects, rows), present, strict=True)
+        return compress(pairs, map(identities.__contains__, child.identify(present)))
+
+    async def _take_turn(self, entry: WrittenKeys) -> None:
+        """Let other tasks run after every few thousand rows."""
+        if self._turn_rows >= STATEMENT_KEYS_MAX:
+            self._turn_rows = 0
+            await trio.lowlevel.checkpoint()
+        self._turn_rows += max(len(entry.changes.ids), _ENTRY_ROWS)
+
+    def _make_access(self) -> Access:
+        return Access(self._cluster.state.roles, self._context.user)
+
+
+def _list_new_keys(child: KeySide, changes: KeyChanges) -> tuple[Sequence[str], Sequence[Key]]:
+    """Return the ids and the keys of the rows that a write has given another key."""
+    new, old = child.read_keys(changes.new), child.read_keys(changes.old)
+    if not old:
+        return changes.ids, new
+    differ = list(map(operator.ne, old, new))
+    return list(compress(changes.ids, differ)), list(compress(new, differ))
+
+
+def _join_moves(entries: Sequence[WrittenKeys], moves: dict[str, str]) -> list[WrittenKeys]:
+    """Return the writes of a table with the deletes of moved rows turned into updates.
+
+    The inserts stay, so a moved child locks its parent. A cascade that has found it under its old id would miss it.
+    """
+    inserted = {
+        row_id: (entry.changes.new, row)
+        for entry in entries
+        if not entry.changes.old
+        for row, row_id in enumerate(entry.changes.ids)
+    }
+    joined = []
+    for entry in entries:
+        changes = entry.changes
+        are_moved = [not changes.new and moves.get(row_id) in inserted for row_id in changes.ids]
+        if not any(are_moved):
+            joined.append(entry)
+            continue
+        places = [inserted[moves[row_id]] for row_id in compress(changes.ids, are_moved)]
+        sources = [source for source in changes.old if all(source in values for values, _ in places)]
+        old = {source: list(compress(changes.old[source], are_moved)) for source in sources}
+        new = {source: [values[source][row] for values, row in places] for source in sources}
+        joined.append(WrittenKeys(entry.step, entry.shard, KeyChanges([], old, new, changes.state_version)))
+        if not all(are_moved):
+            rest = {key: list(compress(values, map(operator.not_, are_moved))) for key, values in changes.old.items()}
+            joined.append(WrittenKeys(entry.step, entry.shard, KeyChanges([], rest, {}, changes.state_version)))
+    return joined

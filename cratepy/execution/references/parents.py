@@ -1,0 +1,112 @@
+"""Finds the parents of some keys, and locks them FOR KEY SHARE so that they stay until the transaction ends.
+
+A primary key tells the parent's id and shard, so one request to each shard is enough. Other keys take a query.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import compress
+from typing import NamedTuple
+
+import trio
+
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import StaleRouting
+from cratepy.execution.references.key_statements import KeySearch, RunStatement
+from cratepy.execution.references.key_values import Key, KeySide
+from cratepy.execution.scan.row_reader import RowReader
+from cratepy.model.catalog.key_targets import is_primary_key
+from cratepy.model.catalog.row_placement import has_one_text
+from cratepy.model.cluster.partitions import shard_key_of_row
+from cratepy.model.cluster.routing import (
+    clustered_position,
+    composite_id,
+    key_text,
+    routing_column,
+    shard_of,
+    shards_of,
+)
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.transactions import LockMode
+from cratepy.runtime.clock import Clock
+from cratepy.shards.transactions.lock_waits import lock_rows
+
+
+class ParentPlaces(NamedTuple):
+    """The id and the shard key of each key's parent, if that exists."""
+
+    ids: Sequence[str]
+    shard_keys: Sequence[int]
+
+
+class ParentLocks:
+    """Locks parents for the transaction of the running statement."""
+
+    def __init__(self, *, cluster: ClusterService, clock: Clock, reader: RowReader, run: RunStatement) -> None:
+        self._cluster = cluster
+        self._clock = clock
+        self._reader = reader
+        self._run = run
+
+    async def lock(self, parent: KeySide, keys: Sequence[Key], context: StatementContext) -> list[bool]:
+        """Return for each of a few thousand keys whether it has a parent, which is then locked. Raises CrateError."""
+        if (places := locate_parents(self._cluster.state, parent, keys)) is not None:
+            try:
+                return await self._lock_by_id(parent, places)
+            except StaleRouting:
+                pass  # A query follows a table whose shards are being replaced.
+        found: list[Key] = []
+        for statement in KeySearch(parent, parent.types).lock(keys):
+            found += await self._run(statement, context)
+        return list(map(set(parent.identify(found)).__contains__, parent.identify(keys)))
+
+    async def _lock_by_id(self, parent: KeySide, places: ParentPlaces) -> list[bool]:
+        shard_keys, missing = places.shard_keys, set[str]()
+        # Like writes, this goes by shard and by id, so that it does not deadlock with one DELETE of several parents.
+        for number, shard_key in enumerate(sorted(set(shard_keys))):
+            if number:
+                await trio.lowlevel.checkpoint()
+            ids = sorted(set(compress(places.ids, map(shard_key.__eq__, shard_keys))))
+            missing.update(await self._lock_in_shard(parent, shard_key, ids))
+        return [row_id not in missing for row_id in places.ids] if missing else [True] * len(shard_keys)
+
+    async def _lock_in_shard(self, parent: KeySide, shard_key: int, ids: list[str]) -> list[str]:
+        """Lock the rows that exist, and return the other ids."""
+        cluster, clock, table, mode = self._cluster, self._clock, parent.table, LockMode.KEY_SHARE
+        if not (refused := await lock_rows(cluster, clock, table, shard_key, ids, mode=mode, policy="existing")):
+            return []
+        # As in PostgreSQL, a parent whose delete is not committed yet is awaited, but not one whose insert is not.
+        locked: set[str] = set()
+        if held := await self._list_existing(parent, shard_key, refused):
+            locked = set(held) - set(await lock_rows(cluster, clock, table, shard_key, held, mode=mode))
+        return sorted(set(refused) - set(await self._list_existing(parent, shard_key, sorted(locked))))
+
+    async def _list_existing(self, parent: KeySide, shard_key: int, ids: list[str]) -> list[str]:
+        rows = await self._reader.read(parent.table, ids, [shard_key] * len(ids), ("_seq_no",))
+        return list(compress(ids, rows))
+
+
+def locate_parents(state: ClusterState, parent: KeySide, keys: Sequence[Key]) -> ParentPlaces | None:
+    """Return where the parents of some keys would be, or None unless the keys alone tell that."""
+    table, names = parent.table, [column.name for column in parent.columns]
+    if not is_primary_key(table, names) or not all(has_one_text(table, name) for name in names):
+        return None
+    routing = None if routing_column(table) is None else table.clustered_by
+    if not {*table.partitioned_by, routing} <= {*names, None}:
+        return None
+    texts = {
+        column.name: list(map(str, values)) if column.type.is_integer else [key_text(v, column.type) for v in values]
+        for column, values in zip(parent.columns, zip(*keys, strict=True), strict=True)
+    }
+    ids = texts[names[0]]
+    if len(names) > 1:
+        position = clustered_position(table)
+        ids = [composite_id(row, position) for row in zip(*map(texts.__getitem__, table.primary_key), strict=True)]
+    routings = ids if routing is None else texts[routing]
+    if table.partitioned_by:
+        partitions = zip(*map(texts.__getitem__, table.partitioned_by), strict=True)
+        pairs = zip(partitions, routings, strict=True)
+        return ParentPlaces(ids, [shard_key_of_row(state, table, values, text) for values, text in pairs])
+    return ParentPlaces(ids, [shard_of(routings[0], table)] if len(ids) == 1 else shards_of(routings, table).tolist())
