@@ -30,7 +30,7 @@ from cratepy.errors import (
     RequestTimeout,
     TooManyRequests,
 )
-from cratepy.model.cluster.commands import Command
+from cratepy.model.cluster.commands import Command, RecordedCommand
 from cratepy.model.cluster.state import ClusterState
 
 logger = logging.getLogger(__name__)
@@ -331,6 +331,7 @@ class MasterRequests:
 
 def outcome_unknown(command: Command, why: str = "the master was lost while it processed it") -> PublicationTimeout:
     """Return the error for a client whose command may or may not have been applied."""
+    command = command.command if isinstance(command, RecordedCommand) else command
     return PublicationTimeout(
         f"{type(command).__name__} may or may not take effect: {why}. See whether it did before you repeat it"
     )

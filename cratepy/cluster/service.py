@@ -22,6 +22,7 @@ import trio
 from cratepy import limits
 from cratepy.cluster.allocation.gateway import Gateway
 from cratepy.cluster.clocks.cluster_time import ClusterTime
+from cratepy.cluster.command_recorder import RECORDER, is_recorded
 from cratepy.cluster.coordination.coordinator import Coordinator, Mode
 from cratepy.cluster.coordination.messages import Event, ModeChanged, StepDown
 from cratepy.cluster.discovery.bootstrapping import Bootstrapper
@@ -511,6 +512,11 @@ class ClusterService:
         """
         if lowest_protocol_level(self) < Capability.MICROSECONDS:
             refuse_new_types(command)
+        if (record := RECORDER.get()) is not None and is_recorded(command):
+            return await record(command, partial(self._submit, timeout_s=timeout_s))
+        return await self._submit(command, timeout_s=timeout_s)
+
+    async def _submit(self, command: Command, *, timeout_s: float) -> ClusterState:
         with trio.move_on_after(timeout_s) as scope:
             version = await self._requests.submit(command, scope)
             return await self.wait_for(lambda state: state.version >= version, timeout_s=float("inf"))

@@ -69,6 +69,7 @@ class Task(Enum):
     COMMIT_CLEANUP = "Deletes the records of commits whose rows are durable"
     ADVISORY_LOCKS = "Renews the advisory locks of the node's sessions, and disconnects those that have lost one"
     TRANSACTION_WATCH = "Ends the transactions whose sessions or nodes are gone"
+    UNDO_LOGS = "Undoes the DDL of the transactions whose sessions or nodes are gone"
     ROW_COUNTS = "Exchanges the row counts of tables with other nodes"
     TEMPORARY_TABLES = "Drops the temporary tables of sessions that have ended"
     UNVERIFIED_CONSTRAINTS = "Removes new constraints whose statement did not check all rows"

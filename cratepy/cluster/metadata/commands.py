@@ -8,6 +8,7 @@ arrive in the command.
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 from typing import Final, assert_never
 
 import msgspec
@@ -36,6 +37,7 @@ from cratepy.cluster.metadata.schema_limits import check_schema_limits
 from cratepy.cluster.metadata.sequences import change_sequences
 from cratepy.cluster.metadata.snapshots import include_marked_partitions
 from cratepy.cluster.metadata.subscriptions import change_subscriptions
+from cratepy.cluster.metadata.undo import logs as undo_logs
 from cratepy.cluster.metadata.verifications import begin_shrinking, end_verification
 from cratepy.errors import (
     AnalyzerUnknown,
@@ -62,6 +64,7 @@ from cratepy.model.cluster.commands import (
     AlterRole,
     AlterSnapshotPolicy,
     AlterTableSettings,
+    AnnounceWrite,
     BeginPolicyRun,
     BeginRefresh,
     BeginResize,
@@ -70,6 +73,7 @@ from cratepy.model.cluster.commands import (
     BeginSnapshot,
     ChangePrivileges,
     ChangeTable,
+    ChangeUndoLog,
     Command,
     CopiesFound,
     CopyStale,
@@ -117,7 +121,9 @@ from cratepy.model.cluster.commands import (
     PutObjects,
     PutRepository,
     RecordColdFiles,
+    RecordCommit,
     RecordDataAge,
+    RecordedCommand,
     RecordRetention,
     RecordUpkeep,
     RenameTable,
@@ -130,6 +136,7 @@ from cratepy.model.cluster.commands import (
     RestoreHistory,
     RetireNodes,
     RetryFailedShards,
+    RollBackSteps,
     SealRows,
     SetClusterSettings,
     SetCounter,
@@ -170,6 +177,11 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
 
     ``avoided`` lists nodes that have stopped responding to the master. They get new shards only if no other node can.
     """
+    return undo_logs.note_uses(state, _apply(state, command, avoided), command)
+
+
+def _apply(state: ClusterState, command: Command, avoided: Collection[str]) -> ClusterState:
+    """Do what :func:`apply` does, without counting the command as a use of what open transactions have created."""
     changed = _dispatch(state, command, avoided)
     check_schema_limits(state, changed, command)
     if isinstance(command, CreatePartitions):
@@ -216,7 +228,7 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             is_same = (named := state.table(name)) is not None and named.definition.uuid == command.table_uuid
             kept = _dispatch(state, KeepTable(command.table_uuid), avoided)
             if is_same and command.table_uuid in state.unfilled_tables:
-                return apply(kept, DropTable(name=name), avoided)
+                return _apply(kept, DropTable(name=name), avoided)
             return table_commands.prevent_creation(kept, command.table_uuid)
         case MarkTransactional():
             if state.table(COMMIT_TABLE) is None:
@@ -226,6 +238,16 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             if marked == state.transactional_tables:
                 return state
             return include_marked_partitions(replace(state, transactional_tables=marked))
+        case RecordedCommand():
+            return undo_logs.run_recorded(state, command, partial(_apply, avoided=avoided))
+        case RecordCommit():
+            return state
+        case RollBackSteps():
+            return undo_logs.roll_back_steps(state, command, partial(_apply, avoided=avoided))
+        case ChangeUndoLog():
+            return undo_logs.change_log(state, command, partial(_apply, avoided=avoided))
+        case AnnounceWrite():
+            return undo_logs.announce_write(state, command)
         case KeepTable(table_uuid):
             others = tuple(uuid for uuid in state.unfilled_tables if uuid != table_uuid)
             return state if others == state.unfilled_tables else replace(state, unfilled_tables=others)

@@ -37,7 +37,7 @@ def begin_shrinking(
             return begin_resize(after, _plan_resize(table, verification, shards=1), avoided)
     for verification in before.tables[uuid].definition.unverified:
         if verification not in table.unverified:
-            after = _grow_back(after, table, verification, avoided)
+            after = grow_back(after, table, verification, avoided)
     return after
 
 
@@ -75,14 +75,14 @@ def end_verification(state: ClusterState, command: EndVerification, avoided: Col
     if command.is_verified:
         check_enforceable(table, before=table)
         return state
-    return _grow_back(state, table, ended, avoided)
+    return grow_back(state, table, ended, avoided)
 
 
 def _is_validated(table: TableDefinition, verification: Verification) -> bool:
     return table.has_constraint(verification.constraint) and table.after_success(verification) == table
 
 
-def _grow_back(
+def grow_back(
     state: ClusterState, table: TableDefinition, ended: Verification, avoided: Collection[str]
 ) -> ClusterState:
     """Give a table the shards that it had before it shrank for an index which has been removed."""

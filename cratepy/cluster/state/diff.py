@@ -28,6 +28,7 @@ from cratepy.model.cluster.snapshot_policies import BackupOutcomes, SnapshotPoli
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.cluster.state import AppliedChange, ClusterState, Coordination, NodeInfo, ShardRouting, TableState
 from cratepy.model.cluster.table_changes import compare_tables
+from cratepy.model.cluster.undo_logs import UndoLog, UndoStep
 
 replace = msgspec.structs.replace
 T = TypeVar("T")
@@ -100,6 +101,10 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     removed_sequences: tuple[str, ...] = ()
     counters: dict[str, Counter] = {}
     removed_counters: tuple[str, ...] = ()
+    undo_logs: dict[str, UndoLog] = {}
+    removed_undo_logs: tuple[str, ...] = ()
+    undo_steps: dict[str, UndoStep] = {}
+    removed_undo_steps: tuple[str, ...] = ()
 
 
 class BaseMismatch(Exception):
@@ -174,6 +179,10 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         removed_sequences=_removed_keys(old.sequences, new.sequences),
         counters=_changed_entries(old.counters, new.counters),
         removed_counters=_removed_keys(old.counters, new.counters),
+        undo_logs=_changed_entries(old.undo_logs, new.undo_logs),
+        removed_undo_logs=_removed_keys(old.undo_logs, new.undo_logs),
+        undo_steps=_changed_entries(old.undo_steps, new.undo_steps),
+        removed_undo_steps=_removed_keys(old.undo_steps, new.undo_steps),
     )
 
 
@@ -227,6 +236,8 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
         objects=_patch_dict(old.objects, change.objects, change.removed_objects),
         sequences=_patch_dict(old.sequences, change.sequences, change.removed_sequences),
         counters=_patch_dict(old.counters, change.counters, change.removed_counters),
+        undo_logs=_patch_dict(old.undo_logs, change.undo_logs, change.removed_undo_logs),
+        undo_steps=_patch_dict(old.undo_steps, change.undo_steps, change.removed_undo_steps),
         next_oid=change.next_oid,
         data_since_ms=change.data_since_ms,
     )

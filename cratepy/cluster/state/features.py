@@ -223,6 +223,7 @@ FEATURES: Final = (
         Capability.REPLICA_LABELS, "a replica label", lambda state: bool(state.setting(REPLICA_LABEL)), marks_log=False
     ),
     StateFeature(Capability.TRANSACTIONS, "transactions", lambda state: bool(state.transactional_tables)),
+    StateFeature(Capability.UNDONE_DDL, "transactions whose DDL can be undone", lambda state: bool(state.undo_logs)),
     StateFeature(
         Capability.FOREIGN_KEYS,
         "enforced foreign keys",
@@ -336,6 +337,7 @@ def find_reader_level(record: ClusterState | StateDiff) -> int:
             snapshot_policies=record.snapshot_policies,
             former_repositories=record.former_repositories or {},
             transactional_tables=record.transactional_tables or (),
+            undo_logs=record.undo_logs,
         )
     return max(
         (int(feature.capability) for feature in FEATURES if feature.marks_log and feature.is_in(record)), default=0

@@ -56,6 +56,7 @@ from cratepy.model.cluster.commands import (
     AlterRole,
     AlterSnapshotPolicy,
     AlterTableSettings,
+    AnnounceWrite,
     BeginPolicyRun,
     BeginRefresh,
     BeginResize,
@@ -64,6 +65,7 @@ from cratepy.model.cluster.commands import (
     BeginSnapshot,
     ChangePrivileges,
     ChangeTable,
+    ChangeUndoLog,
     Command,
     CopiesFound,
     CopyStale,
@@ -111,7 +113,9 @@ from cratepy.model.cluster.commands import (
     PutObjects,
     PutRepository,
     RecordColdFiles,
+    RecordCommit,
     RecordDataAge,
+    RecordedCommand,
     RecordRetention,
     RecordUpkeep,
     RenameTable,
@@ -124,6 +128,7 @@ from cratepy.model.cluster.commands import (
     RestoreHistory,
     RetireNodes,
     RetryFailedShards,
+    RollBackSteps,
     SealRows,
     SetClusterSettings,
     SetCounter,
@@ -397,6 +402,11 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | DropUnfilledTable()
             | KeepTable()
             | MarkTransactional()
+            | RecordedCommand()
+            | RecordCommit()
+            | RollBackSteps()
+            | ChangeUndoLog()
+            | AnnounceWrite()
             | AddColumns()
             | ChangeTable()
             | AlterTableSettings()

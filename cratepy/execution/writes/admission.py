@@ -19,6 +19,7 @@ from cratepy import limits
 from cratepy.errors import CrateError, ShardUnavailable, StaleRouting, TransactionNeeded
 from cratepy.execution.bound_statement import RowWrite, bind_statement
 from cratepy.execution.jobs import Job, JobRegistry
+from cratepy.execution.writes.guarded_objects import announce_statement, must_announce, note_own_writes
 from cratepy.execution.writes.replaced_tables import is_replaced
 from cratepy.execution.writes.routing.checked_writes import CHECKED_WRITE
 from cratepy.model.catalog.roles import Access
@@ -64,7 +65,7 @@ class WriteAdmission:
         state = self._cluster.state
         if not (self._cluster.has_master and self._jobs.has_capacity) or _is_held(state, table_uuid):
             return False
-        if get_write_delay_ms(state, table_uuid) or compiled.needs_transaction:
+        if get_write_delay_ms(state, table_uuid) or compiled.needs_transaction or must_announce(state, compiled.plan):
             return False
         if state.version > compiled.state_version and needs_transaction(compiled.plan, state):
             return False
@@ -72,7 +73,7 @@ class WriteAdmission:
             _check_plan(compiled, user, state)
         except (CrateError, StaleRouting):
             return False
-        _record_in_transaction((table_uuid,), state)
+        _record_in_transaction(compiled, (table_uuid,), state)
         return True
 
     async def admit(self, job: Job, compiled: CompiledStatement) -> None:
@@ -81,6 +82,8 @@ class WriteAdmission:
         A job that is retried, or that belongs to a stream, does not wait, because the master is waiting for it. Raises
         the errors of :func:`_check_plan`, and ShardUnavailable if the wait does not end.
         """
+        # This comes first, because an undo may restore a constraint before the master gets the announcement.
+        await announce_statement(self._cluster, compiled.plan)
         writes, state = bind_statement(compiled.plan).writes, self._cluster.state
         uuids = tuple(write.table_uuid for write in writes)
         if delay_ms := max((get_write_delay_ms(state, uuid) for uuid in uuids), default=0):
@@ -107,7 +110,7 @@ class WriteAdmission:
         # The validation of a new key waits for a job that has been admitted before.
         if is_first and not (get_transaction() or CHECKED_WRITE.get()) and needs_transaction(compiled.plan, state):
             raise TransactionNeeded("A table of the statement has just got a foreign key. Run the statement again")
-        _record_in_transaction(uuids, state)
+        _record_in_transaction(compiled, uuids, state)
         job.record_writes(uuids, state_version=job.writes_since if job.written_tables else state.version)
 
     @contextlib.asynccontextmanager
@@ -171,8 +174,10 @@ def _is_in_transaction(table_uuid: str) -> bool:
     return transaction is not None and table_uuid in transaction.tables
 
 
-def _record_in_transaction(uuids: tuple[str, ...], state: ClusterState) -> None:
+def _record_in_transaction(compiled: CompiledStatement, uuids: tuple[str, ...], state: ClusterState) -> None:
     if (transaction := get_transaction()) is not None:
+        if transaction.undo_log is not None:
+            note_own_writes(transaction, compiled.plan, state)
         for uuid in uuids:
             transaction.tables.setdefault(uuid, state.version)
 

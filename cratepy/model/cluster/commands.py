@@ -37,6 +37,7 @@ from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.retention_progress import DumpHold, RetentionProgress
 from cratepy.model.cluster.snapshot_policies import GoodSnapshot, PolicyOptions, SnapshotPolicy, Upkeep
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot, SnapshotState
+from cratepy.model.cluster.undo_logs import Subject, UndoStamp
 from cratepy.types.data_types import DataType
 
 
@@ -885,6 +886,43 @@ class DropObjects(msgspec.Struct, frozen=True, tag_field="$", tag="drop_objects"
     objects: tuple[CatalogObject, ...]
 
 
+class RecordedCommand(msgspec.Struct, frozen=True, tag_field="$", tag="recorded", kw_only=True):
+    """Applies a command, and adds its inverse to the undo log of a transaction in the same change."""
+
+    stamp: UndoStamp
+    command: Command
+
+
+class RecordCommit(msgspec.Struct, frozen=True, tag_field="$", tag="record_commit"):
+    """As a recorded command, says that the transaction is about to commit its writes to these tables and columns."""
+
+    subjects: tuple[Subject, ...]
+
+
+class RollBackSteps(msgspec.Struct, frozen=True, tag_field="$", tag="roll_back_steps", kw_only=True):
+    """Undoes the statements of a log from ``first_statement`` up to that of the stamp."""
+
+    stamp: UndoStamp
+    first_statement: int
+
+
+class ChangeUndoLog(msgspec.Struct, frozen=True, tag_field="$", tag="change_undo_log", kw_only=True):
+    """Takes a log to its next phase, as :mod:`cratepy.cluster.metadata.undo.logs` describes."""
+
+    log_id: str
+    action: UndoAction
+
+
+class AnnounceWrite(msgspec.Struct, frozen=True, tag_field="$", tag="announce_write", kw_only=True):
+    """Says that a statement is about to write what the undo logs guard. Its own log, if any, is not concerned."""
+
+    table: RelationName
+    subjects: tuple[Subject, ...]
+    log_id: str = ""
+
+
+UndoAction = Literal["prepare", "commit", "close", "undo", "forget"]
+UndoCommand = RecordedCommand | RecordCommit | RollBackSteps | ChangeUndoLog | AnnounceWrite
 SequenceCommand = CreateSequence | DropSequences | ReserveNumbers | SetCounter
 PublicationCommand = CreatePublication | AlterPublication | DropPublication
 SubscriptionCommand = CreateSubscription | EnableSubscription | SyncSubscription | DropSubscription
@@ -965,6 +1003,7 @@ Command = (
     | PublicationCommand
     | SubscriptionCommand
     | SequenceCommand
+    | UndoCommand
     | PutObjects
     | DropObjects
     | RenameType

@@ -31,6 +31,7 @@ from cratepy.model.cluster.retention_progress import DumpHold, RetentionProgress
 from cratepy.model.cluster.revocations import Revocations
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes, SnapshotPolicy
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
+from cratepy.model.cluster.undo_logs import UndoLog, UndoStep
 from cratepy.model.settings.cluster_values import read_cluster_value
 from cratepy.types.data_types import DataType
 from cratepy.types.registry import type_oid
@@ -204,6 +205,9 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     unfilled_tables: tuple[str, ...] = ()
     #: The uuids of the tables and partitions that may have parts in the commit table, which their new primaries ask.
     transactional_tables: tuple[str, ...] = ()
+    #: The undo logs of transactions by id, and the steps of all of them by key.
+    undo_logs: dict[str, UndoLog] = {}
+    undo_steps: dict[str, UndoStep] = {}
     #: The running dumps, by the ephemeral id of their process.
     dump_holds: dict[str, tuple[DumpHold, ...]] = {}
     #: Logical replication, by name.

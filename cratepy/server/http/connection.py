@@ -531,6 +531,8 @@ class HttpConnection:
             raise
         except Exception as error:  # a bug must end only its statement, not the server
             self._write_error(error, request, reply)
+            if reply.session.transaction_status == "I":  # The client may repeat its DDL as soon as it has the reply.
+                await reply.session.transaction.finish_undo()
         return request.is_kept_alive
 
     async def _execute_large(self, body: bytes, reply: SqlReply) -> bool:

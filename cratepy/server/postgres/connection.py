@@ -92,6 +92,7 @@ PG_PORTALS_MAX: Final = 4_096
 #: Reads of 64 kB whose Bind/Execute pairs are located together.
 PG_BATCH_READS_MAX: Final = 6
 #: The reply to nearly every read by key.
+_SYNC: Final = b"S\0\0\0\4"
 _SELECT_1 = encoder.command_complete("SELECT 1")
 
 
@@ -341,6 +342,8 @@ class PostgresConnection:
         if not pieces:
             self._client.write(encoder.EMPTY_QUERY_RESPONSE)
         session.is_in_script = len(pieces) > 1
+        if session.is_in_script:
+            await session.transaction.wait_for_abandoned_ddl()
         for number, (offset, text) in enumerate(pieces, 1):
             compiled = await session.compile(text, origin=(message.text, offset))
             check_parameter_count(0, len(compiled.parameter_types))
@@ -351,6 +354,7 @@ class PostgresConnection:
         """Run one statement of a simple query, and write its rows and CommandComplete."""
         session = self.session
         status = session.transaction_status
+        session.transaction.expects_statements = not is_last
         result = await self._run(compiled, ())
         try:
             count = result.rowcount
@@ -443,6 +447,8 @@ class PostgresConnection:
     async def _send_ready_for_query(self) -> None:
         """Send ReadyForQuery, after closing the portals unless a transaction block is open and can go on."""
         await self.session.transaction.commit_implicit()
+        if self.session.transaction.is_being_undone and self.session.transaction_status == "I":
+            self._warnings += (f"Not undone: {text}" for text in await self.session.transaction.finish_undo())
         self.session.end_request()
         self._report_settings()
         if self._portals and self.session.transaction_status != "T":
@@ -618,6 +624,7 @@ class PostgresConnection:
             if portal.user != self.session.user:  # The role has changed since the portal was bound.
                 compiled = await portal.statement.prepare(self.session)
             portal.statement.mark_used()
+            self.session.transaction.expects_statements = not self._decoder.has_next(_SYNC)
             portal.result = await self._run(compiled, portal.parameters)
             portal.parameters, portal.parameter_bytes = (), 0
             portal.epoch = self.session.transaction.epoch

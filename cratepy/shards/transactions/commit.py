@@ -52,6 +52,7 @@ from cratepy.shards.transactions.primaries import (
     retry_through_failover,
     wait_for_state,
 )
+from cratepy.shards.transactions.undo_logs import UndoLogs, get_log_shard
 from cratepy.storage.drafts.draft import check_transaction_size
 
 #: How often a transaction is prepared before it gives up, because its tickets keep being outdated.
@@ -63,7 +64,8 @@ _REPEAT_MARGIN_S: Final = 1.0
 class Committer:
     """Runs the commits of this node's sessions."""
 
-    def __init__(self, cluster: ClusterService, clock: Clock) -> None:
+    def __init__(self, cluster: ClusterService, clock: Clock, undo_logs: UndoLogs) -> None:
+        self._undo_logs = undo_logs
         self._cluster = cluster
         self._clock = clock
         #: The ticket of the table's latest reply.
@@ -74,19 +76,29 @@ class Committer:
 
         Raises CommitUnknown, or another CrateError if the transaction has certainly not committed.
         """
+        log = transaction.undo_log if transaction.undo_log is not None and transaction.undo_log.is_known else None
+        is_alone = len(transaction.nodes) == 1 and log is None
         try:
             for _ in range(COMMIT_ATTEMPTS_MAX):
                 ticket, state = self._ticket, self._cluster.state
-                if not (parts := await self._prepare(transaction, state.version)):
-                    return len(transaction.nodes) == 1
+                if not (parts := await self._prepare(transaction, state.version, is_alone=is_alone)):
+                    if log is not None:
+                        await self._undo_logs.commit_alone(log)
+                    return is_alone
                 check_transaction_size(sum(len(part.changes) for part in parts))
                 written = [part.shard for part in parts]
                 locked = sorted(transaction.primaries.keys() - written)
                 unmarked = {uuid for uuid, _ in written + locked}.difference(state.transactional_tables)
                 if unmarked or ticket is None:
                     await self._set_up(sorted(unmarked))
-                elif (order := await self._decide(parts, locked, ticket)) is not None:
+                    continue
+                if log is not None:
+                    await self._undo_logs.prepare(log)
+                    parts.append(Part(transaction.id, get_log_shard(log.id), b""))
+                if (order := await self._decide(parts, locked, ticket)) is not None:
                     await self._apply(transaction, order, written)
+                    if log is not None:
+                        await self._undo_logs.forget(log.id)
                     return True
         except (*PASSING_ERRORS, NoMaster, PublicationTimeout) as error:
             raise make_abort_error(f"its commit could not begin ({error})") from error
@@ -99,8 +111,7 @@ class Committer:
             await wait_for_state(self._cluster, (await self._cluster.submit(command)).version)
         self._ticket = (await ask_decided(self._cluster, ())).ticket
 
-    async def _prepare(self, transaction: Transaction, state_version: int) -> list[Part]:
-        is_alone = len(transaction.nodes) == 1
+    async def _prepare(self, transaction: Transaction, state_version: int, *, is_alone: bool) -> list[Part]:
         request = Prepare(transaction_id=transaction.id, is_alone=is_alone, state_version=state_version)
         parts: list[Part] = []
 

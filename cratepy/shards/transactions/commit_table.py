@@ -209,16 +209,16 @@ class CommitTable:
         return Ids([])
 
     async def forget_dropped_tables(self) -> None:
-        """Delete the parts for which no primary will ever ask, if this node has the table's primary."""
+        """Delete the parts of dropped tables and ended undo logs, if this node has the table's primary."""
         table = self._cluster.state.table(COMMIT_TABLE) if self._cluster.state.transactional_tables else None
         if table is None or find_local_primary(self._cluster, self._store, (table.definition.uuid, 0)) is None:
             self._epoch = None
             return
         async with self._lock:
             epoch = await self._get_epoch()
-        tables = self._cluster.state.tables
+        tables, logs = self._cluster.state.tables, self._cluster.state.undo_logs
         pairs = ((key, shard) for key, shards in epoch.pending.items() for shard in sorted(shards))
-        if ids := [make_part_id(key, shard) for key, shard in pairs if shard[0] not in tables]:
+        if ids := [make_part_id(key, shard) for key, shard in pairs if shard[0] not in tables and shard[0] not in logs]:
             await self._on_forget(self._cluster.node_id, Ids(ids))
 
     async def _get_epoch(self) -> _Epoch:

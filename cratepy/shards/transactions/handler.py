@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Final
 
 from cratepy.cluster.service import ClusterService
@@ -16,6 +18,21 @@ from cratepy.shards.transactions.moved_rows import MovedIds
 from cratepy.shards.transactions.pending_keys import PendingKeys, WrittenKeys
 from cratepy.shards.transactions.primaries import PrimaryTarget, describe_shard, find_primary
 from cratepy.storage.operations import KeyChanges
+
+
+@dataclass(slots=True, kw_only=True)
+class OpenLog:
+    """What the node of a session knows of its transaction's undo log."""
+
+    id: str
+    user: str
+    started_ms: int
+    #: The number of the last statement that has sent a command, whatever has become of that.
+    last_statement: int | None = None
+    #: True once the master has confirmed that it has the log.
+    is_known: bool = False
+    #: The uuids of the tables that have shrunk for a unique index, and that an undo lets grow back.
+    shrunk_tables: tuple[str, ...] = ()
 
 
 class Transaction:
@@ -37,10 +54,15 @@ class Transaction:
         self.tables: dict[str, int] = {}
         #: The rows to which it has given new ids.
         self.moves: list[MovedIds] = []
+        #: The log that commits or is undone with it, if it has run DDL.
+        self.undo_log: OpenLog | None = None
+        #: For the tables that it has only updated, and only since it has a log, the oids of the assigned columns.
+        self.updated_columns: dict[str, set[int]] = {}
         #: The error of all further statements, once the database has rolled it back.
         self.failure: CrateError | None = None
         self.is_committing = False
-        self.has_successor = False
+        #: True if it has been split from one that goes on, and keeps the advisory locks.
+        self.is_part = False
         self.keys = PendingKeys()
 
     def check(self) -> None:
@@ -68,6 +90,19 @@ class Transaction:
                 self.nodes += (target.node_id,)
             self._check_primary(self._cluster.state, shard)
         self.check()
+
+    def move_tables(self, table_uuids: Collection[str], part: Transaction) -> None:
+        """Hand all that is known about some tables and partitions to a new transaction."""
+        part.step, part.is_part, part.contacted = self.step, True, dict(self.contacted)
+        part.primaries = {shard: self.primaries.pop(shard) for shard in list(self.primaries) if shard[0] in table_uuids}
+        part.tables = {uuid: self.tables.pop(uuid) for uuid in list(self.tables) if uuid in table_uuids}
+        part.moves = [moved for moved in self.moves if moved.table_uuid in table_uuids]
+        self.moves = [moved for moved in self.moves if moved.table_uuid not in table_uuids]
+        part.keys = self.keys.take_tables(table_uuids)
+        for uuid in table_uuids:
+            self.updated_columns.pop(uuid, None)
+        for transaction in (self, part):
+            transaction.nodes = tuple(dict.fromkeys(target.node_id for target in transaction.primaries.values()))
 
     def check_primaries(self, state: ClusterState) -> None:
         """Fail the transaction if one of its drafts is not on a primary of this cluster state."""

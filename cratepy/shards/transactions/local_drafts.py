@@ -12,7 +12,7 @@ from cratepy import limits
 from cratepy.errors import ShardUnavailable, StaleRouting, TransactionAborted, UnsupportedFeature
 from cratepy.model.catalog.names import COMMIT_TABLE
 from cratepy.model.plan.transactions import TransactionStamp
-from cratepy.shards.transactions.messages import SessionId, ShardId
+from cratepy.shards.transactions.messages import SessionId, ShardId, Split
 from cratepy.storage.drafts.changes import DraftChanges
 from cratepy.storage.drafts.draft import Draft, DraftBudget
 from cratepy.storage.shard import Shard
@@ -119,6 +119,21 @@ class LocalDrafts:
         if held.draft.is_held_back:
             held.draft.is_held_back = self.holds_back(shard, stamp.id)
         return held.draft
+
+    def split(self, request: Split) -> None:
+        """Move some drafts to a new transaction. If they have been lost, its prepare fails."""
+        local, stamp = self.transactions.get(request.transaction_id), request.part
+        if local is None or local.phase is not Phase.OPEN:
+            return
+        drafts = {shard: local.drafts.pop(shard) for shard in list(local.drafts) if shard[0] in request.table_uuids}
+        if drafts:
+            self.transactions[stamp.id] = LocalTransaction(
+                id=stamp.id, session=local.session, since=local.since, drafts=drafts, budget=local.budget
+            )
+        for held in drafts.values():
+            with held.copy.drafts_lock:
+                held.copy.drafts.hand_over(held.draft, stamp.id)
+            self.announce(held.shard)  # Its waiters know it by its former id.
 
     def release(self, held: HeldDraft, deleted: Collection[str] = ()) -> None:
         """Remove a draft from its shard, and let the next writers have its rows."""

@@ -12,6 +12,7 @@ from cratepy.storage.drafts.locks import Blocker
 LOCK: Final = "transaction/lock"
 WAITS: Final = "transaction/waits"
 UNDO: Final = "transaction/undo"
+SPLIT: Final = "transaction/split"
 ABORT: Final = "transaction/abort"
 PREPARE: Final = "transaction/prepare"
 APPLY: Final = "transaction/apply"
@@ -82,6 +83,14 @@ class Undo(msgspec.Struct, frozen=True):
 
     transaction: TransactionStamp
     first_step: int
+
+
+class Split(msgspec.Struct, frozen=True, kw_only=True):
+    """Gives a transaction's drafts in some tables and partitions to a new transaction of the same session."""
+
+    transaction_id: str
+    part: TransactionStamp
+    table_uuids: list[str]
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True):

@@ -18,7 +18,7 @@ from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.writer import as_outcome_unknown, check_writable
 from cratepy.shards.transactions import messages
 from cratepy.shards.transactions.local_drafts import HeldDraft, LocalDrafts, LocalTransaction, Phase, make_abort_error
-from cratepy.shards.transactions.messages import Apply, FindCommit, Ids, Part, Parts, Prepare, Undo
+from cratepy.shards.transactions.messages import Apply, FindCommit, Ids, Part, Parts, Prepare, Split, Undo
 from cratepy.shards.transactions.pins import LocalPins
 from cratepy.shards.transactions.primaries import get_leased_primary, wait_for_state
 from cratepy.storage.drafts.changes import collect_changes, encode_changes
@@ -53,6 +53,7 @@ class Participant:
     def register(self) -> None:
         transport = self._cluster.transport
         transport.register(messages.UNDO, Undo, self._on_undo)
+        transport.register(messages.SPLIT, Split, lambda _source, request: self._drafts.split(request))
         transport.register(messages.ABORT, Ids, lambda _source, request: self.abort(request.ids[0]))
         transport.register(messages.PREPARE, Prepare, self._on_prepare, is_batched=True)
         transport.register(messages.APPLY, Apply, self._on_apply, is_batched=True)

@@ -76,6 +76,14 @@ class PendingKeys:
                 return mode.is_deferred
         return reference.key.is_deferred
 
+    def take_tables(self, table_uuids: Collection[str]) -> PendingKeys:
+        """Remove the deferred writes to some tables and partitions, and return them with the same modes."""
+        taken = PendingKeys()
+        taken.modes = list(self.modes)
+        taken.deferred = [written for written in self.deferred if written.shard[0] in table_uuids]
+        self.deferred = [written for written in self.deferred if written.shard[0] not in table_uuids]
+        return taken
+
     def undo(self, first_step: int) -> None:
         """Forget the writes and modes from a step on. Later checks have lost their locks, and are due again."""
         self.written = [written for written in self.written if written.step < first_step]

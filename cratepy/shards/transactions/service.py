@@ -24,12 +24,13 @@ from cratepy.shards.transactions.commit_table import CommitTable, ask_decided
 from cratepy.shards.transactions.handler import ActiveStatement, Transaction
 from cratepy.shards.transactions.local_drafts import LocalDrafts, make_abort_error
 from cratepy.shards.transactions.lock_queues import LockQueues
-from cratepy.shards.transactions.messages import Ids, LockWaits, OpenViews, Pin, Pinned, ShardId, Undo
+from cratepy.shards.transactions.messages import Ids, LockWaits, OpenViews, Pin, Pinned, ShardId, Split, Undo
 from cratepy.shards.transactions.moved_rows import RecentMoves
 from cratepy.shards.transactions.participant import Participant
 from cratepy.shards.transactions.pins import LocalPins
 from cratepy.shards.transactions.primaries import PASSING_ERRORS, find_primary, retry_through_failover
 from cratepy.shards.transactions.recovery import TransactionRecovery
+from cratepy.shards.transactions.undo_logs import UndoLogs
 from cratepy.storage.store import ShardStore
 
 #: How long commits wait for a statement that is pinning other nodes. Each further attempt doubles it, up to the second.
@@ -48,7 +49,8 @@ class Transactions:
         self.running: dict[str, Transaction] = {}
         #: The id and the nodes of each running job's pin.
         self._pinned: dict[str, tuple[str, list[str]]] = {}
-        self._committer = Committer(cluster, clock)
+        self.undo_logs = UndoLogs(cluster, clock)
+        self._committer = Committer(cluster, clock, self.undo_logs)
         self.drafts = drafts = LocalDrafts(cluster.node_id)
         self.pins = pins = LocalPins(cluster=cluster, store=store, durability=durability, drafts=drafts)
         self.table = CommitTable(cluster=cluster, store=store, durability=durability, clock=clock)
@@ -80,6 +82,7 @@ class Transactions:
         """Run the background tasks until cancelled."""
         async with trio.open_nursery() as self._nursery:
             self._recovery.start(self._nursery)
+            self._nursery.start_soon(self.undo_logs.run)
             self._nursery.start_soon(self._cluster.tasks.repeat, Task.ADVISORY_LOCKS, self.advisory.renew)
             try:
                 await trio.sleep_forever()
@@ -89,6 +92,7 @@ class Transactions:
     def register(self) -> None:
         for service in (self.pins, self.table, self._participant, self.queues, self.advisory.keeper, self.moves):
             service.register()
+        self.undo_logs.register()
         self._cluster.transport.register(messages.WAITS, Ids, self._on_waits)
         self._cluster.transport.register(messages.RUNNING, Ids, self._on_running)
 
@@ -108,13 +112,28 @@ class Transactions:
         transaction.check()
         return transaction
 
-    def begin_successor(self, transaction: Transaction) -> Transaction:
-        """Return a transaction that continues the steps and advisory locks of one that commits within its block."""
-        successor = self.begin(transaction.session_id)
-        successor.step, transaction.has_successor = transaction.step, True
-        successor.keys.modes = transaction.keys.modes
-        successor.contact(self._cluster.node_id)  # Its session has to end it, even if it writes nothing.
-        return successor
+    async def split(self, transaction: Transaction, table_uuids: Collection[str]) -> Transaction:
+        """Move the rows and locks in some tables and partitions to a new transaction, which can commit before the rest.
+
+        Raises TransactionAborted.
+        """
+        transaction.check()
+        part = self.begin(transaction.session_id)
+        transaction.move_tables(table_uuids, part)
+        transaction.contact(self._cluster.node_id)  # Its session has to end it, even if it writes nothing more.
+        request = Split(transaction_id=transaction.id, part=part.make_stamp(), table_uuids=sorted(table_uuids))
+        try:
+            await run_concurrently(
+                sorted(part.contacted),
+                lambda node_id: self._cluster.transport.request(node_id, messages.SPLIT, request),
+            )
+        except BaseException as error:
+            self.abort(part)
+            self.fail(transaction, "a node could not commit a part of its rows")
+            if not isinstance(error, (*PASSING_ERRORS, CrateError)):
+                raise
+            transaction.check()
+        return part
 
     async def commit(self, transaction: Transaction) -> None:
         """End a transaction. Raises CommitUnknown, or another CrateError if it has been rolled back instead."""
@@ -126,7 +145,7 @@ class Transactions:
             if not transaction.keys.is_checked:
                 raise InternalError("The transaction was rolled back, because its foreign keys were not checked")
             with self.moves.committing(transaction.id, transaction.moves) if transaction.moves else nullcontext():
-                if transaction.nodes and not await self._committer.commit(transaction):
+                if (transaction.nodes or transaction.undo_log) and not await self._committer.commit(transaction):
                     spared = ()
         except CrateError as error:
             self.counts["unknown_commits" if isinstance(error, CommitUnknown) else "rollbacks"] += 1
@@ -135,8 +154,9 @@ class Transactions:
             raise
         finally:
             self.running.pop(transaction.id, None)
+            self._release_log(transaction)
             self._send_abort(transaction, [node_id for node_id in transaction.contacted if node_id not in spared])
-            released = [] if transaction.has_successor else self.advisory.end_steps(transaction)
+            released = [] if transaction.is_part else self.advisory.end_steps(transaction)
         self.counts["commits"] += bool(transaction.contacted)
         await self.advisory.confirm_release(released)
 
@@ -144,8 +164,9 @@ class Transactions:
         """Roll back without waiting. A node that misses the message finds out within a few seconds."""
         if not transaction.is_committing and self.running.pop(transaction.id, None) is not None:
             self.fail(transaction, "its session has ended it")
-            self.advisory.end_steps(transaction)
-            self.counts["rollbacks"] += bool(transaction.contacted)
+            if not transaction.is_part:
+                self.advisory.end_steps(transaction)
+                self.counts["rollbacks"] += bool(transaction.contacted)
 
     async def roll_back(self, transaction: Transaction) -> None:
         """Do what :meth:`abort` does, and wait briefly until the locks are free for the client's next statement."""
@@ -166,6 +187,11 @@ class Transactions:
         if not transaction.is_committing:
             transaction.fail(reason)
             self._send_abort(transaction, transaction.contacted)
+            self._release_log(transaction)
+
+    def _release_log(self, transaction: Transaction) -> None:
+        if transaction.undo_log is not None:
+            self.undo_logs.release(transaction.undo_log)
 
     def _send_abort(self, transaction: Transaction, node_ids: Iterable[str]) -> None:
         for node_id in node_ids:
@@ -207,6 +233,7 @@ class Transactions:
                 transaction.check_primaries(new)
                 if transaction.failure is not None:
                     self._send_abort(transaction, transaction.contacted)
+                    self._release_log(transaction)
 
     def _on_loss(self, transaction_id: str, reason: str) -> None:
         if (transaction := self.running.get(transaction_id)) is not None:

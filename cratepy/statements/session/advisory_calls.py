@@ -43,6 +43,8 @@ async def call_advisory(session: Session, context: StatementContext, name: str, 
             transaction=session.transaction.current if call.ends_with_transaction else None,
             disconnect=session.terminate,
         )
+    if is_locked:  # The last holder may have been a migration that has lost its connection.
+        await session.transaction.wait_for_abandoned_ddl()
     return "" if call.is_void else is_locked
 
 

@@ -31,7 +31,7 @@ def describe_state(session: Session) -> str:
 def find_transaction_start_ms(session: Session) -> int | None:
     """Return the start of a block, or of a request that has written or locked. Any thread may call this."""
     current = session.transaction.current
-    is_open = session.transaction_status != "I" or (current is not None and current.contacted)
+    is_open = session.transaction_status != "I" or (current is not None and (current.contacted or current.undo_log))
     return (session.transaction.started_ms or None) if is_open else None
 
 
@@ -62,7 +62,7 @@ def kill_holders(sessions: Iterable[Session], request: KillJobs) -> Killed:
     for session in sessions:
         execution, transaction = session.services.execution, session.transaction.current
         if transaction is not None:
-            is_open = bool(transaction.contacted) if is_all else find_transaction_start_ms(session) is not None
+            is_open = session.transaction.has_drafts if is_all else find_transaction_start_ms(session) is not None
             if not is_open or request.job_id not in (None, transaction.id):
                 transaction = None
         holder = execution.transactions.advisory.holders.get(session.id)

@@ -128,6 +128,7 @@ async def run_script(session: Session, compiled: CompiledStatement, _parameters:
     assert isinstance(plan, ScriptPlan)
     for text in plan.texts if plan.are_independent else ():
         await session.compile(text)
+    session.transaction.expects_statements = True
     notices: list[str] = []
     warnings: list[str] = []
     for done, text in enumerate(plan.texts):

@@ -7,17 +7,20 @@ written nor locked a row is simply kept for the next statements, so that reads n
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from cratepy.cluster.metadata.undo.rollback import describe_staying, predict_staying
 from cratepy.errors import CommitUnknown, CrateError, InFailedTransaction, UnsupportedFeature, upgrade_needed
 from cratepy.execution.bound_statement import BoundStatement, StatementKind
 from cratepy.execution.statement_views import needs_pin
+from cratepy.execution.writes.guarded_objects import list_held_tables
+from cratepy.model.cluster.undo_logs import WHOLE, list_steps
 from cratepy.model.plan import plans
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.shards.transactions.handler import Transaction
+from cratepy.shards.transactions.handler import OpenLog, Transaction
 from cratepy.statements.session.transaction_block import TransactionBlock
 
 if TYPE_CHECKING:
@@ -32,6 +35,8 @@ class Savepoint(NamedTuple):
 
     step: int
     epoch: int
+    #: The number of the next statement of DDL.
+    statement: int
 
 
 class OpenTransaction:
@@ -47,6 +52,14 @@ class OpenTransaction:
         #: The epochs of the latest rollback, whose cursors and portals may show rows that do not exist.
         self.undone_epochs = range(0)
         self.is_in_schema_change = False
+        #: The warnings for the running statement of DDL.
+        self.schema_warnings: list[str] = []
+        #: The number of statements of DDL so far, by which their steps in the undo log are found.
+        self.statement_count = 0
+        #: False if the transaction is known to end with the running statement, unless that is in a block.
+        self.expects_statements = False
+        #: The log of a transaction that has ended without a commit, until the session has learned what stays of it.
+        self._ended_log: OpenLog | None = None
         self.is_committing = False
         #: If this is set, it says why the session cannot have a transaction that outlasts a request.
         self.block_refusal = ""
@@ -55,7 +68,14 @@ class OpenTransaction:
 
     @property
     def has_drafts(self) -> bool:
-        return self.current is not None and bool(self.current.contacted)
+        """True if the transaction has something to commit: rows, locks or DDL."""
+        return self.current is not None and (bool(self.current.contacted) or self.current.undo_log is not None)
+
+    @property
+    def is_being_undone(self) -> bool:
+        """True if the session's DDL may vanish without its doing."""
+        current = self.current
+        return self._ended_log is not None or (current is not None and current.failure is not None)
 
     @property
     def is_enabled(self) -> bool:
@@ -81,6 +101,44 @@ class OpenTransaction:
             self.check_cluster()
             self.current = self._session.services.execution.transactions.begin(self._session.id)
         return self.current.id
+
+    def get_log(self) -> OpenLog:
+        """Return the undo log of the transaction, which this may begin. Raises the error of a failed transaction."""
+        self.get_id()
+        assert self.current is not None
+        self.current.check()
+        if self.current.undo_log is None:
+            self.current.undo_log = self._session.services.execution.transactions.undo_logs.begin(self._session.user)
+        return self.current.undo_log
+
+    def predict_staying(self) -> tuple[str, ...]:
+        """Return the statements in the undo log that a rollback is known to leave."""
+        if self.current is None or self.current.undo_log is None:
+            return ()
+        state = self._session.services.cluster.state
+        steps = list_steps(state.undo_steps, self.current.undo_log.id)
+        return describe_staying(steps, predict_staying(state, steps))
+
+    async def finish_undo(self) -> tuple[str, ...]:
+        """Wait until the DDL of a transaction that has been rolled back is undone. Return the statements that stay."""
+        if (log := self._ended_log) is None:
+            return ()
+        try:
+            return await self._session.services.execution.transactions.undo_logs.finish(log)
+        except CrateError as error:
+            return (f"for now, the DDL of the transaction, which the master will undo ({error.message})",)
+        finally:
+            self._ended_log = None
+            self._follow_undo()
+
+    def _follow_undo(self) -> None:
+        if self._session.temporary_relations is not None:
+            self._session.temporary_relations.follow_undo(self._session.services.cluster.state)
+
+    async def wait_for_abandoned_ddl(self) -> None:
+        """Let the DDL of sessions that have ended be undone first. The client may have come back to run it again."""
+        if self._session.services.cluster.state.undo_logs and self.is_enabled:
+            await self._session.services.execution.transactions.undo_logs.wait_for_abandoned()
 
     def check_block(self) -> None:
         """Raise UnsupportedFeature if the session cannot have a block."""
@@ -121,26 +179,49 @@ class OpenTransaction:
         """Return a point to which :meth:`undo` can return."""
         self.epoch += 1
         if self.current is None:
-            return Savepoint(0, self.epoch)
+            return Savepoint(0, self.epoch, self.statement_count)
         self.current.step += 1
-        return Savepoint(self.current.step, self.epoch)
+        return Savepoint(self.current.step, self.epoch, self.statement_count)
 
-    async def undo(self, savepoint: Savepoint) -> None:
-        """Undo the writes and locks that have followed a savepoint. Raises TransactionAborted."""
+    async def undo(self, savepoint: Savepoint) -> tuple[str, ...]:
+        """Undo what has followed a savepoint, and return the statements of DDL that stay. Raises CrateError."""
         if self.is_enabled:
             self.epoch += 1
             self.undone_epochs = range(savepoint.epoch, self.epoch)
             await self.close_undone_cursors()
-        if self.current is not None:
-            await self._session.services.execution.transactions.undo(self.current, savepoint.step)
+        if (current := self.current) is None:
+            return ()
+        transactions = self._session.services.execution.transactions
+        await transactions.undo(current, savepoint.step)
+        if current.undo_log is None:
+            return ()
+        if uuids := self._list_new_tables(current, savepoint):
+            # Their drafts are empty now, but losing one would fail the transaction.
+            transactions.abort(await transactions.split(current, uuids))
+        try:
+            staying = await transactions.undo_logs.roll_back_to(current.undo_log, savepoint.statement)
+        except BaseException:
+            transactions.fail(current, "the master could not return to its savepoint")
+            raise
+        self._follow_undo()
+        return staying
+
+    def _list_new_tables(self, transaction: Transaction, savepoint: Savepoint) -> list[str]:
+        """Return the uuids of the tables and partitions that it has used, and has created since a savepoint."""
+        assert transaction.undo_log is not None
+        state = self._session.services.cluster.state
+        steps = list_steps(state.undo_steps, transaction.undo_log.id, savepoint.statement)
+        created = {subject for step in steps for subject in step.created}
+        held = list_held_tables(transaction, state) if created else {}
+        return [uuid for uuid, table in held.items() if (table.oid, WHOLE) in created]
 
     def set_savepoint(self, depth: int) -> None:
         """Begin the steps that belong to the savepoint with this index."""
         self._savepoints[depth] = self.make_savepoint()
 
-    async def roll_back_to(self, depth: int) -> None:
-        """Undo what has followed the savepoint with this index. Raises TransactionAborted."""
-        await self.undo(self._savepoints[depth])
+    async def roll_back_to(self, depth: int) -> tuple[str, ...]:
+        """Do what :meth:`undo` does for the savepoint with this index."""
+        return await self.undo(self._savepoints[depth])
 
     async def close_undone_cursors(self) -> None:
         cursors = self._session.cursors
@@ -162,7 +243,7 @@ class OpenTransaction:
         if self._session.transaction_status != "I":
             return
         if self.current is not None:
-            if self.current.contacted or self.current.tables or self.current.failure is not None:
+            if self.has_drafts or self.current.tables or self.current.failure is not None:
                 await self.commit()
         if self.started_ms:
             self.end(is_committed=True)
@@ -175,23 +256,31 @@ class OpenTransaction:
         if self.started_ms and not is_committed:
             self.undone_epochs = range(self._first_epoch, self.epoch)
         self.started_ms = 0
+        self.expects_statements = False
         self._savepoints.clear()
         self._session.transaction_block = TransactionBlock()
 
-    async def commit_early(self, description: str) -> None:
-        """Commit the writes so far, which a ROLLBACK will report with this description. The block goes on."""
-        assert self.current is not None
-        successor = self._session.services.execution.transactions.begin_successor(self.current)
+    async def commit_early(self, table_uuids: Collection[str], description: str, *, commits_ddl: bool = False) -> None:
+        """Commit the writes so far to some tables and partitions. The rest of the transaction goes on.
+
+        A ROLLBACK will report them with the description, if there is one.
+        """
+        rest = self.current
+        assert rest is not None
+        self.current = part = await self._session.services.execution.transactions.split(rest, table_uuids)
+        if commits_ddl:
+            part.undo_log, rest.undo_log = rest.undo_log, None
         try:
             await self.commit()
         except CrateError as error:
-            if isinstance(error, CommitUnknown):
+            if isinstance(error, CommitUnknown) and description:
                 self._session.transaction_block.add_lasting(f"perhaps {description}")
             self._session.transaction_block.savepoints.clear()  # The writes before them may be gone.
             raise
         finally:
-            self.current = successor
-        self._session.transaction_block.add_lasting(description)
+            self.current = rest
+        if description:
+            self._session.transaction_block.add_lasting(description)
 
     async def commit(self) -> None:
         """End the transaction. Raises CommitUnknown, or another CrateError if it has been rolled back instead."""
@@ -203,6 +292,7 @@ class OpenTransaction:
                 await self._session.services.execution.transactions.commit(transaction)
             finally:
                 self.is_committing = False
+            self._ended_log = None
             for table_uuid in transaction.tables:  # Sessions without transactions refresh these before they scan.
                 self._session.services.committed.add(table_uuid)
 
@@ -246,6 +336,8 @@ class OpenTransaction:
 
     def _take(self) -> Transaction | None:
         transaction, self.current = self.current, None
+        if transaction is not None and transaction.undo_log is not None:
+            self._ended_log = transaction.undo_log
         if transaction is not None and not self._session.settings.uses_transactions:
             self._session.settings.version += 1  # The closed paths open again.
         return transaction
@@ -257,7 +349,7 @@ def is_transactional(bound: BoundStatement) -> bool:
 
 
 def is_schema_change(plan: plans.Plan, bound: BoundStatement) -> bool:
-    """Return True if a statement changes something that no ROLLBACK restores."""
+    """Return True if a statement changes something other than rows."""
     if type(plan) is plans.DeallocatePlan:
         return plan.discards_session or plan.only == "temporary"
     return type(plan) is plans.CreateTableAsPlan or not is_transactional(bound)

@@ -56,6 +56,7 @@ async def run_routine(session: Session, compiled: CompiledStatement, _parameters
         return Result(rowcount=1)
     assert plan.routine is not None
     call = _Call(session, plan.routine)
+    session.transaction.expects_statements = True
     try:
         await call.run_steps((plan.routine.body,), None)
     except CrateError as error:
@@ -132,8 +133,8 @@ class _Call:
             handler = next((known for known in block.handlers if sqlstate.startswith(known.prefixes)), None)
             if handler is None or not sqlstate.startswith(_CATCHABLE):
                 raise
-            await transaction.undo(savepoint)
-            if staying := changes.describe_changes(since):
+            left = await transaction.undo(savepoint)
+            if staying := changes.describe_changes(since, left):
                 if self._session.settings.show(ROLLBACK_AFTER_WRITES) == "error":
                     raise
                 self.warnings.append(f"An error was caught, but {staying}")

@@ -1,21 +1,26 @@
-"""Fits DDL, which takes effect at once and is never undone, into a transaction.
+"""Runs DDL in a transaction. It takes effect at once, and its commands are recorded in the transaction's undo log.
 
-A migration often fills a column and then adds a constraint to it. Such DDL would miss the uncommitted rows, or wait for
-its own transaction, so the earlier writes are committed first. A later ROLLBACK names both.
+Some DDL would miss the transaction's uncommitted rows, or wait for them, as a new unique index or a rewrite would.
+Those rows are then committed first. A ROLLBACK names that, unless they vanish with a new table or column.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Final
 
 from cratepy.execution.results import Result
+from cratepy.execution.writes.guarded_objects import list_held_tables, list_own_writes
 from cratepy.model.catalog.cut_keys import WarningText
+from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster import commands
-from cratepy.model.cluster.partitions import full_definition
+from cratepy.model.cluster.references import find_references
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.undo_logs import is_within, list_steps
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan import plans
 from cratepy.statements.session.transaction_block import find_altered_relation
@@ -26,64 +31,149 @@ if TYPE_CHECKING:
 #: The characters of a statement by which a ROLLBACK names it.
 NAMED_STATEMENT_CHARS_MAX: Final = 80
 
+#: The plans whose whole effect lies in the commands that they submit. Any other stays, and needs no undo log.
+_RECORDED_PLANS: Final = (
+    plans.CommandPlan,
+    plans.CreateTableAsPlan,
+    plans.CreateMaterializedViewPlan,
+    plans.ConstraintPlan,
+    plans.UniquePlan,
+    plans.AddColumnsPlan,
+    plans.RewritePlan,
+    plans.KeyUpdatePlan,
+    plans.ResizePlan,
+    plans.RefreshViewPlan,
+    plans.DeallocatePlan,
+)
+#: The plans that may read or replace the rows of any table.
+_PLANS_FOR_ANY_TABLE: Final = (plans.ExtendViewPlan, plans.ChangeHistoryPlan, plans.RestoreSnapshotPlan)
+
 
 async def run_schema_change(
     session: Session, compiled: plans.CompiledStatement, run: Callable[[], Awaitable[Result]]
 ) -> Result:
-    """Run a statement that no ROLLBACK can undo, and remember it. Its nested statements count as a part of it."""
-    transaction, cluster, warnings = session.transaction, session.services.cluster, []
-    tables = _list_held_tables(session)
-    if tables and _needs_commit(compiled.plan, tables, cluster.state):
-        writes = f"the earlier writes to {', '.join(sorted(map(str, tables)))}"
-        await transaction.commit_early(writes)
-        warnings.append(WarningText(f"This statement has committed {writes}, and released their locks"))
-    version = cluster.state.version
-    transaction.is_in_schema_change = True
+    """Run a statement of DDL. Its nested statements count as a part of it."""
+    transaction, cluster = session.transaction, session.services.cluster
+    logs, text = session.services.execution.transactions.undo_logs, _name_statement(compiled.text)
+    is_recorded = isinstance(compiled.plan, _RECORDED_PLANS) and _may_be_rolled_back(session, compiled.plan)
+    statement, version = transaction.statement_count, cluster.state.version
+    transaction.statement_count += 1
+    transaction.is_in_schema_change, transaction.schema_warnings = True, []
     try:
-        result = await run()
+        with logs.record(transaction.get_log, statement, text) if is_recorded else nullcontext():
+            result = await run()
     finally:
         transaction.is_in_schema_change = False
-    if cluster.state.version > version:  # CREATE TABLE IF NOT EXISTS, for example, may do nothing.
-        session.transaction_block.add_lasting(_name_statement(compiled.text))
-    result.notices += tuple(warnings)
+    if not is_recorded and cluster.state.version > version:  # A statement with IF NOT EXISTS may do nothing.
+        session.transaction_block.add_lasting(text)
+    result.notices += tuple(map(WarningText, transaction.schema_warnings))
     return result
 
 
-def _list_held_tables(session: Session) -> set[RelationName]:
-    """Return the tables that the session's transaction has written or locked."""
-    if (current := session.transaction.current) is None:
-        return set()
-    state = session.services.cluster.state
-    uuids = {*current.tables, *(uuid for uuid, _ in current.primaries)}
-    return {full_definition(state, table).name for table in map(state.current, uuids) if table is not None}
+def _may_be_rolled_back(session: Session, plan: plans.Plan) -> bool:
+    """Return False for a statement that is a transaction by itself, and has nothing to commit afterwards."""
+    transaction = session.transaction
+    has_more = session.transaction_status != "I" or transaction.expects_statements
+    return has_more or transaction.has_drafts or isinstance(plan, plans.CreateTableAsPlan)
 
 
-def _needs_commit(plan: plans.Plan, tables: Collection[RelationName], state: ClusterState) -> bool:
-    """Return True if a statement may have to see the uncommitted rows of these tables, or would invalidate them."""
+async def commit_hidden_writes(session: Session, plan: plans.Plan) -> None:
+    """Commit those of the transaction's writes beside which a statement of DDL, or one of its steps, cannot run."""
+    transaction, state = session.transaction, session.services.cluster.state
+    if (current := transaction.current) is None:
+        return
+    held = {uuid: table.name for uuid, table in list_held_tables(current, state).items()}
+    if not (needed := _list_needed_tables(plan, set(held.values()), state)):
+        return
+    needed = _add_related_tables(needed, held, state)
+    uuids = {uuid for uuid, name in held.items() if name in needed}
+    steps = [] if current.undo_log is None else list_steps(state.undo_steps, current.undo_log.id)
+    created = {subject for step in steps for subject in step.created}
+    written = {subject: name for subject, name in list_own_writes(current, state).items() if name in needed}
+    lasting = {name for subject, name in written.items() if not is_within(subject, created)}
+    description = f"the earlier writes to {', '.join(sorted(map(str, lasting or needed)))}"
+    if not steps:
+        await transaction.commit_early(uuids, description)
+    elif lasting and isinstance(plan, _PLANS_FOR_ANY_TABLE):
+        # One of the tables may have a migration tool's record of the earlier DDL, which must then stay too.
+        description = f"the earlier DDL, and {description}"
+        await transaction.commit_early(uuids, description, commits_ddl=True)
+    else:
+        logs = session.services.execution.transactions.undo_logs
+        with logs.record(transaction.get_log, transaction.statement_count - 1, description):
+            await session.services.execution.cluster.submit(commands.RecordCommit(tuple(written)))
+        await transaction.commit_early(uuids, "")
+    if lasting or not steps:
+        transaction.schema_warnings.append(f"This statement has committed {description}, and released their locks")
+
+
+def _add_related_tables(
+    needed: set[RelationName], held: Mapping[str, RelationName], state: ClusterState
+) -> set[RelationName]:
+    """Add the held tables to which enforced foreign keys lead, because their rows can only be committed together."""
+    references = (find_references(state, uuid) for uuid in held)
+    pairs = [{key.child.name, key.parent.name} for found in references for key in found.to_parents]
+    pairs = [pair for pair in pairs if pair <= set(held.values())]
+    while linked := [pair for pair in pairs if len(pair & needed) == 1 < len(pair)]:
+        needed = needed.union(*linked)
+    return needed
+
+
+def _list_needed_tables(plan: plans.Plan, held: set[RelationName], state: ClusterState) -> set[RelationName]:
+    """Return those of the held tables whose uncommitted rows a statement would miss or invalidate."""
     match plan:
-        case plans.CreateTableAsPlan() | plans.CommandPlan(command=commands.CreateTable()):
-            return False
-        case (
-            plans.CreateMaterializedViewPlan()
-            | plans.RefreshViewPlan()
-            | plans.ExtendViewPlan()
-            | plans.ChangeHistoryPlan()
-            | plans.RestoreSnapshotPlan()
-            | plans.CommandPlan(command=commands.DropPartitions() | commands.MovePartition())
-        ):
-            return True
+        case plans.CreateTableAsPlan() | plans.CommandPlan(command=commands.CreateTable() | commands.RenameTable()):
+            return set()
+        case plans.ConstraintPlan() | plans.AddColumnsPlan():
+            return set()  # They check rows by queries, which see the drafts, and each of their steps is asked too.
+        case plans.CommandPlan(command=commands.AddColumns() as command):
+            if not command.needs_empty_table and plan.error_if_rows is None:
+                return set()
+        case plans.CommandPlan(command=commands.ChangeTable(definition=table)):
+            if not _needs_committed_rows(state, table):
+                return set()
+        case plans.CreateMaterializedViewPlan():
+            return _list_read_tables(plan.command.definition.materialized, held, state)
+        case plans.RefreshViewPlan():
+            view = state.table(plan.view)
+            return _list_read_tables(view and view.definition.materialized, held, state)
+        case _ if isinstance(plan, _PLANS_FOR_ANY_TABLE):
+            return held
+        case plans.CommandPlan(command=commands.DropPartitions() | commands.MovePartition() as command):
+            entry = state.current(command.table_uuid)
+            return set() if entry is None else held & {entry.definition.name}
         case plans.DeallocatePlan():
-            return any(is_temporary(name.schema) for name in tables)
+            return {name for name in held if is_temporary(name.schema)}
         case plans.CommandPlan(command=commands.DropSchema(names=schemas)):
-            return any(name.schema in schemas for name in tables)
+            return {name for name in held if name.schema in schemas}
         case plans.CommandPlan(command=commands.SwapTables(source=source, target=target)):
-            return source in tables or target in tables
-        case plans.AddColumnsPlan() | plans.ConstraintPlan():
-            return plan.table in tables
+            return held & {source, target}
         case plans.UniquePlan():
-            return plan.command.definition.name in tables
-        case _:
-            return find_altered_relation(plan, state) in tables
+            return held & {plan.command.definition.name}
+    return held & {find_altered_relation(plan, state)}
+
+
+def _needs_committed_rows(state: ClusterState, table: TableDefinition) -> bool:
+    """Return True if a new definition closes a table, or has a new unique index."""
+    if (entry := state.current(table.uuid)) is None:
+        return False
+    known = {index.number for index in entry.definition.unique_indexes}
+    return table.is_closed or any(index.number not in known for index in table.unique_indexes)
+
+
+def _list_read_tables(
+    view: MaterializedView | None, held: Collection[RelationName], state: ClusterState
+) -> set[RelationName]:
+    """Return the held tables that a materialized view reads, directly or through views."""
+    read: set[RelationName] = set()
+    sources = () if view is None else view.sources
+    while names := {source.name for source in sources} - read:
+        read |= names
+        views = [state.views[str(name)] for name in names if str(name) in state.views]
+        if not all(known.sources for known in views):  # A view of an earlier version does not list its sources.
+            return set(held)
+        sources = tuple(source for known in views for source in known.sources)
+    return read.intersection(held)
 
 
 def _name_statement(text: str) -> str:

@@ -149,7 +149,7 @@ from cratepy.statements.session.open_transaction import (
     is_transactional,
 )
 from cratepy.statements.session.registry import SessionRegistry
-from cratepy.statements.session.schema_changes import run_schema_change
+from cratepy.statements.session.schema_changes import commit_hidden_writes, run_schema_change
 from cratepy.statements.session.search_parameters import bind_searches
 from cratepy.statements.session.session_plans import SESSION_PLANS, show_columns
 from cratepy.statements.session.session_roles import SessionRoles
@@ -693,7 +693,7 @@ class Session:
 
     def check_temporary_relations(self) -> None:
         """Raise TemporaryRelationLost if something other than this session removed one of its temporary relations."""
-        if self.temporary_relations is not None:
+        if self.temporary_relations is not None and not self.transaction.is_being_undone:
             self.temporary_relations.check(self.services.cluster.state)
 
     async def split(self, text: str) -> list[tuple[int, str]]:
@@ -837,6 +837,8 @@ class Session:
                     self._execute, compiled, parameters, is_refreshed=True, is_export=is_export, context=context
                 )
                 return await run_schema_change(self, compiled, run)
+            if self.transaction.is_in_schema_change and is_schema_change(compiled.plan, bound):
+                await commit_hidden_writes(self, compiled.plan)
         warning = None if prepare is None else await prepare()
         handler, is_restoring = SESSION_PLANS.get(plan_type), self.settings.dump_mode == RESTORE
         if handler is not None:
@@ -1143,7 +1145,7 @@ class Session:
             self.services.execution.transactions.counts["deadlocks"] += 1
         self.running_job_id = None
         is_transactional_block = self.transaction.is_enabled
-        staying = self.transaction_block.describe_changes()
+        staying = self.transaction_block.describe_changes(staying=self.transaction.predict_staying())
         self.transaction.note_error()
         if self.transaction_status == "I" and self.has_pending_settings:
             self.roles.roll_back_request()  # The RESET ROLE at the end of the message will not run.

@@ -84,6 +84,11 @@ class TemporaryRelations:
                 self._expected_oids.setdefault(name, self._find_oids(state).get(name, _NEVER_SEEN))
         self._checked_version = -1
 
+    def follow_undo(self, state: ClusterState) -> None:
+        """Expect the relations that an undo of the session's DDL has left."""
+        if (oids := self._find_oids(state)) != self._expected_oids:
+            self._expected_oids, self._removal_version = oids, state.version
+
     def _find_changed_names(self, command: Command) -> tuple[tuple[RelationName, ...], tuple[RelationName, ...]]:
         """Return the relation names that the command removes, and those that it adds."""
         match command:

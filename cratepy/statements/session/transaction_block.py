@@ -1,6 +1,6 @@
 """Remembers what a session has changed since BEGIN, so that it can tell its client what a ROLLBACK leaves behind.
 
-ROLLBACK undoes no DDL, and without transactions no write either. After ``BEGIN`` and an INSERT into ``t``,
+Without transactions, ROLLBACK undoes nothing. After ``BEGIN`` and an INSERT into ``t``,
 ``describe_changes`` then returns "transactions are off: the changes to doc.t stay".
 
 Tools such as dbt and Flyway show the error of a failed statement, but not the warning of the ROLLBACK that follows it.
@@ -9,6 +9,7 @@ The error therefore says which changes stay.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from cratepy import limits
@@ -45,7 +46,7 @@ class TransactionBlock:
         self._changed: dict[str, int] = {}
         #: The same for failed statements, which may have written some of their rows.
         self._perhaps_changed: dict[str, int] = {}
-        #: The same for the DDL of a transaction, and for the writes that it has committed.
+        #: The same for what a transaction has changed for good without a step in its undo log.
         self._lasting: dict[str, int] = {}
         self.has_warned_of_isolation = False
 
@@ -87,8 +88,8 @@ class TransactionBlock:
         self.change_count += 1
         self._lasting[description] = self.change_count
 
-    def describe_changes(self, since: int = 0) -> str:
-        """Return a sentence about the changes after the first ``since`` ones, or "" if there are none."""
+    def describe_changes(self, since: int = 0, staying: Sequence[str] = ()) -> str:
+        """Return a sentence about the changes after the first ``since`` ones and those that an undo has left, or ""."""
         changed = [name for name, number in self._changed.items() if number > since]
         doubtful = [name for name, number in self._perhaps_changed.items() if number > since and name not in changed]
         parts = []
@@ -97,8 +98,8 @@ class TransactionBlock:
         if doubtful:
             parts.append(f"any changes of a failed statement to {', '.join(doubtful)}")
         sentences = [f"transactions are off: {' and '.join(parts)} stay"] if parts else []
-        if lasting := [text for text, number in self._lasting.items() if number > since]:
-            sentences.append(f"a transaction cannot undo DDL, so these changes stay: {'; '.join(lasting)}")
+        if lasting := [*(text for text, number in self._lasting.items() if number > since), *staying]:
+            sentences.append(f"these changes cannot be undone, and stay: {'; '.join(dict.fromkeys(lasting))}")
         return ", and ".join(sentences)
 
 

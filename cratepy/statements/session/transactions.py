@@ -9,7 +9,14 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from cratepy.errors import CrateError, InFailedTransaction, NoActiveTransaction, TooManyRequests, UnsupportedFeature
+from cratepy.errors import (
+    CommitUnknown,
+    CrateError,
+    InFailedTransaction,
+    NoActiveTransaction,
+    TooManyRequests,
+    UnsupportedFeature,
+)
 from cratepy.execution.results import Result
 from cratepy.model.plan.plans import CompiledStatement, TransactionPlan
 from cratepy.model.settings.session_settings import (
@@ -65,9 +72,12 @@ async def run_transaction_statement(
         await session.services.dump_holds.import_snapshot(session, plan.name or "")
         warning = None
     else:
+        staying: Sequence[str] = ()
         if plan.action == "rollback_to":
-            await session.transaction.roll_back_to(session.transaction_block.find_savepoint(plan.name))
-        warning = _change_block(session, plan)
+            staying = await session.transaction.roll_back_to(session.transaction_block.find_savepoint(plan.name))
+        elif plan.action == "begin":
+            await session.transaction.wait_for_abandoned_ddl()
+        warning = _change_block(session, plan, staying)
     return Result(rowcount=0, warnings=(warning,) if warning else ())
 
 
@@ -98,7 +108,8 @@ async def _end_implicit(session: Session, plan: TransactionPlan) -> None:
         await session.transaction.commit_implicit()
     elif plan.action == "rollback":
         await session.transaction.roll_back()
-        if staying := session.transaction_block.describe_changes():
+        left = await session.transaction.finish_undo()
+        if staying := session.transaction_block.describe_changes(staying=left):
             raise UnsupportedFeature(f"ROLLBACK is incomplete, because {staying}")
         session.transaction.end(is_committed=False)
         await session.transaction.close_undone_cursors()
@@ -110,7 +121,7 @@ async def _end_block(session: Session, *, is_rollback: bool) -> str | None:
     try:
         if is_rollback:
             await session.transaction.roll_back()
-            return _roll_back(session, depth=0, since=0)
+            return _roll_back(session, depth=0, since=0, left=await session.transaction.finish_undo())
         await _commit(session)
         is_committed = True
         return None
@@ -132,19 +143,22 @@ async def _commit(session: Session) -> None:
         await session.transaction.commit()
     except CrateError as error:
         _roll_back(session, depth=0, since=block.change_count)
-        if staying := block.describe_changes():
+        # If the outcome is unknown, so is what stays, and the log is ended in the background.
+        left = () if isinstance(error, CommitUnknown) else await session.transaction.finish_undo()
+        if staying := block.describe_changes(staying=left):
             raise error.with_message(f"{error.message} ({staying})") from error
         raise
 
 
-def _roll_back(session: Session, *, depth: int, since: int) -> str | None:
+def _roll_back(session: Session, *, depth: int, since: int, left: Sequence[str] = ()) -> str | None:
     """Return to the role and settings of BEGIN or a savepoint, and report the changes after the first ``since``.
 
-    The report is a warning, or UnsupportedFeature with ``rollback_after_writes = error``.
+    ``left`` has the statements that the undo of DDL has left. The report is a warning,
+    or UnsupportedFeature with ``rollback_after_writes = error``.
     """
     session.roles.roll_back(depth)
     session.follow_roles()
-    staying = session.transaction_block.describe_changes(since)
+    staying = session.transaction_block.describe_changes(since, left)
     is_error = staying and session.settings.show(ROLLBACK_AFTER_WRITES) == "error"
     if (snapshot := session.transaction_block.settings.get(depth)) is not None:
         session.settings.roll_back(snapshot)
@@ -156,7 +170,7 @@ def _roll_back(session: Session, *, depth: int, since: int) -> str | None:
     return ROLLBACK_WARNING if staying else None
 
 
-def _change_block(session: Session, plan: TransactionPlan) -> str | None:
+def _change_block(session: Session, plan: TransactionPlan, left: Sequence[str] = ()) -> str | None:
     """Apply a transaction statement other than COMMIT or ROLLBACK to the session.
 
     Return a warning for the client, or None.
@@ -191,7 +205,7 @@ def _change_block(session: Session, plan: TransactionPlan) -> str | None:
         case "rollback_to":
             del block.savepoints[block.find_savepoint(plan.name) + 1 :]
             session.transaction_status = "T"
-            return _roll_back(session, depth=len(block.savepoints), since=block.savepoints[-1][1])
+            return _roll_back(session, depth=len(block.savepoints), since=block.savepoints[-1][1], left=left)
     return None
 
 

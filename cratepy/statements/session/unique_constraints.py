@@ -55,14 +55,13 @@ from cratepy.model.catalog.unique_placement import (
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CommandPlan, CompiledStatement, UniquePlan
+from cratepy.shards.transactions.undo_logs import REGROW_WAIT_S
 from cratepy.statements.session.nested_statements import run_text
 from cratepy.storage.index.unique_keys import SHOWN_VALUE_CHARS_MAX
 
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
 
-#: How long a failed statement waits for its table to have the former number of shards. The master goes on without it.
-REGROW_WAIT_S: Final = 30.0
 #: How long a statement without a timeout waits for another one that is adding the same index.
 OTHER_ADDITION_WAIT_S: Final = 600.0
 #: The errors below status 500 that say nothing about the table or its rows.

@@ -85,6 +85,8 @@ class DraftWrite:
     #: The committed versions of the ids that the draft had not written before.
     bases: Mapping[str, BaseVersion]
     claims: Sequence[KeyClaim]
+    #: What the draft's ``checked_keys`` were before it.
+    earlier_checked_keys: set[str] | None = None
 
 
 @dataclass(slots=True)
@@ -217,6 +219,8 @@ class Draft:
             undone.append(kept.pop())
         if not undone:
             return
+        for write in filter(None, (entry.write for entry in undone)):
+            self.checked_keys = write.earlier_checked_keys  # The same rollback may restore a unique index.
         self._refund(undone)
         self.revision += 1
         size_bytes = sum(entry.size_bytes for entry in undone)

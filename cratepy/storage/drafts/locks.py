@@ -72,6 +72,11 @@ class ShardDrafts:
         self.by_id = {**self.by_id, draft.transaction_id: draft}
         self.is_active = True
 
+    def hand_over(self, draft: Draft, transaction_id: str) -> None:
+        """Give a draft to another transaction, without releasing its locks."""
+        draft.transaction_id = transaction_id
+        self.by_id = {other.transaction_id: other for other in self.by_id.values()}
+
     def remove(self, draft: Draft) -> None:
         """Release a draft's locks."""
         draft.drop()

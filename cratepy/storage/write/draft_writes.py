@@ -100,6 +100,7 @@ def add_to_draft(
         versions=versions,
         bases={row_id: found.get(row_id) for row_id in ids if row_id not in draft.bases},
         claims=() if unique is None else unique.list_claims(decision.accepted),
+        earlier_checked_keys=draft.checked_keys,
     )
     draft.add(step, ids, mode, write)
     core.drafts.next_seq_no += len(ids)

@@ -33,6 +33,7 @@ from cratepy.errors import (
     StaleRouting,
     UnsupportedFeature,
 )
+from cratepy.execution.writes.guarded_objects import announce_running_writes, has_guards
 from cratepy.execution.writes.replaced_tables import explain_for_table
 from cratepy.execution.writes.routing.attempts import (
     Deliver,
@@ -170,6 +171,8 @@ class WriteRouter:
         """
         if not self._primary.has_capacity or may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             return None
+        if has_guards(self._cluster.state, writes.definition.uuid):
+            return None
         try:
             if get_transaction() or CHECKED_WRITE.get() or has_scattered_keys(writes, self._cluster.state):
                 return None
@@ -208,6 +211,8 @@ class WriteRouter:
             return report
         if may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             await self._cluster.submit(KeepTable(writes.definition.uuid))
+        if self._cluster.state.undo_steps:
+            await announce_running_writes(self._cluster)
         if started is None and has_scattered_keys(writes, self._cluster.state):
             if get_transaction() is not None:  # It could wait for a lock while it holds the table's turn.
                 raise UnsupportedFeature(

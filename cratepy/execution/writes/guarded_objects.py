@@ -1,0 +1,131 @@
+"""Keeps the undo of another transaction's DDL from deleting the rows of a write, or from making them invalid.
+
+A new table, a new column and a table that has lost a constraint are *guarded* until their transaction ends. A statement
+of another session has the master record its write before its first row. So either the DDL stays, or the row is never
+written.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from cratepy.execution.bound_statement import RowWrite, bind_statement
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.cluster.commands import AnnounceWrite
+from cratepy.model.cluster.partitions import full_definition
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.undo_logs import WHOLE, Subject, index_guards
+from cratepy.model.plan.plans import CopyFromPlan, InsertPlan, Plan, UpdatePlan
+from cratepy.shards.transactions.handler import Transaction, get_transaction
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+
+class WrittenColumns(NamedTuple):
+    """The paths to which a statement gives values in one table. None stands for any."""
+
+    table_uuid: str
+    paths: tuple[str, ...] | None
+
+
+#: What the statement of the current task writes. A guard may appear while it runs.
+_RUNNING_WRITES: Final[ContextVar[tuple[WrittenColumns, ...]]] = ContextVar("running_writes", default=())
+
+
+def list_written_columns(plan: Plan) -> tuple[WrittenColumns, ...]:
+    if isinstance(plan, CopyFromPlan) and plan.targets is None:
+        return (WrittenColumns(plan.table_uuid, None),)
+    return tuple(WrittenColumns(write.table_uuid, _list_paths(write)) for write in bind_statement(plan).writes)
+
+
+def _list_paths(write: RowWrite) -> tuple[str, ...]:
+    if isinstance(write, InsertPlan):
+        assignments = () if write.conflict is None else write.conflict.assignments
+        return (*write.targets, *(item.name for item in assignments))
+    return tuple(item.name for item in write.assignments) if isinstance(write, UpdatePlan) else ()
+
+
+def must_announce(state: ClusterState, plan: Plan) -> bool:
+    """Return True if a statement has to wait for :func:`announce_statement`."""
+    return bool(state.undo_steps) and any(_plan_announcement(state, write) for write in list_written_columns(plan))
+
+
+def has_guards(state: ClusterState, table_uuid: str) -> bool:
+    """Return True if some statements that write to a table or partition have to announce that."""
+    if not state.undo_steps or (entry := state.current(table_uuid)) is None:
+        return False
+    return _get_table(state, entry.definition).oid in index_guards(state.undo_steps)
+
+
+async def announce_statement(cluster: ClusterService, plan: Plan) -> None:
+    """Announce the writes of a statement that begins. Raises RelationUnknown if an undo has come first."""
+    _RUNNING_WRITES.set(list_written_columns(plan))
+    if cluster.state.undo_steps:
+        await announce_running_writes(cluster)
+
+
+async def announce_running_writes(cluster: ClusterService) -> None:
+    """Announce the writes of the current task's statement to the guards that do not know of them."""
+    for write in _RUNNING_WRITES.get():
+        if (command := _plan_announcement(cluster.state, write)) is not None:
+            await cluster.submit(command)
+
+
+def _plan_announcement(state: ClusterState, write: WrittenColumns) -> AnnounceWrite | None:
+    if (entry := state.current(write.table_uuid)) is None:
+        return None
+    table, transaction = _get_table(state, entry.definition), get_transaction()
+    own_id = "" if transaction is None or transaction.undo_log is None else transaction.undo_log.id
+    guarded = {column for log_id, column in index_guards(state.undo_steps).get(table.oid, ()) if log_id != own_id}
+    if not guarded or table.materialized is not None:  # A view's refreshes write nothing that its sources lack.
+        return None
+    columns = guarded.intersection((WHOLE, *_find_oids(table, write.paths)))
+    subjects = tuple((table.oid, column) for column in sorted(columns))
+    return AnnounceWrite(table=table.name, subjects=subjects, log_id=own_id) if subjects else None
+
+
+def _get_table(state: ClusterState, entry: TableDefinition) -> TableDefinition:
+    return entry if entry.partition is None else state.tables[entry.partition.table_uuid].definition
+
+
+def _find_oids(table: TableDefinition, paths: Iterable[str] | None) -> list[int]:
+    """Return the oids of the columns that some paths are in. If one names no column, it may stand for any."""
+    columns = [table.column(path) or table.column(split_path(path)[0]) for path in paths or ()]
+    if paths is None or None in columns:
+        return [column.oid for column in table.columns]
+    return [column.oid for column in columns if column is not None]
+
+
+def note_own_writes(transaction: Transaction, plan: Plan, state: ClusterState) -> None:
+    """Remember the columns that a transaction with DDL updates. Call this before its tables are recorded."""
+    for write in bind_statement(plan).writes:
+        uuid, entry = write.table_uuid, state.current(write.table_uuid)
+        is_only_updated = uuid not in transaction.tables or uuid in transaction.updated_columns
+        if isinstance(write, UpdatePlan) and is_only_updated and entry is not None:
+            oids = _find_oids(full_definition(state, entry), _list_paths(write))
+            transaction.updated_columns.setdefault(uuid, set()).update(oids)
+        else:
+            transaction.updated_columns.pop(uuid, None)
+
+
+def list_held_tables(transaction: Transaction, state: ClusterState) -> dict[str, TableDefinition]:
+    """Return the uuids of the tables and partitions that a transaction has written or locked, each with its table."""
+    uuids = sorted({*transaction.tables, *(uuid for uuid, _ in transaction.primaries)})
+    return {uuid: _get_table(state, entry.definition) for uuid in uuids if (entry := state.current(uuid)) is not None}
+
+
+def list_own_writes(transaction: Transaction, state: ClusterState) -> dict[Subject, RelationName]:
+    """Return what a transaction may have written, each with the name of its table."""
+    written = {}
+    for uuid in transaction.tables:
+        if (entry := state.current(uuid)) is not None:
+            table = _get_table(state, entry.definition)
+            written |= {
+                (table.oid, column): table.name for column in sorted(transaction.updated_columns.get(uuid, [WHOLE]))
+            }
+    return written
