@@ -944,6 +944,8 @@ class InFailedTransaction(CrateError):
 
 #: The reason recorded for a statement that was cancelled because its client disconnected. Only sys.jobs_log shows it.
 CLIENT_DISCONNECTED: Final = "Job killed. client disconnected"
+#: PostgreSQL's message for InFailedTransaction.
+BLOCK_ABORTED: Final = "current transaction is aborted, commands ignored until end of transaction block"
 
 
 class Condition(Exception):

@@ -43,7 +43,9 @@ class StatementViews:
                 raise StaleRouting("A commit may have added a partition since the statement was compiled")
 
     async def pin_query(self, job: Job, query: QueryPlan, context: StatementContext) -> None:
-        """Pin anew unless a query runs for the first time. A recheck has to see the writes that it has waited for."""
+        """Pin anew for a search that is repeated, which has to see the writes that it has waited for."""
+        if context.rechecks_in_views and self._transactions.is_pinned(context.job_id):
+            return
         for index, unread in enumerate(job.unread_queries):
             if unread is query:
                 del job.unread_queries[index]

@@ -162,7 +162,7 @@ class LockingQuery:
         lost: set[int] = set()
         for (number, shard_key), group in itertools.groupby(locks, lambda lock: lock[:2]):
             ids = {index: row_id for _, _, row_id, index in group if index not in lost}
-            refused = await self._tables[number].lock(shard_key, list(ids.values()))
+            refused = await self._tables[number].lock(shard_key, [candidates[index].rows[number] for index in ids])
             lost.update(index for index, row_id in ids.items() if row_id in refused)
         return [candidate for index, candidate in enumerate(candidates) if index not in lost]
 

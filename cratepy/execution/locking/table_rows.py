@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from cratepy.cluster.service import ClusterService
@@ -62,9 +62,9 @@ class TableRows:
         shard_keys = await self._services.find_shards(self._definition, FoundRows(ids, versions, placing))
         return list(map(SeenRow, shard_keys, ids, versions))
 
-    async def lock(self, shard_key: int, ids: Sequence[str]) -> Collection[str]:
+    async def lock(self, shard_key: int, rows: Iterable[SeenRow]) -> Collection[str]:
         """Lock rows of one shard in their order, and return those that were skipped or deleted. Raises CrateError."""
-        if not (new := [row_id for row_id in dict.fromkeys(ids) if row_id not in self._locked]):
+        if not (new := {row.id: row.version[0] for row in rows if row.id not in self._locked}):
             return ()
         refused = set(await self._ask(shard_key, new, self.table.policy))
         if refused and self.table.policy == "nowait":
@@ -74,9 +74,9 @@ class TableRows:
 
     async def list_held(self, rows: Collection[SeenRow]) -> set[str]:
         """Return the ids of the rows that could not be locked now. This locks nothing."""
-        by_shard: dict[int, list[str]] = {}
+        by_shard: dict[int, dict[str, int]] = {}
         for row in rows:
-            by_shard.setdefault(row.shard_key, []).append(row.id)
+            by_shard.setdefault(row.shard_key, {})[row.id] = row.version[0]
         held: set[str] = set()
 
         async def probe(shard_key: int) -> None:
@@ -85,9 +85,11 @@ class TableRows:
         await run_concurrently(sorted(by_shard), probe)
         return held
 
-    async def _ask(self, shard_key: int, ids: list[str], policy: WaitPolicy) -> list[str]:
+    async def _ask(self, shard_key: int, seen: dict[str, int], policy: WaitPolicy) -> list[str]:
         cluster, clock = self._services.cluster, self._services.clock
-        return await lock_rows(cluster, clock, self._definition, shard_key, ids, mode=self.table.mode, policy=policy)
+        return await lock_rows(
+            cluster, clock, self._definition, shard_key, list(seen), mode=self.table.mode, policy=policy, seen=seen
+        )
 
     async def list_changed(self, rows: Sequence[SeenRow]) -> set[str]:
         """Return the ids of the rows that have been updated or deleted since the search."""

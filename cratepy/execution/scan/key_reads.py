@@ -189,9 +189,8 @@ class KeyReads:
     async def read(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
         """Return the plan's rows, in key order unless the plan sorts them. A key without a row is skipped."""
         prepared = self._prepare(plan)
-        found = await self._fetch_rows(
-            prepared, self._evaluate_keys(prepared, context), for_change=False, job_id=context.job_id
-        )
+        keys = self._evaluate_keys(prepared, context)
+        found = await self._fetch_rows(prepared, keys, for_change=False, job_id=_choose_views(prepared, context))
         context.tally.add_rows(len(found))
         return await self._run_operators(prepared, found, context)
 
@@ -212,9 +211,8 @@ class KeyReads:
         keys = evaluate() if is_quick else await run_in_thread(evaluate)
         if keys is None or len(keys.ids) > limits.PRIMARY_KEY_GETS_MAX:  # An id may have to be sought in every shard.
             return None
-        rows = await self._fetch_rows(
-            prepared, self._skip_closed(prepared.definition, keys), for_change=False, job_id=context.job_id
-        )
+        keys = self._skip_closed(prepared.definition, keys)
+        rows = await self._fetch_rows(prepared, keys, for_change=False, job_id=_choose_views(prepared, context))
         context.tally.add_rows(len(rows))
         return rows
 
@@ -474,3 +472,8 @@ def _evaluate_key_list(key_list: Expression, context: StatementContext) -> list[
             return given
     (values,) = evaluate_constants((key_list,), context)
     return [] if values is None else list(values)
+
+
+def _choose_views(prepared: _PreparedLookup, context: StatementContext) -> str:
+    """Return the job whose views a read uses, or "" for the rows that a recheck will write, which have versions."""
+    return "" if context.rechecks_in_views and "_seq_no" in prepared.sources else context.job_id

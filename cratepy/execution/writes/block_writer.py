@@ -59,6 +59,7 @@ from cratepy.model.cluster.partitions import partitions_of, resolve_shard_key
 from cratepy.model.cluster.routing import IdGenerator
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import PRIMARY_KEY, StatementContext
+from cratepy.model.plan.transactions import LockMode
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, take_path
 from cratepy.resources.scheduler import TableThreads
 from cratepy.runtime.clock import Clock
@@ -502,12 +503,16 @@ class BlockWriter:
             ids = [reason.owner if isinstance(reason, KeyRefusal) else row_id for row_id, reason in pairs]
         elif isinstance(ids, IdArray):
             ids = IdArray(ids.array, hashes=ids.known_hashes)  # Its recipe says nothing about the updated rows.
+        shards = np.take(valid.shards, duplicates).tolist()
+        if context.transaction_id and (conflict.condition is not None or conflict.query is not None):
+            # As in PostgreSQL, a row is locked even if the condition then leaves it alone.
+            await self._services.router.lock_rows(block.layout.definition, ids, shards, LockMode.NO_KEY_UPDATE)
         changed = await self._updater.update(
             Candidates(
                 definition=block.layout.definition,
                 ids=ids,
                 key_conflicts=None if set(arbiters) <= {PRIMARY_KEY} else (arbiters, proposed),
-                shards=np.take(valid.shards, duplicates).tolist(),
+                shards=shards,
                 computed={key: values.take([block_rows[i] for i in duplicates]) for key, values in conflict.parameters},
             ),
             conflict,

@@ -16,6 +16,7 @@ from cratepy.execution.writes.rows.column_changes import column_conflict
 from cratepy.execution.writes.rows.row_expressions import evaluate
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import Recheck, StatementContext
+from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns
 from cratepy.types.arrow import from_arrow
 
@@ -47,17 +48,27 @@ def recheck_rows(
             return [], list(rows)
         pairs = zip(same, from_arrow(before, column.type), from_arrow(now, column.type), strict=True)
         same = [index for index, old, new in pairs if _are_identical(old, new)]
-    matching = same
-    if recheck.condition is not None and same:
-        columns = {column.id: take_searched(column, same) for column in recheck.carried}
-        for key, column in referenced_columns((recheck.condition,)).items():
+
+    def keep_passing(test: Item | None, indexes: list[int]) -> list[int]:
+        if test is None or not indexes:
+            return indexes
+        columns = {column.id: take_searched(column, indexes) for column in recheck.carried}
+        for key, column in referenced_columns((test,)).items():
             if key not in columns:
                 if key not in latest:
                     raise column_conflict(column.name, "was dropped")
-                columns[key] = _take(latest[key], same)
-        (holds,) = evaluate(engine, (recheck.condition,), columns, len(same), context, None)
-        matching = [index for index, is_true in zip(same, holds.to_pylist(), strict=True) if is_true]
-    return matching, sorted(rows.keys() - (matching if recheck.has_join else same))
+                columns[key] = _take(latest[key], indexes)
+        (holds,) = evaluate(engine, (test,), columns, len(indexes), context, None)
+        return [index for index, is_true in zip(indexes, holds.to_pylist(), strict=True) if is_true]
+
+    matching = keep_passing(recheck.condition, same)
+    undecided = sorted(rows.keys() - same)
+    if recheck.has_join:
+        failed = sorted(set(same).difference(matching))
+        # As in PostgreSQL, a transaction does not join a row to a partner that its old version did not have.
+        keeps_partners = bool(context.transaction_id) and recheck.query is not None
+        undecided = sorted(undecided + keep_passing(recheck.join_keys if keeps_partners else None, failed))
+    return matching, undecided
 
 
 def _take(array: pa.Array, indexes: Sequence[int]) -> pa.Array:

@@ -17,6 +17,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+import msgspec
 import numpy as np
 
 from cratepy import limits
@@ -24,6 +25,7 @@ from cratepy.errors import (
     CrateError,
     DocumentMissing,
     StaleRouting,
+    ViewLost,
 )
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.column_values import evaluate_constants, to_storage_array
@@ -182,7 +184,7 @@ class UpdateDeleteExecutor:
         """Write the found rows, and search again for those whose subqueries or joins another writer has outdated."""
         parts, query = [found], plan.recheck.query
         with self._services.reserver.count_lost_rounds(plan.table_uuid) as lost:
-            for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
+            for round_number in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
                 ids: list[str] = []
                 for part in parts:
                     candidates = await self._candidates(plan, part)
@@ -207,16 +209,32 @@ class UpdateDeleteExecutor:
                 if not ids or query is None:
                     return
                 await lost.record(ids)
-                parts = []
                 try:
-                    bound = context.with_parameters((*context.parameters, ids))
-                    async with aclosing(await self._search(query, bound)) as rows:
-                        while (batch := await rows.receive()) is not None:
-                            parts.append(FoundRows.from_batch(batch, query.columns))
+                    keeps_views = bool(context.transaction_id) and round_number == 0
+                    parts = await self._search_again(query, context, ids, keeps_views=keeps_views)
                 except CrateError as error:
                     progress.errors.append(error)
                     return
         progress.errors.append(make_conflict_error(limits.WRITE_CONFLICT_ROUNDS_MAX))
+
+    async def _search_again(
+        self, query: QueryPlan, context: StatementContext, ids: list[str], *, keeps_views: bool
+    ) -> list[FoundRows]:
+        """Run the query of a recheck. With ``keeps_views``, it sees all other rows as the first search did.
+
+        If it then has to scan for these rows, it finds their old versions once more, which costs another round.
+        """
+        bound = msgspec.structs.replace(context, parameters=(*context.parameters, ids), rechecks_in_views=keeps_views)
+        parts = []
+        try:
+            async with aclosing(await self._search(query, bound)) as rows:
+                while (batch := await rows.receive()) is not None:
+                    parts.append(FoundRows.from_batch(batch, query.columns))
+        except ViewLost:
+            if not keeps_views:
+                raise
+            return await self._search_again(query, context, ids, keeps_views=False)
+        return parts
 
     async def _update_found(
         self,
@@ -254,6 +272,7 @@ class UpdateDeleteExecutor:
         # A delete by key removes whichever row has the key now. A search or RETURNING refers to the version seen.
         read = key_read(plan.find)
         is_by_key = read is not None and read.filter is None and not (plan.returning or plan.expects_version)
+        is_by_key = is_by_key and not context.transaction_id  # Its rows may be inserted again while it waits.
         outcome = await self._delete(candidates, context, is_by_key=is_by_key, returning=plan.returning)
         if plan.returning and outcome.written:
             again = {position for piece in outcome.pieces for position in piece.positions}

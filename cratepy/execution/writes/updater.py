@@ -321,6 +321,9 @@ class Updater:
                     reasons = await self._write(
                         candidates, found, batch, outcome, rule, moves or own_moves, wants_rows=wants_rows
                     )
+                if candidates.seen is not None:  # Another row that gets such an id is not the one that was found.
+                    outcome.missing.update(position for position, reason in reasons.items() if reason == "missing")
+                    reasons = {position: reason for position, reason in reasons.items() if reason != "missing"}
                 conflicts = [position for position, reason in reasons.items() if isinstance(reason, str)]
                 violations = {
                     position: make_key_error(reason, found.layout, self._cluster.state, context.user)

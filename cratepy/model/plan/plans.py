@@ -395,6 +395,8 @@ class Recheck(msgspec.Struct, frozen=True, kw_only=True):
     carried: tuple[Column, ...] = ()
     #: True if the condition joins the row to another. If it fails, the query looks for a new partner.
     has_join: bool = False
+    #: The equalities of that join. If they fail, none of the partners that the search has found still fits.
+    join_keys: Item | None = None
     #: True if an item of FROM reads columns of the row that can change.
     is_lateral: bool = False
     #: The table's columns on which subqueries and MATCH depend. One that the search does not return counts as changed.
@@ -1144,6 +1146,8 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     #: The start of the transaction, which ``now()`` returns, or 0 if that is ``now_ms``.
     transaction_start_ms: int = 0
     lock_timeout_s: float | None = None
+    #: Set for the query of a :class:`Recheck` that keeps those views. It reads only its changed rows anew.
+    rechecks_in_views: bool = False
     #: The access paths that the statement took or declined. All copies of the context on one node share them.
     path_notes: PathNotes = {}
     #: The counts for ``pg_stat_statements``, which those copies share too.

@@ -19,6 +19,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import (
+    BLOCK_ABORTED,
     BodyTooLarge,
     CrateError,
     CursorExists,
@@ -629,7 +630,7 @@ class PostgresConnection:
             portal.parameters, portal.parameter_bytes = (), 0
             portal.epoch = self.session.transaction.epoch
         elif self.session.transaction_status == "E":
-            raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
+            raise InFailedTransaction(BLOCK_ABORTED)
 
     async def _send_portal(self, portal: Portal, compiled: CompiledStatement, row_limit: int) -> None:
         """Send a portal's rows, then CommandComplete or PortalSuspended. A ``row_limit`` of 0 means all rows."""

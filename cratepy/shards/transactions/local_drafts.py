@@ -135,12 +135,17 @@ class LocalDrafts:
                 held.copy.drafts.hand_over(held.draft, stamp.id)
             self.announce(held.shard)  # Its waiters know it by its former id.
 
-    def release(self, held: HeldDraft, deleted: Collection[str] = ()) -> None:
+    def release(self, held: HeldDraft, committed: DraftChanges | None = None) -> None:
         """Remove a draft from its shard, and let the next writers have its rows."""
-        if not held.draft.is_dropped:
-            with held.copy.drafts_lock:
-                held.copy.drafts.remove(held.draft)
-            self.announce(held.shard, deleted)
+        if held.draft.is_dropped:
+            return
+        deleted = () if committed is None else committed.deleted_ids
+        with held.copy.drafts_lock:
+            if committed is not None and committed.reinserted_ids:
+                held.copy.drafts.note_reinserted(committed.reinserted_ids, committed.bases)
+                deleted = [*deleted, *committed.reinserted_ids]
+            held.copy.drafts.remove(held.draft)
+        self.announce(held.shard, deleted)
 
     def end(self, local: LocalTransaction) -> None:
         """Release all that a transaction still holds, and forget it."""

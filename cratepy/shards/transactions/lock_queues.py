@@ -56,6 +56,10 @@ class _Waiter:
     outcome: LockReply | Exception | None = None
     woken: trio.Event = field(default_factory=trio.Event)
 
+    def skip_deleted(self, gone: Collection[str]) -> None:
+        self.deleted += [row_id for row_id in self.ids if row_id in gone]
+        self.ids = [row_id for row_id in self.ids if row_id not in gone]
+
 
 class LockQueues:
     """Answers `LockRows`, and lists the waits of this node."""
@@ -107,6 +111,8 @@ class LockQueues:
             raise StaleRouting(f"{copy} is being replaced by shards of another number")
         draft = None if request.transaction is None else self._drafts.join(copy, request.transaction)
         waiter = _Waiter(request, copy, draft, request.ids)
+        if gone := {row_id for row_id, seq_no in request.seen.items() if copy.drafts.is_deleted(row_id, seq_no)}:
+            waiter.skip_deleted(gone)
         self._advance(waiter)
         if waiter.outcome is None:
             await self._wait_in_queue(waiter)
@@ -161,8 +167,7 @@ class LockQueues:
         for waiter in self._queues.get(shard, ()):
             if waiter.outcome is None:
                 if gone:
-                    waiter.deleted += [row_id for row_id in waiter.ids if row_id in gone]
-                    waiter.ids = [row_id for row_id in waiter.ids if row_id not in gone]
+                    waiter.skip_deleted(gone)
                 self._advance(waiter)
                 if waiter.outcome is not None or not waiter.holders:
                     waiter.woken.set()

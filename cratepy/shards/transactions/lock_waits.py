@@ -56,6 +56,7 @@ async def lock_rows(
     *,
     mode: LockMode,
     policy: WaitPolicy = "wait",
+    seen: Mapping[str, int] = {},
 ) -> list[str]:
     """Do what :func:`wait_for_rows` does, wherever the primary is. Raises StaleRouting if the shard is gone."""
 
@@ -73,7 +74,7 @@ async def lock_rows(
             transaction.tables[table.uuid] = cluster.state.version
         if (target := find_primary(cluster.state, (entry.uuid, number))) is None:
             raise StaleRouting(f"[{table.name}][{number}] has no primary")
-        return await wait_for_rows(cluster, clock, (entry.uuid, number), target, ids, Blocker(mode), policy)
+        return await wait_for_rows(cluster, clock, (entry.uuid, number), target, ids, Blocker(mode), policy, seen)
 
     try:
         refused = await attempt()
@@ -92,6 +93,7 @@ async def wait_for_rows(
     ids: Sequence[str],
     blocker: Blocker,
     policy: WaitPolicy = "wait",
+    seen: Mapping[str, int] = {},
 ) -> list[str]:
     """Lock rows of one primary in their order, or wait for a blocker, and return the rows that the policy left out.
 
@@ -115,6 +117,7 @@ async def wait_for_rows(
                 since_ms=since_ms,
                 policy=policy,
                 state_version=cluster.state.version if blocker.mode is LockMode.KEY_SHARE else 0,
+                seen=dict(seen),
             )
             reply: LockReply = await cluster.transport.request(
                 target.node_id, messages.LOCK, request, reply_type=LockReply

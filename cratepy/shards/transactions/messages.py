@@ -53,6 +53,8 @@ class LockRows(msgspec.Struct, frozen=True, kw_only=True):
     policy: WaitPolicy = "wait"
     #: The cluster state that the primary must have, so that it knows the foreign key which relies on the lock.
     state_version: int = 0
+    #: The sequence number that a query has seen of each row. It gets no lock on a later row with the same id.
+    seen: dict[str, int] = {}
 
 
 class LockReply(msgspec.Struct, frozen=True):

@@ -124,7 +124,7 @@ class Participant:
                 await self._write(local, held, is_decided=False)
             local.order = -1
             for held in changed:
-                self._drafts.release(held, held.changes.deleted_ids if held.changes else ())
+                self._drafts.release(held, held.changes)
         except ShardFailed as error:
             raise OutcomeUnknown(error.message) from error
         finally:
@@ -175,7 +175,7 @@ class Participant:
             with held.copy.drafts_lock:
                 held.copy.drafts.recorded[local.id] = held.draft
             self.on_applied(held)
-        self._drafts.release(held, held.changes.deleted_ids)
+        self._drafts.release(held, held.changes)
 
     async def _write(self, local: LocalTransaction, held: HeldDraft, *, is_decided: bool) -> None:
         assert held.changes is not None

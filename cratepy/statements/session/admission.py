@@ -15,7 +15,14 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from cratepy.errors import CrateError, InFailedTransaction, MissingPrivilege, ReadOnlyTransaction, UnsupportedFeature
+from cratepy.errors import (
+    BLOCK_ABORTED,
+    CrateError,
+    InFailedTransaction,
+    MissingPrivilege,
+    ReadOnlyTransaction,
+    UnsupportedFeature,
+)
 from cratepy.execution.bound_statement import BoundStatement
 from cratepy.model.cluster.partitions import full_definition
 from cratepy.model.cluster.state import ClusterState
@@ -57,7 +64,7 @@ def admit(
     if session.uses_advisory_locks:
         session.services.execution.transactions.advisory.check(session.id)
     if session.transaction_status == "E" and type(compiled.plan) is not plans.TransactionPlan:
-        raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
+        raise InFailedTransaction(BLOCK_ABORTED)
     if session.token is not None or session.roles.current.role is not None:
         _check_credentials(session, compiled)
     settings = session.settings

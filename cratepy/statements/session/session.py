@@ -27,12 +27,15 @@ from cratepy import limits
 from cratepy.cluster.growth.future_records import FutureRecords
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
+    BLOCK_ABORTED,
     CLIENT_DISCONNECTED,
     CrateError,
     DeadlockDetected,
+    InFailedTransaction,
     JobKilled,
     MissingPrivilege,
     NoTemporarySchema,
+    ParsingError,
     SQLParseError,
     StatementTooComplex,
     UnsupportedFeature,
@@ -639,6 +642,9 @@ class Session:
             if isinstance(error, NoTemporarySchema) and self._begin_temporary_schema():
                 return await self.compile(text, parameter_types, origin=origin, search_texts=search_texts)
             self._log_compile_error(text, error)
+            if self.transaction_status == "E" and not isinstance(error, ParsingError):
+                # As in PostgreSQL, only the syntax is checked first.
+                raise InFailedTransaction(BLOCK_ABORTED) from error
             raise
         return await describe_execute(self, compiled) if type(compiled.plan) is ExecutePlan else compiled
 

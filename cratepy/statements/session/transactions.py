@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from cratepy.errors import (
+    BLOCK_ABORTED,
     CommitUnknown,
     CrateError,
     InFailedTransaction,
@@ -46,7 +47,7 @@ async def run_transaction_statement(
     plan, status = compiled.plan, session.transaction_status
     assert isinstance(plan, TransactionPlan)
     if status == "E" and plan.action not in ("commit", "rollback", "rollback_to"):
-        raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
+        raise InFailedTransaction(BLOCK_ABORTED)
     if plan.action in ("defer_constraints", "check_constraints"):
         return await _set_constraints(session, compiled, plan)
     if status == "I" and plan.action not in ("begin", "set_default"):

@@ -32,6 +32,8 @@ class DraftChanges:
     deleted_ids: Sequence[str]
     #: A change applies only to this version of its row, which makes it safe to repeat a commit.
     bases: Mapping[str, BaseVersion]
+    #: The ids whose committed rows were deleted, and that were then inserted again. Only waiting statements care.
+    reinserted_ids: Sequence[str] = ()
 
     @property
     def record_count(self) -> int:
@@ -74,7 +76,14 @@ def collect_changes(draft: Draft, layout: Layout) -> DraftChanges:
             rows = buffer.take(np.array(live), pa.schema(fields))
             versions = buffer.read_numbers(VERSION, np.array(live)).tolist()
     ids = list(map(id_of.__getitem__, live))
-    return DraftChanges(ids=ids, rows=rows, versions=versions, deleted_ids=deleted_ids, bases=draft.bases)
+    return DraftChanges(
+        ids=ids,
+        rows=rows,
+        versions=versions,
+        deleted_ids=deleted_ids,
+        bases=draft.bases,
+        reinserted_ids=draft.list_reinserted(),
+    )
 
 
 def encode_changes(changes: DraftChanges) -> bytes:

@@ -271,6 +271,12 @@ class Draft:
             self._undone_bytes += batch.nbytes
             first += len(positions)
 
+    def list_reinserted(self) -> list[str]:
+        """Return the ids of the committed rows that the draft has deleted, and that it has new rows for."""
+        deletes = [entry.ids for entry in self._entries if entry.write is not None and entry.write.rows is None]
+        rows_by_id = self.buffer.rows_by_id
+        return [row_id for ids in deletes for row_id in ids if rows_by_id[row_id] >= 0 and self.bases[row_id]]
+
     def drop(self) -> None:
         """Give back the budget. A reader that includes the committed rows can still read them."""
         self.is_dropped = True

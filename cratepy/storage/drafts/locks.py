@@ -6,7 +6,7 @@ Nothing waits here. A write that meets a lock raises :class:`RowLocked` without 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -15,10 +15,13 @@ import msgspec
 from cratepy.errors import StaleRouting, TransactionAborted
 from cratepy.model.plan.transactions import LockMode, TransactionStamp
 from cratepy.runtime.clock import Clock
-from cratepy.storage.drafts.draft import Draft, KeyClaim
+from cratepy.storage.drafts.draft import BaseVersion, Draft, KeyClaim
 
 #: Uncommitted rows get sequence numbers from here on, so that none is taken for the version of a committed row.
 FIRST_DRAFT_SEQ_NO: Final = 2**52
+#: How many ids a shard remembers as deleted and inserted again. A statement that has found an older version of one that
+#: is forgotten takes the new row for an update of the old one.
+REINSERTED_IDS_MAX: Final = 1_000
 
 
 class Blocker(msgspec.Struct, frozen=True, array_like=True):
@@ -52,7 +55,7 @@ class Reservation:
 class ShardDrafts:
     """The drafts of one primary. Change them only under its write lock."""
 
-    __slots__ = ("_clock", "_reserved", "by_id", "is_active", "is_recovering", "next_seq_no", "recorded")
+    __slots__ = ("_clock", "_reinserted", "_reserved", "by_id", "is_active", "is_recovering", "next_seq_no", "recorded")
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -67,6 +70,8 @@ class ShardDrafts:
         self.is_active = False
         self.next_seq_no = FIRST_DRAFT_SEQ_NO
         self._reserved: list[Reservation] = []
+        #: The last sequence number of the deleted row, for the ids that recent commits have inserted again.
+        self._reinserted: dict[str, int] = {}
 
     def add(self, draft: Draft) -> None:
         self.by_id = {**self.by_id, draft.transaction_id: draft}
@@ -82,6 +87,19 @@ class ShardDrafts:
         draft.drop()
         self.by_id = {key: other for key, other in self.by_id.items() if other is not draft}
         self._update_activity()
+
+    def note_reinserted(self, ids: Sequence[str], bases: Mapping[str, BaseVersion]) -> None:
+        """Remember that a commit has deleted these rows, and inserted others with their ids."""
+        for row_id in ids[-REINSERTED_IDS_MAX:]:
+            self._reinserted.pop(row_id, None)
+            if base := bases[row_id]:
+                self._reinserted[row_id] = base[0]
+        while len(self._reinserted) > REINSERTED_IDS_MAX:
+            del self._reinserted[next(iter(self._reinserted))]
+
+    def is_deleted(self, row_id: str, seen_seq_no: int) -> bool:
+        """Return True if a version that a statement has seen belongs to an earlier row than the one that has its id."""
+        return seen_seq_no <= self._reinserted.get(row_id, -1)
 
     def set_recovering(self, is_recovering: bool) -> None:
         self.is_recovering = is_recovering

@@ -26,7 +26,7 @@ from cratepy.storage.unique.stored_keys import StoredKeys
 class UniqueCheck:
     """The check of one write, under the write lock. It changes only caches until :meth:`record_written`."""
 
-    __slots__ = ("_block", "_claims", "_indexes", "_latest", "_layout", "_unaccepted", "has_suspects")
+    __slots__ = ("_block", "_claims", "_indexes", "_latest", "_layout", "_unaccepted", "_unchanged", "has_suspects")
 
     def __init__(
         self,
@@ -38,6 +38,7 @@ class UniqueCheck:
         unchanged: Container[str] = (),
     ) -> None:
         self._block, self._layout = as_block(rows), layout
+        self._unchanged = unchanged
         self._indexes = []
         self.has_suspects = False
         for key in keys:
@@ -102,6 +103,20 @@ class UniqueCheck:
         self._latest[row_id] = row
         for claim in self._unaccepted:
             self._claims[claim] = row_id, row
+
+    def changes_keys(self, ids: Sequence[str]) -> bool:
+        """Return True if a row differs from the stored one with its id in a key to which a foreign key could refer."""
+        for key, stored, _, _ in self._indexes:
+            if key.signature in self._unchanged or key.index.condition is not None:
+                continue
+            for row, row_id in enumerate(ids):
+                read_old = stored.open_stored_row(row_id)
+                try:
+                    if read_old and key.read(read_old) != key.read(open_row(self._block, row, self._layout)):
+                        return True
+                except CrateError:
+                    return True  # The write reports that error for its row.
+        return False
 
     def list_claims(self, accepted: Sequence[int] | None) -> list[tuple[str, int]]:
         """Return the signature and the hash of each key of these rows, or else of all."""

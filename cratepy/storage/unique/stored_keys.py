@@ -96,6 +96,15 @@ class StoredKeys:
         passed: np.ndarray = (bits[places] & masks).nonzero()[0]
         return passed
 
+    def open_stored_row(self, row_id: str) -> ReadCell | None:
+        """Return the reader of the live row with an id, if there is one."""
+        if (location := find_row(self._state, row_id)) is None:
+            return None
+        spend_work(_LIVE_ROW_NS)
+        holder, row = location
+        block, position = holder.locate(row) if isinstance(holder, WriteBuffer) else holder.segment.locate(row)
+        return open_row(block, position, self._layout)
+
     def find(self, key_hash: int) -> Iterator[tuple[str, ReadCell]]:
         """Yield the id and the reader of each live row that may have a hash."""
         for holder, row in self._locate(key_hash):

@@ -31,6 +31,18 @@ from cratepy.storage.write.decisions import Decision, decide, decide_distinct
 _NO_VERSION: Final = (0, -1)
 
 
+def refuse_reinserted(core: ShardCore, batch: WriteBatch, decision: Decision) -> Decision:
+    """Report a row as missing, and not as changed, if a commit has deleted it and given its id to another."""
+    if batch.expected is None or not decision.failures:
+        return decision
+    failures = list(decision.failures)
+    for index, (row, reason) in enumerate(failures):
+        seen = batch.expected[row]
+        if reason == "conflict" and seen is not None and core.drafts.is_deleted(batch.ids[row], seen[0]):
+            failures[index] = row, "missing"
+    return replace(decision, failures=failures)
+
+
 def check_locks(
     core: ShardCore,
     batch: WriteBatch,
@@ -157,11 +169,11 @@ def decide_committed(
     return replace(decision, versions=[max(pair) for pair in zip(decision.versions, changes.versions, strict=True)])
 
 
-def choose_mode(batch: WriteBatch, changes: KeyChanges | None = None) -> LockMode:
-    """Return the lock that a write takes. Only an UPDATE that assigns to a unique key has a rule beyond its row."""
+def choose_mode(batch: WriteBatch, unique: UniqueCheck | None, changes: KeyChanges | None = None) -> LockMode:
+    """Return the lock that a write takes. An UPDATE passes FOR KEY SHARE unless it changes the value of a key."""
     if batch.kind == "index" and batch.key_columns is not None and batch.key_columns.unique:
         # ORMs assign all columns of a parent. That must not wait for its children unless a key gets another value.
         is_same = changes is None or all(changes.old[key] == changes.new[key] for key in batch.key_columns.unique)
         return LockMode.NO_KEY_UPDATE if is_same else LockMode.UPDATE
-    keeps_keys = batch.kind == "index" and (batch.rule is None or batch.rule.scope == "row")
+    keeps_keys = batch.kind == "index" and (unique is None or not unique.changes_keys(batch.ids))
     return LockMode.NO_KEY_UPDATE if keeps_keys else LockMode.UPDATE

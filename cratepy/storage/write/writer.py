@@ -66,7 +66,14 @@ from cratepy.storage.translog.records import NO_SCHEMA, LoggedRows, RecordHeader
 from cratepy.storage.translog.series_records import HeadNumbering
 from cratepy.storage.unique.checks import UniqueCheck
 from cratepy.storage.write.decisions import Decision, decide, decide_all_new, decide_distinct
-from cratepy.storage.write.draft_writes import add_to_draft, check_locks, check_new_rules, choose_mode, decide_committed
+from cratepy.storage.write.draft_writes import (
+    add_to_draft,
+    check_locks,
+    check_new_rules,
+    choose_mode,
+    decide_committed,
+    refuse_reinserted,
+)
 from cratepy.storage.write.key_changes import read_key_changes
 from cratepy.storage.write.sealed_times import check_sealed_times
 from cratepy.storage.write.series_writes import find_head, find_uncertain_rows
@@ -151,7 +158,7 @@ class ShardWriter:
             except SegmentDamaged as error:
                 raise core.health.fail_with(error) from error
             if core.drafts.is_active or (core.drafts.recorded and batch.kind == "delete"):
-                check_locks(core, batch, decision, None, None, choose_mode(batch))
+                check_locks(core, batch, decision, None, None, choose_mode(batch, None))
             if batch.versions is not None:
                 is_all_new = decision.is_all_new and max(batch.versions) == 1
                 decision = replace(decision, versions=batch.versions, is_all_new=is_all_new)
@@ -171,7 +178,7 @@ class ShardWriter:
             if decision is None or (decision.failures and rule.scope != "row"):
                 decision = decide(batch, self._locate(batch), first_seq_no, unique)
         if core.drafts.is_active:
-            check_locks(core, batch, decision, unique, None, choose_mode(batch))
+            check_locks(core, batch, decision, unique, None, choose_mode(batch, unique))
         if not rule.is_trial:
             self._log_and_apply(batch, decision, first_seq_no, is_awaited=is_awaited)
             unique.record_written(decision.accepted)
@@ -216,7 +223,8 @@ class ShardWriter:
                         decision = decide(batch, locations, first_seq_no, unique)
                     if batch.key_columns is not None and not rule.is_trial:
                         keys_changed = read_key_changes(batch, decision.accepted, state, layout)
-                mode = choose_mode(batch, keys_changed)
+                decision = refuse_reinserted(core, batch, decision)
+                mode = choose_mode(batch, unique, keys_changed)
                 check_locks(core, batch, decision, unique, draft, mode)
                 if not rule.is_trial:
                     add_to_draft(core, batch, decision, unique, locations, mode)

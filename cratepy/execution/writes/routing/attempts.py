@@ -226,7 +226,11 @@ class RetryingWrite:
                 try:
                     reply = await self._attempt(target)
                 except RowLocked as locked:
-                    if await self._wait_for_rows(target, locked.blocker):
+                    deleted = await self._wait_for_rows(target, locked.blocker)
+                    if deleted and self._is_single_change():
+                        # The holder may have inserted another row with this key, which the statement has not seen.
+                        return ShardWritten(status="done", failures=[(0, "missing")], versions=[0])
+                    if deleted is not None:
                         continue
                 except ATTEMPT_ERRORS as error:
                     self._record_failure(error, sent_at)
@@ -236,21 +240,26 @@ class RetryingWrite:
                     return reply
             await self._wait_before_retry(state)
 
-    async def _wait_for_rows(self, target: PrimaryTarget, blocker: Blocker) -> bool:
-        """Wait for the transaction that is in the way. Return False if the primary has gone meanwhile."""
+    def _is_single_change(self) -> bool:
+        """Return True if this updates or deletes one row, and no attempt can have done so."""
+        writes = self._shard_batch.writes
+        return writes.kind != "insert" and len(writes.ids) == 1 and self._first_sent is None
+
+    async def _wait_for_rows(self, target: PrimaryTarget, blocker: Blocker) -> list[str] | None:
+        """Wait for the transaction in the way. Return the rows that it deleted, or None if the primary has gone."""
         ids = [] if blocker.mode is None else sorted(set(self._shard_batch.writes.ids))
         started = self._clock.monotonic()
         try:
-            await wait_for_rows(self._cluster, self._clock, self._shard_id, target, ids, blocker)
+            return await wait_for_rows(self._cluster, self._clock, self._shard_id, target, ids, blocker)
         except (StaleRouting, PeerUnavailable, RequestTimeout):
-            return False
+            return None
         except CrateError as error:
             self._record_failure(error, started)
         finally:
             # Only the statement's own timeouts limit a wait for a lock.
             self._primary_seen = self._master_seen = self._clock.monotonic()
             self._begun += self._primary_seen - started
-        return True
+        return []
 
     def _record_failure(self, error: Exception, sent_at: float) -> None:
         """Note whether a failed attempt may have been applied, and raise if the write must not be tried again."""

@@ -128,7 +128,7 @@ async def try_single_row_write(begin: Callable[[], PendingWrite | None]) -> RowA
         if pending is None:
             return None
         answer = await resolve_outcome(outcome := await pending.wait())
-        if not isinstance(outcome, AwaitsLock):
+        if answer is not None or not isinstance(outcome, AwaitsLock):
             return answer
     return None
 

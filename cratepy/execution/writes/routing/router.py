@@ -78,7 +78,7 @@ from cratepy.shards.primary.local_primary import may_decide_writes
 from cratepy.shards.primary.write_requests import WRITE, ShardWritten, make_done_reply
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.shards.transactions.handler import get_transaction
-from cratepy.shards.transactions.lock_waits import wait_for_rows
+from cratepy.shards.transactions.lock_waits import lock_rows, wait_for_rows
 from cratepy.shards.transactions.primaries import PrimaryTarget
 from cratepy.storage.drafts.locks import Blocker
 from cratepy.storage.operations import KeyRefusal, WriteBatch, WriteResult, has_key_refusal
@@ -388,6 +388,16 @@ class WriteRouter:
             lambda: self._resolve_in_doubt(shard_batch, op_id, sent_at, outcome_of),
         )
 
+    async def lock_rows(
+        self, definition: TableDefinition, ids: Sequence[str], shard_keys: Sequence[int], mode: LockMode
+    ) -> None:
+        """Lock rows for the current transaction, in the order in which a write would. Raises CrateError."""
+        by_shard: dict[int, set[str]] = {}
+        for row_id, shard_key in zip(ids, shard_keys, strict=True):
+            by_shard.setdefault(shard_key, set()).add(row_id)
+        for shard_key in sorted(by_shard):
+            await lock_rows(self._cluster, self._clock, definition, shard_key, sorted(by_shard[shard_key]), mode=mode)
+
     def queue_for_row(self, copy: Shard, row_id: str, transaction_id: str, *, primary_term: int) -> PendingWrite | None:
         """Return a write that only waits for the lock of a local row, or None if no other transaction holds that."""
         mode = LockMode.NO_KEY_UPDATE
@@ -401,9 +411,11 @@ class WriteRouter:
             PrimaryTarget(self._cluster.node_id, copy.allocation_id, primary_term),
         )
 
-        async def lock() -> None:
+        async def lock() -> int | None:
             with suppress(StaleRouting, RequestTimeout):  # The general path finds the next primary.
-                await wait_for_rows(self._cluster, self._clock, shard, target, [row_id], Blocker(mode))
+                if await wait_for_rows(self._cluster, self._clock, shard, target, [row_id], Blocker(mode)):
+                    return 0  # The holder has deleted the row.
+            return None
 
         return leave_to_task(AwaitsLock(lock))
 

@@ -110,13 +110,24 @@ def build_recheck(
             tests.append(term)
     carried = column_ids(*tests) - scanned.keys()
     condition = round_time_bounds(balance_chains(conjunction(tests)))
+    joined = carried - {apply.id for apply in applies}
+    keys = [term for term in tests if _is_join_key(term, scanned.keys(), joined)]
     return Recheck(
         condition=Item(0, "condition", condition) if tests else None,
         carried=tuple(used[key] for key in sorted(carried)),
-        has_join=bool(carried - {apply.id for apply in applies}),
+        has_join=bool(joined),
+        join_keys=Item(0, "join_keys", balance_chains(conjunction(keys))) if keys else None,
         is_lateral=bool(lateral),
         query_inputs=tuple(reference(scanned[key]) for key in sorted(inputs)),
     )
+
+
+def _is_join_key(term: Expression, own: Set[int], joined: Set[int]) -> bool:
+    """Return True for an equality between a value of the row and a value of its partner."""
+    if not isinstance(term, Call) or term.function != "op_=":
+        return False
+    left, right = map(column_ids, term.arguments)
+    return bool(left and right) and ((left <= own and right <= joined) or (left <= joined and right <= own))
 
 
 def _find_queried_values(
