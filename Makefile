@@ -16,7 +16,7 @@ SPHINX := $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: postgres-versions programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim sim-transactions histories help demo demo-check test test-rest gate test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: postgres-versions programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim isolation sim-transactions histories help demo demo-check test test-rest gate test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -119,6 +119,9 @@ soak: $(COMPILED)  ## an hour in the life of a cluster with real programs: upgra
 
 sim: $(STAMP)  ## simulated clusters: coordination, replication, whole nodes, competing workers, bad machines, mutants, replays (ARGS=nodes; SCALE=100 times test-long)
 	@$(BIN)/python -m tests.simulation $(ARGS)
+
+isolation: $(COMPILED)  ## interleaved transaction blocks, compared with PostgreSQL (SEEDS=500 SEED=0 ARGS=--help)
+	@$(BIN)/python -m tests.isolation --seeds $(or $(SEEDS),500) --seed $(or $(SEED),0) $(ARGS)
 
 sim-transactions: $(COMPILED)  ## transfers and audits on simulated nodes, with faults during commits (HISTORIES=2000 SEED=0 ARGS=--help)
 	@$(BIN)/python -m tests.simulation.transactions --seeds $(or $(HISTORIES),2000) --seed $(or $(SEED),0) $(ARGS)

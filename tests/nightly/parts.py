@@ -385,6 +385,9 @@ def _single_suites(run: Run) -> Iterator[Part]:
     yield replace(privileges, resume_options=("--users-only",))
     command, needs = f"tests.programs --programs {run.count(300)}", (_needs_postgres, _needs_pgbouncer)
     yield run.program("programs", command, Minutes(share=2, ending=0.3, deep=6), at_least=15, cores=1, needs=needs)
+    # The long form of the tests plays such schedules on one node too.
+    command, minutes = f"tests.isolation --nodes 3 --seeds {run.count(100)}", Minutes(share=0.75, ending=0.1, deep=10)
+    yield run.program("isolation", command, minutes, at_least=20, cores=1, needs=(_needs_postgres,))
     yield run.pytest("clients", _CLIENTS, Minutes(share=11, ending=0.5, deep=8), cores=1)
     packages = "tests/packages/installs.py tests/packages/upgrades.py"
     yield run.pytest("packages", packages, Minutes(share=12, ending=0.7, deep=8), cores=1, needs=(_needs_history,))

@@ -1,0 +1,1 @@
+"""Interleaves the blocks of several sessions, and compares their waits, errors and rows with PostgreSQL's."""

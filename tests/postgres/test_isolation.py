@@ -1,0 +1,53 @@
+"""Interleaves the blocks of several sessions, whose waits, errors and rows must be PostgreSQL's (`tests.isolation`)."""
+
+import pytest
+
+from harness.processes import Cluster
+from tests import effort
+from tests.isolation.classics import CLASSICS, parse
+from tests.isolation.comparison import compare
+from tests.isolation.mutants import MUTANTS
+from tests.isolation.search import GENERATORS, Search
+from tests.isolation.sessions import Cratepy, Postgres
+
+
+@pytest.fixture(scope="module")
+def postgres(shared_postgres):
+    return Postgres(shared_postgres.dsn)
+
+
+@pytest.fixture(scope="module")
+def clusters(cluster, tmp_path_factory):
+    """One node and three, of which the package's cluster is either."""
+    with Cluster(tmp_path_factory.mktemp("isolation"), size=4 - cluster.size) as other:
+        yield {running.size: Cratepy([node.dsn for node in running.nodes]) for running in (cluster, other)}
+        other.discard()
+
+
+@pytest.mark.parametrize("name", CLASSICS)
+def test_a_classic_schedule_runs_as_in_postgres(postgres, cluster, name):
+    schedule, waiters = parse(CLASSICS[name])
+    entries, difference = compare(postgres, Cratepy([node.dsn for node in cluster.nodes]), schedule)
+    assert tuple(entry.step for entry in entries[: len(schedule.steps)]) == schedule.steps
+    assert [entry.step for entry in entries if entry.has_waited] == waiters
+    assert difference is None, str(difference)
+
+
+@pytest.mark.parametrize("kind", GENERATORS)
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_random_schedules_run_as_in_postgres(postgres, clusters, nodes, kind):
+    search = Search(postgres, clusters[nodes], nodes=nodes)
+    for seed in effort.seeds(short=6 // nodes, long=30 // nodes):
+        report = search.try_seed(kind, seed)
+        assert report is None, report
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mutant", MUTANTS)
+def test_the_random_blocks_find_a_broken_rule(postgres, tmp_path, mutant):
+    cluster = Cluster(tmp_path, size=1)
+    cluster.node(0).patcher = ("tests.isolation.mutants", mutant)
+    with cluster:
+        search = Search(postgres, Cratepy([cluster.node(0).dsn]), nodes=1, shrinks=False)
+        assert any(search.try_seed("blocks", seed) for seed in range(150))
+        cluster.discard()
