@@ -927,6 +927,10 @@ class GeneratedAlways(SQLParseError):
     sqlstate = "428C9"
 
 
+class ActiveTransaction(CrateError):
+    code, sqlstate, label = 4000, "25001", "ActiveTransaction"
+
+
 class NoActiveTransaction(CrateError):
     code, sqlstate, label = 4000, "25P01", "NoActiveTransaction"
 

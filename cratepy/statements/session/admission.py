@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from cratepy.errors import (
     BLOCK_ABORTED,
+    ActiveTransaction,
     CrateError,
     InFailedTransaction,
     MissingPrivilege,
@@ -38,6 +39,11 @@ from cratepy.statements.session.open_transaction import is_transactional
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
 
+_READS: Final = (plans.QueryPlan, plans.DeclarePlan, plans.CopyToPlan)
+_DUMP_ISOLATION_WARNING: Final = (
+    "isolation level repeatable read is not provided: a dump can have a part of a transaction that commits while it "
+    "runs. CREATE SNAPSHOT saves whole transactions"
+)
 #: What has to be awaited before an admitted statement runs. It may return a warning for the client.
 Preparation = Callable[[], Awaitable[str | None]]
 
@@ -130,6 +136,8 @@ def settle(
             # This is pg_dump's first statement. It prints the warnings of later ones only with --verbose.
             session.has_warned_of_dump = True
             context.warnings.update(dict.fromkeys(warn_of_omissions(session.services.cluster.state, session.user)))
+            if session.settings.uses_transactions or session.services.cluster.state.transactional_tables:
+                context.warnings[_DUMP_ISOLATION_WARNING] = None
 
 
 def _check_transaction(session: Session, compiled: CompiledStatement, bound: BoundStatement) -> None:
@@ -137,6 +145,11 @@ def _check_transaction(session: Session, compiled: CompiledStatement, bound: Bou
     session.transaction.check()
     if session.transaction_status != "I":
         session.transaction.check_block()
+        plan = compiled.plan
+        if type(plan) is plans.DeallocatePlan and plan.discards_session:
+            raise ActiveTransaction("DISCARD ALL cannot run inside a transaction block")
+        if bound.is_change or isinstance(plan, _READS):
+            session.transaction_block.has_run_query = True
     if bound.is_change and (level := session.settings.unmet_isolation):
         raise UnsupportedFeature(
             f"Writing under the isolation level {level.upper()} is not supported. Use READ COMMITTED"
@@ -147,7 +160,7 @@ def _check_transaction(session: Session, compiled: CompiledStatement, bound: Bou
 
 def _needs_warning(session: Session, compiled: CompiledStatement) -> bool:
     """Return True for the first query of a transaction whose isolation level is not provided."""
-    is_read = isinstance(compiled.plan, plans.QueryPlan | plans.DeclarePlan | plans.CopyToPlan)
+    is_read = isinstance(compiled.plan, _READS)
     return is_read and bool(session.settings.unmet_isolation) and not session.transaction_block.has_warned_of_isolation
 
 

@@ -12,13 +12,22 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cratepy.cluster.metadata.undo.rollback import describe_staying, predict_staying
-from cratepy.errors import CommitUnknown, CrateError, InFailedTransaction, UnsupportedFeature, upgrade_needed
+from cratepy.errors import (
+    ActiveTransaction,
+    CommitUnknown,
+    CrateError,
+    InFailedTransaction,
+    UnsupportedFeature,
+    upgrade_needed,
+)
 from cratepy.execution.bound_statement import BoundStatement, StatementKind
 from cratepy.execution.statement_views import needs_pin
 from cratepy.execution.writes.guarded_objects import list_held_tables
 from cratepy.model.cluster.undo_logs import WHOLE, list_steps
 from cratepy.model.plan import plans
 from cratepy.model.plan.plans import CompiledStatement
+from cratepy.model.settings.session_settings import ISOLATION, TRANSACTION_READ_ONLY
+from cratepy.model.settings.session_values import TRUE_WORDS
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.transactions.handler import OpenLog, Transaction
 from cratepy.statements.session.transaction_block import TransactionBlock
@@ -144,6 +153,16 @@ class OpenTransaction:
         """Raise UnsupportedFeature if the session cannot have a block."""
         if self.block_refusal:
             raise UnsupportedFeature(self.block_refusal)
+
+    def check_mode(self, name: str, text: str) -> None:
+        """Raise ActiveTransaction if it is too late to give the block this isolation level, or to let it write."""
+        block, settings = self._session.transaction_block, self._session.settings
+        if not (self.is_enabled and (block.has_run_query or block.savepoints or self.has_drafts)):
+            return
+        if name == ISOLATION and text.lower() != settings.show(ISOLATION):
+            raise ActiveTransaction(f"The isolation level {text.upper()} must be set before any query or savepoint")
+        if name == TRANSACTION_READ_ONLY and settings.is_read_only and text.lower() not in TRUE_WORDS:
+            raise ActiveTransaction("READ WRITE must be set before any query or savepoint")
 
     def note_start(self) -> None:
         """Fix the result of ``now()`` until the block or the request ends."""

@@ -493,6 +493,8 @@ class Session:
             is_local = True  # It is the mode of this block, which the next client of a pool must not inherit.
         if name in (TRANSACTIONS, PROFILE) and format_value(value).strip().lower() in (*TRUE_WORDS, POSTGRES):
             self.transaction.check_cluster()
+        if name in (ISOLATION, TRANSACTION_READ_ONLY) and value is not None:
+            self.transaction.check_mode(name, format_value(value))
         is_local |= name == ISOLATION and self.transaction_status != "I" and self.transaction.is_enabled
         self.has_pending_settings |= is_local or (name == ROLE and self.protocol == "psql")
         if name not in (ROLE, SESSION_AUTHORIZATION):

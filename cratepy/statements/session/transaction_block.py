@@ -49,6 +49,8 @@ class TransactionBlock:
         #: The same for what a transaction has changed for good without a step in its undo log.
         self._lasting: dict[str, int] = {}
         self.has_warned_of_isolation = False
+        #: True once a transaction has run a query or a write, which fixes its isolation level and READ ONLY.
+        self.has_run_query = False
 
     def find_savepoint(self, name: str | None) -> int:
         """Return the index of the newest savepoint with this name. Raises SavepointUnknown."""

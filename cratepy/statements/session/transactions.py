@@ -23,7 +23,6 @@ from cratepy.model.plan.plans import CompiledStatement, TransactionPlan
 from cratepy.model.settings.session_settings import (
     DEFAULT_ISOLATION,
     DUMP,
-    HIGHER_ISOLATION_LEVELS,
     ISOLATION,
     ROLLBACK_AFTER_WRITES,
     TRANSACTION_READ_ONLY,
@@ -185,6 +184,7 @@ def _change_block(session: Session, plan: TransactionPlan, left: Sequence[str] =
     if plan.is_read_only is not None and plan.action == "set_default":
         session.settings.set("default_transaction_read_only", mode)
     elif plan.is_read_only is not None:
+        session.transaction.check_mode(TRANSACTION_READ_ONLY, mode)
         session.settings.set_local(TRANSACTION_READ_ONLY, mode)
         session.has_pending_settings = True
     match plan.action:
@@ -215,7 +215,6 @@ def _set_isolation(session: Session, plan: TransactionPlan) -> None:
     if plan.isolation is not None and plan.action == "set_default":
         session.settings.set(DEFAULT_ISOLATION, plan.isolation)
     elif plan.isolation not in (None, session.settings.show(ISOLATION)):
-        if plan.isolation in HIGHER_ISOLATION_LEVELS and session.transaction.has_drafts:
-            raise UnsupportedFeature(f"A transaction that has written cannot become {plan.isolation}")
+        session.transaction.check_mode(ISOLATION, plan.isolation)
         session.settings.set_local(ISOLATION, plan.isolation)
         session.has_pending_settings = True

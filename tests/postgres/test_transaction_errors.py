@@ -1,4 +1,4 @@
-"""Tests the errors of writes in a transaction, and what the DDL of another session does to its commit."""
+"""Tests the errors and modes of a transaction, and what the DDL of another session does to its commit."""
 
 import re
 
@@ -93,3 +93,27 @@ def test_a_block_has_one_id_and_undoes_its_settings(session):
     assert session.execute("SELECT txid_current()").fetchone() == (first,)
     session.execute("ROLLBACK")
     assert session.execute("SELECT current_schema").fetchone() == ("doc",)
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        "BEGIN; SELECT 1; SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+        "BEGIN; INSERT INTO stock VALUES (1, 1); SET transaction_isolation = 'serializable'",
+        "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT * FROM stock; SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
+        "BEGIN READ ONLY; SELECT 1; SET TRANSACTION READ WRITE",
+        "BEGIN READ ONLY; SAVEPOINT s; SET transaction_read_only = off",
+        "BEGIN; DISCARD ALL",
+    ],
+)
+def test_a_block_that_has_begun_keeps_its_modes(session, statements):
+    with pytest.raises(psycopg.errors.ActiveSqlTransaction):
+        session.execute(statements)
+    session.execute("ROLLBACK; SELECT 1; BEGIN READ ONLY; SHOW search_path; SET TRANSACTION READ WRITE")
+    session.execute("DELETE FROM stock; SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ ONLY; COMMIT")
+
+
+def test_pg_dump_is_warned_in_the_only_statement_whose_warnings_it_prints(connect):
+    session = connect(options="-c transactions=on", application_name="pg_dump")
+    session.execute("SELECT pg_catalog.set_config('search_path', '', false)")
+    assert any("repeatable read is not provided" in text for text in session.told)
