@@ -129,10 +129,7 @@ class PostgresConnection:
             session,
             statements=self._statements,
             portals=self._portals,
-            is_free=lambda: (
-                not (self._skips_until_sync or self._is_copying or self._batch is not None or self.is_gone)
-                and not (session.settings.idle_block_timeout_s and session.settings.uses_transactions)
-            ),  # The task times it.
+            is_free=self._is_free_for_fast_path,
         )
         session.deallocate = self._deallocate
         session.list_parsed = self._list_parsed
@@ -143,6 +140,14 @@ class PostgresConnection:
     def is_running(self) -> bool:
         """True during a statement or a writing transaction, which a disconnect cancels and a stopping node awaits."""
         return self._is_handling or self._fast_path.awaits_answer or self.session.transaction.has_drafts
+
+    def _is_free_for_fast_path(self) -> bool:
+        """Return True if the next statement may be answered without waking the connection's task."""
+        if self._skips_until_sync or self._is_copying or self._batch is not None or self.is_gone:
+            return False
+        # Only the task measures for how long a block is idle, so it has to see each statement.
+        settings = self.session.settings
+        return not (settings.idle_block_timeout_s and settings.uses_transactions)
 
     async def run(self) -> None:
         """Handle messages until the client disconnects or violates the protocol, or the node stops."""

@@ -911,9 +911,11 @@ class Session:
         if bound.changes_settings or (self.has_pending_settings and self.transaction_status == "I"):
             return Unanswered.NEEDS_TASK
         is_alone = bound.is_change and self.transaction_status == "I"
-        if self.transaction_status == "I" and (self.transaction.started_ms or self.transaction.is_enabled):
-            if self.transaction.started_ms or (is_alone and not is_atomic_alone(compiled.plan, bound)):
-                return Unanswered.NEEDS_TASK  # Only a task commits.
+        # Only a task commits the earlier statements of a request, or a write that is not atomic by itself.
+        if self.transaction_status == "I" and self.transaction.started_ms:
+            return Unanswered.NEEDS_TASK
+        if is_alone and self.transaction.is_enabled and not is_atomic_alone(compiled.plan, bound):
+            return Unanswered.NEEDS_TASK
         context = self.make_context(compiled, parameters, needs_transaction=not is_alone)
         if bound.is_change:  # A query without set_config has nothing to settle.
             on_answer = partial(self._settle_pending, compiled, bound, context, on_answer)
@@ -1001,8 +1003,9 @@ class Session:
                     warnings.extend([warning for warning in context.warnings if warning not in warnings])
 
         items = await self._write_many(compiled, write, _summarize_items)
-        for item, _ in run_length_encode(items) if self.transaction.is_enabled else ():
-            self.transaction.check(item.error)
+        if self.transaction.is_enabled:
+            for item, _ in run_length_encode(items):
+                self.transaction.check(item.error)
         return items
 
     async def _write_many(

@@ -480,9 +480,10 @@ class FileImport:
 
         With ``fail_fast``, raise JobKilled for the first failed row, or in a transaction its own error.
         """
-        for row, error in sorted(outcome.errors.items()) if self._context.transaction_id else ():
-            if self._options.fail_fast or not error.is_fault_of_data:
-                raise error.with_message(f"{error.message} [URI: {summary.uri}, {parsed.error_location(row)}]")
+        if self._context.transaction_id:
+            for row, error in sorted(outcome.errors.items()):
+                if self._options.fail_fast or not error.is_fault_of_data:
+                    raise error.with_message(f"{error.message} [URI: {summary.uri}, {parsed.error_location(row)}]")
         self._progress.add_written(summary, outcome.written)
         self._progress.rows_failed += len(outcome.errors)
         for row in sorted(outcome.errors):
