@@ -163,7 +163,7 @@ def _run(client: Client, nodes: Sequence[Node], write: Write, folder: Path, want
     before = read_traffic(nodes)
     used, elapsed_ms = client.measure(write.sql.format(folder=folder))
     sent = sum(count for (_, name), count in (read_traffic(nodes) - before).items() if name == "sent")
-    count = wanted[0] if write.sql.startswith("CREATE") else client.rowcount  # Its command tag has no count.
+    count = wanted[0] if write.sql.startswith("CREATE") else client.rowcount  # libpq ignores CrateDB's tag.
     if (found := (count, client.ask(write.check))) != wanted:
         raise RuntimeError(f"{len(nodes)} nodes give {found}, and PostgreSQL gives {wanted}: {write.sql}")
     return Cost(busiest_ms=max(used), total_ms=sum(used), elapsed_ms=elapsed_ms, sent_bytes=sent)

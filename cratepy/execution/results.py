@@ -161,6 +161,16 @@ class Result:
             self._check_floats(batch)
         return batch
 
+    async def receive_all(self) -> list[pa.RecordBatch]:
+        """Return all remaining batches, and close the result."""
+        batches = []
+        try:
+            while (batch := await self.receive()) is not None:
+                batches.append(batch)
+        finally:
+            await self.aclose()
+        return batches
+
     async def aclose(self) -> None:
         """Discard any unread batches and stop the job if it is still running.
 

@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy.errors import ShardUnavailable
+from cratepy.errors import OutcomeUnknown, ShardUnavailable
 from cratepy.execution.routing_retry import RoutingRetrier
 from tests.simulation.nodes.scenarios import find_table
 from tests.simulation.nodes.scripts import fetch, run_script
@@ -155,7 +155,7 @@ def test_an_update_is_not_repeated_with_another_column_of_the_same_name() -> Non
 
         await create_tables(node)
         await node.sql("ALTER TABLE t ADD COLUMN w BIGINT DEFAULT 100")
-        with before_each_query(swap_names), pytest.raises(ShardUnavailable):
+        with before_each_query(swap_names), pytest.raises(OutcomeUnknown, match="at least 1 rows"):
             await node.sql(ONCE + "UPDATE t SET v = v + 1")
         assert await fetch(node, "SELECT w, v FROM t WHERE k = 1") == [(1, 100)]
 

@@ -34,13 +34,7 @@ async def run_conflict_query(
         result = await run_query(changes.query, context.with_parameters((*context.parameters, records)))
     except StaleRouting as error:  # Other rows are already written, so the statement must not start again.
         raise ShardUnavailable("A table that a subquery of ON CONFLICT reads has changed") from error
-    batches: list[pa.RecordBatch] = []
-    try:
-        while (batch := await result.receive()) is not None:
-            batches.append(batch)
-    finally:
-        await result.aclose()
-    if not batches:
+    if not (batches := await result.receive_all()):
         return [], {}
     indexes, *arrays = (column.combine_chunks() for column in pa.Table.from_batches(batches).columns)
     pairs = zip(changes.query.columns[1:], arrays, strict=True)

@@ -38,7 +38,7 @@ from cratepy.execution.writes.bulk_upserts import bind_update_parameters, can_up
 from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_combine, may_join
 from cratepy.execution.writes.few_rows import FewRowsWriter, StartedRows
 from cratepy.execution.writes.in_order import skip_rows_after_failure
-from cratepy.execution.writes.progress import WriteProgress, add_row_count, mention_written
+from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress, add_row_count, mention_written
 from cratepy.execution.writes.refused_rows import has_refusing_partition
 from cratepy.execution.writes.returning import returning_result
 from cratepy.execution.writes.routing.pending import InDoubt, PendingWrite, try_single_row_write
@@ -78,6 +78,7 @@ class InsertExecutor:
         few_rows: FewRowsWriter,
         changes: SingleRowChanges,
         objects: ObjectCache,
+        run_query: RunWriteQuery,
     ) -> None:
         self._services = services
         self._cluster = services.cluster
@@ -85,6 +86,7 @@ class InsertExecutor:
         self._few_rows = few_rows
         self._changes = changes
         self._objects = objects
+        self._run_query = run_query
         self._combiner = InsertCombiner()
 
     async def insert(self, plan: InsertPlan, context: StatementContext) -> Result:
@@ -202,7 +204,7 @@ class InsertExecutor:
         is_plain = len(query.phases) == 1 and not query.subplans
         arrays = as_unnested_arrays(query.phases[0].relation, allows_casts=True) if is_plain else None
         if arrays is None or not await run_path_async(AccessPath.UNNESTED_ARRAYS, context, write_elements, arrays):
-            async with aclosing(await self._services.run_query(query, context, progress)) as rows:
+            async with aclosing(await self._run_query(query, context, progress)) as rows:
                 await self.write_rows(plan, rows, context, progress)
                 await progress.wait_for_writers(rows)
 
@@ -353,7 +355,7 @@ class InsertExecutor:
         result = await trio.to_thread.run_sync(
             returning_result, plan.returning, outcome.pieces, self._services.engine, context
         )
-        rows = pa.concat_batches(await _receive_all(result))
+        rows = pa.concat_batches(await result.receive_all())
         for index, position in enumerate(sorted(at for piece in outcome.pieces for at in piece.positions)):
             items[position] = replace(items[position], batches=(rows.slice(index, 1),))
         return _report_later_writes(items)
@@ -557,13 +559,6 @@ def _report_later_writes(items: list[BulkItem]) -> list[BulkItem]:
     return items
 
 
-async def _receive_all(result: Result) -> tuple[pa.RecordBatch, ...]:
-    batches = []
-    while (batch := await result.receive()) is not None:
-        batches.append(batch)
-    return tuple(batches)
-
-
 def _to_bulk_item(outcome: BlockOutcome, rows: range) -> BulkItem:
     """Return the bulk item for a range of rows: their first error, or the number written."""
     for row in rows:
@@ -610,5 +605,5 @@ async def execute_one_by_one(
             if stops_at_error:
                 break
         else:
-            items.append(BulkItem(max(result.rowcount, 0), batches=await _receive_all(result)))
+            items.append(BulkItem(max(result.rowcount, 0), batches=tuple(await result.receive_all())))
     return items

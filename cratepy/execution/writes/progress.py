@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import field
-from typing import Final, Self
+from typing import Final, Protocol, Self
 
 import pyarrow as pa
 
@@ -33,7 +33,7 @@ from cratepy.execution.writes.row_moves import PendingMoves
 from cratepy.execution.writes.rows.column_changes import restart_if_widened
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.services import WriteServices
-from cratepy.model.plan.plans import DeletePlan, InsertPlan, StatementContext
+from cratepy.model.plan.plans import DeletePlan, InsertPlan, QueryPlan, StatementContext
 from cratepy.shards.transactions.handler import get_transaction
 from cratepy.support.records import dataclass
 
@@ -144,3 +144,8 @@ class WriteProgress:
 def add_row_count(error: CrateError, *, written: int, count: int) -> CrateError:
     """Return the error of an INSERT … VALUES, which says how many rows were written if it has several."""
     return error if count == 1 else mention_written(error, f"{written} of {count} rows were written")
+
+
+class RunWriteQuery(Protocol):
+    async def __call__(self, plan: QueryPlan, context: StatementContext, write: WriteProgress | None = None) -> Result:
+        """Run a query. With ``write``, other nodes may write its rows themselves, and add them there instead."""

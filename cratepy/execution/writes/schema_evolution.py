@@ -14,7 +14,6 @@ import trio
 from cratepy import limits
 from cratepy.cluster.metadata.table_commands import add_columns
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
-from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import (
     ColumnValidation,
     CrateError,
@@ -58,10 +57,9 @@ def has_older_nodes(cluster: ClusterService) -> bool:
 class SchemaEvolution:
     """Asks the master for new columns, new keys and wider types."""
 
-    def __init__(self, *, cluster: ClusterService, store: ShardStore, transport: Transport) -> None:
+    def __init__(self, *, cluster: ClusterService, store: ShardStore) -> None:
         self._cluster = cluster
         self._store = store
-        self._transport = transport
 
     async def evolve(
         self,
@@ -102,7 +100,7 @@ class SchemaEvolution:
                 reply = await self.on_large_integers(node_id, request)
             else:
                 try:
-                    reply = await self._transport.request(
+                    reply = await self._cluster.transport.request(
                         node_id, LARGE_INTEGERS, request, reply_type=LargeIntegers, timeout_s=limits.REQUEST_TIMEOUT_S
                     )
                 except (PeerUnavailable, RequestTimeout):

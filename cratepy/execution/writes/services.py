@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
-
 from cratepy.cluster.service import ClusterService
 from cratepy.execution.bound_statement import RowWrite
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.results import Result
+from cratepy.execution.results import RunQuery
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.object_conflicts import ConflictCounts
@@ -15,24 +13,15 @@ from cratepy.execution.writes.routing.reserving import RowReserver
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of
-from cratepy.model.plan.plans import QueryPlan, StatementContext
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.support.records import dataclass
-
-if TYPE_CHECKING:
-    from cratepy.execution.writes.progress import WriteProgress
-
-
-class RunWriteQuery(Protocol):
-    async def __call__(self, plan: QueryPlan, context: StatementContext, write: WriteProgress | None = None) -> Result:
-        """Run a query. With ``write``, other nodes may write its rows themselves, and add them there instead."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriteServices:
     cluster: ClusterService
     engine: Engine
-    run_query: RunWriteQuery
+    run_query: RunQuery
     reader: RowReader
     key_reads: KeyReads
     router: WriteRouter

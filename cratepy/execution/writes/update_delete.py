@@ -40,7 +40,7 @@ from cratepy.execution.writes.found_rows import (
     returning_rows_from_search,
 )
 from cratepy.execution.writes.inserts import execute_one_by_one
-from cratepy.execution.writes.progress import WriteProgress
+from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress
 from cratepy.execution.writes.replaced_tables import submit_for_table
 from cratepy.execution.writes.returning import result_of_answer
 from cratepy.execution.writes.routing.pending import try_single_row_write
@@ -89,7 +89,12 @@ class UpdateDeleteExecutor:
     """Executes UPDATE and DELETE statements, singly and in bulk."""
 
     def __init__(
-        self, services: WriteServices, updater: Updater, singles: SingleRowChanges, counts: TableCounts
+        self,
+        services: WriteServices,
+        updater: Updater,
+        singles: SingleRowChanges,
+        counts: TableCounts,
+        run_query: RunWriteQuery,
     ) -> None:
         self._services = services
         self._cluster = services.cluster
@@ -97,6 +102,7 @@ class UpdateDeleteExecutor:
         self._singles = singles
         self._batched = BatchedChanges(services)
         self._counts = counts
+        self._run_query = run_query
 
     # --- statements --------------------------------------------------------------------------------------------------
 
@@ -109,11 +115,10 @@ class UpdateDeleteExecutor:
             if (answer := await try_single_row_write(lambda: self._singles.begin(plan, context))) is not None:
                 return result_of_answer(plan.returning, answer)
             if isinstance(plan, UpdatePlan):
-                if has_widened(
-                    plan.table_columns, self._services.layout_of(plan)
-                ):  # An earlier item of a batch can cause that.
+                layout = self._services.layout_of(plan)
+                if has_widened(plan.table_columns, layout):  # An earlier item of a batch can cause that.
                     raise StaleRouting("A column has been widened since the statement was compiled")
-                if (sent := await self._singles.update(plan, self._services.layout_of(plan), context)) is not None:
+                if (sent := await self._singles.update(plan, layout, context)) is not None:
                     progress.written, progress.pieces = sent.written, sent.pieces
                     return await progress.make_result(context)
             elif plan.drops_partitions:
@@ -305,7 +310,8 @@ class UpdateDeleteExecutor:
             found = whole_partitions(self._cluster.state, last, context)
             rowcount = UNKNOWN_ROWS
         else:
-            found = await self._query_partitions(plan.find, context)
+            uuids = await self._run_query(plan.find, context)  # This refreshes the table first.
+            found = [uuid for batch in await uuids.receive_all() for uuid in batch.column(0).to_pylist()]
             table = RowCount(table_uuid=plan.table_uuid, table=plan.table, columns=())
             rowcount = await self._counts.count(table, found)
         state = self._cluster.state
@@ -317,14 +323,6 @@ class UpdateDeleteExecutor:
             command = DropPartitions(table_uuid=plan.table_uuid, partitions=tuple(found))
             await submit_for_table(self._cluster, command, plan.table_uuid)
         return Result(rowcount=rowcount)
-
-    async def _query_partitions(self, find: QueryPlan, context: StatementContext) -> list[str]:
-        """Run the query for the uuids of the partitions that a DELETE drops. It refreshes their table first."""
-        uuids: list[str] = []
-        async with aclosing(await self._services.run_query(find, context)) as batches:
-            while (batch := await batches.receive()) is not None:
-                uuids += batch.column(0).to_pylist()
-        return uuids
 
     async def _delete(
         self, candidates: Candidates, context: StatementContext, *, is_by_key: bool, returning: tuple[Item, ...] = ()
@@ -392,7 +390,7 @@ class UpdateDeleteExecutor:
         if key_read(find) is not None:
             rows = await self._services.key_reads.read_for_update(find, context)
             return Result(columns=find.columns, batches=[batch_of_rows(rows, find.columns)] if rows else [])
-        return await self._services.run_query(find, context, progress)
+        return await self._run_query(find, context, progress)
 
     async def _candidates(self, plan: UpdatePlan | DeletePlan, found: FoundRows) -> Candidates:
         """Combine found rows with their shards and the recheck condition, as input for the optimistic loop."""

@@ -43,7 +43,7 @@ from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.few_rows import FewRowsWriter
 from cratepy.execution.writes.inserts import InsertExecutor
 from cratepy.execution.writes.object_conflicts import ConflictCounts
-from cratepy.execution.writes.progress import WriteProgress
+from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress
 from cratepy.execution.writes.received_changes import ChangeReceiver
 from cratepy.execution.writes.routing.pending import PendingWrite
 from cratepy.execution.writes.routing.reserving import RowReserver
@@ -53,7 +53,7 @@ from cratepy.execution.writes.rows.layout import LayoutCache
 from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.rows.program import update_changes
 from cratepy.execution.writes.schema_evolution import SchemaEvolution
-from cratepy.execution.writes.services import RunWriteQuery, WriteServices
+from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.single_changes import SingleRowChanges
 from cratepy.execution.writes.unique_conflicts import list_changed_keys
 from cratepy.execution.writes.update_delete import UpdateDeleteExecutor
@@ -156,7 +156,7 @@ class WriteService:
             primary=self._primary,
             reserver=self.reserver,
             layouts=LayoutCache(),
-            growth=SchemaEvolution(cluster=cluster, store=store, transport=self._transport),
+            growth=SchemaEvolution(cluster=cluster, store=store),
             conflicts=self.conflicts,
         )
         self._receiver = ChangeReceiver(services, store, self._remote)
@@ -166,9 +166,9 @@ class WriteService:
         self._singles = SingleRowChanges(services)
         self.objects = ObjectCache()
         self.few_rows = FewRowsWriter(services, self.blocks)
-        self._inserter = InsertExecutor(services, self.blocks, self.few_rows, self._singles, self.objects)
+        self._inserter = InsertExecutor(services, self.blocks, self.few_rows, self._singles, self.objects, run_query)
         counts = TableCounts(cluster=cluster, store=store)
-        self._update_delete = UpdateDeleteExecutor(services, updater, self._singles, counts)
+        self._update_delete = UpdateDeleteExecutor(services, updater, self._singles, counts, run_query)
         self.find_shards = self._update_delete.find_shards
         self.follow_rows = self._update_delete.follow_rows
 

@@ -76,12 +76,6 @@ def _float_text(value: float, *, single: bool) -> str:
     return f"{mantissa}E{int(exponent)}"
 
 
-def key_texts(array: pa.Array, data_type: DataType) -> list[str]:
-    """Return :func:`key_text` of each value in an Arrow array without NULLs."""
-    texts: list[str] = key_array(array, data_type).to_pylist()
-    return texts
-
-
 def key_array(array: pa.Array, data_type: DataType) -> pa.StringArray:
     """Convert a column of key values to an Arrow array of key strings. NULLs stay NULL."""
     if data_type.kind in _STRING_KINDS:

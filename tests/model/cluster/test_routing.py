@@ -15,8 +15,8 @@ from cratepy.model.cluster.routing import (
     composite_id,
     composite_ids,
     document_id,
+    key_array,
     key_text,
-    key_texts,
     routing_hash,
     shard_of,
     shard_router,
@@ -123,8 +123,8 @@ def test_key_strings_are_formatted_as_in_java(value: object, data_type: DataType
 def test_the_id_of_a_single_column_key_is_its_value_as_a_string() -> None:
     definition = table(("id", INTEGER), key=("id",))
     assert document_id((7,), definition) == "7"
-    assert key_texts(pa.array([7, -1], type=pa.int32()), INTEGER) == ["7", "-1"]
-    assert key_texts(pa.array([5], type=pa.timestamp("ms")), TIMESTAMP) == ["5"]
+    assert key_array(pa.array([7, -1], type=pa.int32()), INTEGER).to_pylist() == ["7", "-1"]
+    assert key_array(pa.array([5], type=pa.timestamp("ms")), TIMESTAMP).to_pylist() == ["5"]
 
 
 def test_the_id_of_a_composite_key_encodes_the_lengths_and_bytes_of_its_values() -> None:
@@ -181,4 +181,4 @@ def test_many_short_composite_ids_are_those_of_single_rows() -> None:
 )
 def test_a_column_of_unusual_keys_gives_the_text_of_each(data_type: DataType, value: object, for_storage: bool) -> None:
     array = to_arrow([value, None, value], data_type, for_storage=for_storage)
-    assert key_texts(array, data_type) == [key_text(value, data_type), None, key_text(value, data_type)]
+    assert key_array(array, data_type).to_pylist() == [key_text(value, data_type), None, key_text(value, data_type)]

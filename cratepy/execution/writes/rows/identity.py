@@ -30,7 +30,6 @@ from cratepy.model.cluster.routing import (
     composite_integer_id,
     key_array,
     key_text,
-    key_texts,
     routing_hashes,
     shard_router,
     shards_of,
@@ -137,23 +136,19 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
         block.ids = SeriesIds(block.series_rows(), layout.series_key)
     elif not layout.key:
         block.ids = block.ids or take_ids(block.count)
-    elif is_big:
+    else:
         arrays = [
             _key_string_array(key_column(block, oid, leaf), data_type, block.count)
             for oid, leaf, data_type in zip(layout.key, layout.key_leaves, layout.key_types, strict=True)
         ]
-        ids = arrays[0] if len(arrays) == 1 else composite_ids(arrays, layout.clustered_position)
-        block.ids = IdArray(ids, recipe=layout.key_recipe)
-    else:
-        texts = [
-            _key_strings(key_column(block, oid, leaf), data_type, block.count)
-            for oid, leaf, data_type in zip(layout.key, layout.key_leaves, layout.key_types, strict=True)
-        ]
-        if len(texts) == 1:
-            block.ids = texts[0]
+        if is_big:
+            ids = arrays[0] if len(arrays) == 1 else composite_ids(arrays, layout.clustered_position)
+            block.ids = IdArray(ids, recipe=layout.key_recipe)
+        elif len(arrays) == 1:
+            block.ids = arrays[0].to_pylist()
         else:
-            position = layout.clustered_position
-            block.ids = [composite_id(row, position) for row in zip(*texts, strict=True)]
+            parts = zip(*(array.to_pylist() for array in arrays), strict=True)
+            block.ids = [composite_id(row, layout.clustered_position) for row in parts]
     if is_big:
         block.ids = IdArray.of(block.ids)
     hashes = block.routing_hashes
@@ -188,11 +183,10 @@ def _routing_values(block: RowBlock) -> Sequence[str] | pa.StringArray:
     data_type = block.layout.by_oid[oid].type if leaf is None else leaf.type
     if not array.null_count and isinstance(block.ids, IdArray | SeriesIds):
         return key_array(array, data_type)
-    texts = _key_strings(array, data_type, block.count)
+    texts: list[str] = key_array(array, data_type).to_pylist()
     if not array.null_count:
         return texts
-    valid = array.is_valid().to_pylist()
-    return [text if is_valid else row_id for text, row_id, is_valid in zip(texts, block.ids, valid, strict=True)]
+    return [row_id if text is None else text for text, row_id in zip(texts, block.ids, strict=True)]
 
 
 def group_by_partition(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int64]] | None) -> PartitionedRows:
@@ -262,21 +256,8 @@ def assign_partition_shards(block: RowBlock, state: ClusterState) -> list[Partit
     return [partitioned.values[code] for code in needed.tolist() if found[code] is None]
 
 
-def _key_strings(array: pa.Array | None, data_type: Any, count: int) -> list[str]:
-    """Convert a key column to a list of key strings, with "" for NULL (in rows that failed or that route by id)."""
-    if array is None:
-        return [""] * count
-    if not array.null_count:
-        return key_texts(array, data_type)
-    texts = [""] * count
-    places = pc.indices_nonzero(array.is_valid())
-    for place, text in zip(places.to_pylist(), key_texts(array.take(places), data_type), strict=True):
-        texts[place] = text
-    return texts
-
-
 def _key_string_array(array: pa.Array | None, data_type: Any, count: int) -> pa.StringArray:
-    """Convert a key column to an Arrow array of key strings, with "" for NULL."""
+    """Convert a key column to an Arrow array of key strings, with "" for NULL (in rows that have failed)."""
     if array is None:
         return pa.array([""] * count, pa.string())
     texts = key_array(array, data_type)
