@@ -22,9 +22,8 @@ LEFT_OUT: Final = {
     "There is no type xml": (
         "xml_is_well_formed xml_is_well_formed_content xml_is_well_formed_document xmlagg xmlcomment xpath xpath_exists"
     ),
-    "Full-text search uses MATCH, and has no tsvector or tsquery": (
-        "phraseto_tsquery plainto_tsquery setweight to_tsquery to_tsvector ts_debug ts_headline ts_parse ts_rank "
-        "ts_rank_cd ts_stat ts_token_type websearch_to_tsquery"
+    "Text search has fixed configurations, and no tools to inspect them or to rewrite queries": (
+        "ts_debug ts_parse ts_stat ts_token_type"
     ),
     "There are no large objects; use a blob table": (
         "lo_close lo_lseek lo_lseek64 lo_tell lo_tell64 lo_truncate lo_truncate64 loread lowrite"

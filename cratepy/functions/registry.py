@@ -90,6 +90,8 @@ from cratepy.functions.scalar.time import (
     zones,
 )
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, TableFunctionDeclaration, bind
+from cratepy.functions.text_search import declarations as text_search
+from cratepy.functions.text_search import trigrams
 from cratepy.functions.time_series import buckets, gaps, placement, sketches, summary_accessors
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
 from cratepy.resources.work_budget import leave_event_loop
@@ -199,6 +201,8 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *similar_values.DECLARATIONS,
     *snippets.DECLARATIONS,
     *term_tests.DECLARATIONS,
+    *text_search.DECLARATIONS,
+    *trigrams.DECLARATIONS,
     # The catalog
     *system_info.DECLARATIONS,
     *pg_functions.DECLARATIONS,
@@ -277,6 +281,8 @@ _OVERLOADING: Final = {
     TypeKind.ARRAY: "_array_",
     TypeKind.RANGE: "_range_",
     TypeKind.ENUM: "_enum_",
+    TypeKind.TSVECTOR: "_tsvector_",
+    TypeKind.TSQUERY: "_tsquery_",
 }
 
 
@@ -311,7 +317,7 @@ def is_added(name: str) -> bool:
 def protocol_level_of(name: str) -> int:
     """Return the first protocol level whose nodes have a built-in function that release 0.1.0 lacks."""
     plain = _strip_system_schema(name)
-    return next((level for level in (6, 7, 8, 13, 27, 28) if plain in _read_names(f"level_{level}.txt")), 14)
+    return next((level for level in (6, 7, 8, 13, 27, 28, 31) if plain in _read_names(f"level_{level}.txt")), 14)
 
 
 def hides_user_function(name: str) -> bool:

@@ -6,6 +6,7 @@
     (shop, created)        shop IN (1, 2) AND created > $1, and shop = 1 ORDER BY created DESC LIMIT 10
     (lower(email))         lower(email) LIKE 'ann%'
     (tags)                 'red' = ANY (tags), tags @> ['red', 'big'], and tags && $1
+    gin (words)            words @@ to_tsquery($1), where words is a tsvector
     (email) and (phone)    email = $1 OR phone = $2
 
 Nothing is evaluated here, so one match serves all executions of a plan, and EXPLAIN too. A set of conditions is a mask
@@ -20,6 +21,7 @@ from typing import Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
+from cratepy.functions.text_search.declarations import VECTOR_MATCH
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, SortKey
 from cratepy.model.plan.relations import Aggregation, Item, Limit, Project, Relation, Scan, Sort
 from cratepy.plan_analysis.restrictions import (
@@ -32,6 +34,7 @@ from cratepy.plan_analysis.restrictions import (
     restate_term,
     restrictions_of,
 )
+from cratepy.plan_analysis.volatility import is_constant
 from cratepy.types.data_types import BOOLEAN, DataType, TypeKind
 
 #: The branches of an OR that are looked up one by one.
@@ -47,6 +50,8 @@ class IndexPart(Protocol):
     def type(self) -> DataType: ...
     @property
     def has_elements(self) -> bool: ...
+    @property
+    def has_lexemes(self) -> bool: ...
     def computes(self, expression: Expression, source_of: Callable[[int], str]) -> bool: ...
 
 
@@ -57,6 +62,8 @@ class PartCondition(msgspec.Struct, frozen=True):
     bit: int
     #: True if an array must have all of the restriction's values, as for ``@>``.
     needs_all: bool = False
+    #: The ``tsquery`` that the part has to match, if it has lexemes. The restriction is then the condition as it is.
+    query: Expression | None = None
 
 
 class KeyMatch(msgspec.Struct, frozen=True):
@@ -143,7 +150,10 @@ class IndexMatcher:
         for part in self._indexes[number]:
             found = []
             for index, condition in enumerate(conditions):
-                if part.has_elements:
+                if part.has_lexemes:
+                    if (query := self._match_query(part, condition)) is not None:
+                        found.append(PartCondition(condition, 1 << index, query=query))
+                elif part.has_elements:
                     if isinstance(condition, Term) and (test := self._match_elements(part, condition, 1 << index)):
                         found.append(test)
                 elif _is_restricting(restriction := self._restate(part, condition)):
@@ -151,7 +161,7 @@ class IndexMatcher:
             if not found:
                 break
             # Two conditions on an array may be satisfied by different elements.
-            matched.append(tuple(found[:1] if part.has_elements else found))
+            matched.append(tuple(found[:1] if part.has_elements and not part.has_lexemes else found))
         return KeyMatch(number, tuple(matched))
 
     def _restate(self, part: IndexPart, restriction: Restriction) -> Restriction:
@@ -174,6 +184,13 @@ class IndexMatcher:
         if operand.type.kind is part.type.kind is TypeKind.NUMERIC and operand.type.precision is None:
             return Column(PART_ID, "", operand.type)  # This cast changes no value.
         return replace(operand, argument=Column(PART_ID, "", operand.argument.type))
+
+    def _match_query(self, part: IndexPart, condition: Restriction) -> Expression | None:
+        """Return the query of ``part @@ query``, if it is the same for all rows."""
+        call = condition.condition if isinstance(condition, Term) else None
+        if isinstance(call, Call) and call.function == VECTOR_MATCH and self._computes(part, call.arguments[0]):
+            return call.arguments[1] if is_constant(call.arguments[1]) else None
+        return None
 
     def _match_elements(self, part: IndexPart, term: Term, bit: int) -> PartCondition | None:
         """Restate a test of an array's elements as an equality that one of them has to satisfy."""

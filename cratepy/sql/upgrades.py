@@ -90,6 +90,7 @@ CONSTRUCTS: Final = {
     "The similarity {}": Capability.VECTOR_MEASURES,
     "A vector of {} dimensions": Capability.VECTOR_MEASURES,
     "pgvector's spelling of a vector": Capability.VECTOR_MEASURES,
+    "The type {}": Capability.TEXT_SEARCH,
     "An index": Capability.SORTED_INDEXES,
     "The name {} for gen_random_uuid": Capability.THIRD_REVISION,
 }
@@ -176,6 +177,7 @@ def make_target(level: int) -> Target:
         has_plain_scores=level >= Capability.PLAIN_SCORES,
         has_analyzer_versions=level >= Capability.ANALYZER_VERSION_2,
         has_not_valid_checks=level >= Capability.FOREIGN_KEYS,
+        has_text_search=level >= Capability.TEXT_SEARCH,
         records_invalid_indexes=level >= Capability.INVALID_INDEXES,
     )
 

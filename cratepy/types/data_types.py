@@ -13,6 +13,8 @@ object:
                         survive msgpack; :func:`cratepy.types.values.decimal_of` converts)
   string types          ``str`` (text, varchar, char, ip, uuid, bit, json)
   bytea, time, jsonb    ``str``, as PostgreSQL prints it (:mod:`cratepy.types.canonical_strings`)
+  tsvector, tsquery     ``str``, as PostgreSQL prints it (:mod:`cratepy.types.text_vectors`, ``text_queries``)
+  regconfig             ``str``, the name of a configuration of text search
   enum, row, range      ``str``, as PostgreSQL prints it (:mod:`cratepy.types.user_type_values`)
   timestamp(tz), date   ``int``: ticks of ``DataType.unit`` since 1970; a date is a midnight
   interval              ``list``, which :mod:`cratepy.types.intervals` packs and unpacks
@@ -71,6 +73,9 @@ class TypeKind(enum.StrEnum):
     ENUM = "enum"
     RANGE = "range"
     COMPOSITE = "composite"
+    TSVECTOR = "tsvector"
+    TSQUERY = "tsquery"
+    REGCONFIG = "regconfig"
 
 
 #: The values of ``DataType.policy`` that mark a variant of a kind. They are stored on disk, so they never change.
@@ -205,6 +210,7 @@ CHARACTER_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER})
 CATALOG_ID_KINDS: Final = frozenset({TypeKind.REGCLASS, TypeKind.REGPROC, TypeKind.REGTYPE})
 #: Kinds defined by labels or other types. Equal values have the same string, but do not sort in string order.
 CONSTRUCTED_KINDS: Final = frozenset({TypeKind.ENUM, TypeKind.COMPOSITE, TypeKind.RANGE})
+TEXT_SEARCH_KINDS: Final = frozenset({TypeKind.TSVECTOR, TypeKind.TSQUERY, TypeKind.REGCONFIG})
 JSON_TEXT_KINDS: Final = frozenset({TypeKind.JSON, TypeKind.JSONB})
 TIMESTAMP_KINDS: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP})
 #: Kinds whose values are ticks since 1970.
@@ -253,6 +259,9 @@ JSON: Final = DataType(TypeKind.JSON)
 JSONB: Final = DataType(TypeKind.JSONB)
 BYTEA: Final = DataType(TypeKind.BYTEA)
 TIME: Final = DataType(TypeKind.TIME)
+TSVECTOR: Final = DataType(TypeKind.TSVECTOR)
+TSQUERY: Final = DataType(TypeKind.TSQUERY)
+REGCONFIG: Final = DataType(TypeKind.REGCONFIG)
 #: An ``ip`` that PostgreSQL clients see as ``inet``.
 INET: Final = DataType(TypeKind.IP, policy=_INET_VARIANT)
 REGCLASS: Final = DataType(TypeKind.REGCLASS)

@@ -18,7 +18,16 @@ import orjson
 import pyarrow as pa
 from msgspec.structs import replace
 
-from cratepy.types import array_casts, intervals, parsing, scalar_casts, time_formatting, wire_columns
+from cratepy.types import (
+    array_casts,
+    intervals,
+    parsing,
+    scalar_casts,
+    text_queries,
+    text_vectors,
+    time_formatting,
+    wire_columns,
+)
 from cratepy.types import canonical_strings as strings
 from cratepy.types import lazy_compute as pc
 from cratepy.types import wire_formats as wire
@@ -53,14 +62,18 @@ from cratepy.types.data_types import (
     REAL,
     RECORD_OID,
     REGCLASS,
+    REGCONFIG,
     REGPROC,
     REGTYPE,
     SMALLINT,
     TEXT,
+    TEXT_SEARCH_KINDS,
     TIME,
     TIMESTAMP,
     TIMESTAMPTZ,
     TIMETZ,
+    TSQUERY,
+    TSVECTOR,
     UNDEFINED,
     UUID,
     DataType,
@@ -85,6 +98,7 @@ from cratepy.types.float_format import double_text, float_texts, real_text
 from cratepy.types.ip_addresses import address_sort_key
 from cratepy.types.pg_types import procedure_text
 from cratepy.types.temporal import MICROS, MILLIS, TICKS_PER_DAY, TimeUnit
+from cratepy.types.text_configurations import CONFIGURATIONS, parse_configuration
 from cratepy.types.values import float_sort_key, json_sort_key, jsonb_sort_key
 
 _NEVER, _EXPLICIT, _IMPLICIT = CastRule.NEVER, CastRule.EXPLICIT, CastRule.IMPLICIT
@@ -387,6 +401,42 @@ _BIT: Final = TypeDefinition(
     cast=scalar_casts.to_bit,
     cast_from_text=_IMPLICIT,
     cast_to_text=_NEVER,
+)
+_TSVECTOR: Final = TypeDefinition(
+    type=TSVECTOR,
+    names=("tsvector",),
+    precedence=36,
+    http_id=4,
+    postgres=PostgresType("tsvector", 3614, 3643, -1),
+    arrow=STRING,
+    codec=Codec(str.encode, text_vectors.decode_vector, text_vectors.encode_vector, format_array=_as_strings),
+    is_ordered_as_text=True,
+    cast=scalar_casts.cast_from_parser(text_vectors.parse_vector),
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_EXPLICIT,
+)
+_TSQUERY: Final = replace(
+    _TSVECTOR,
+    type=TSQUERY,
+    names=("tsquery",),
+    precedence=37,
+    postgres=PostgresType("tsquery", 3615, 3645, -1),
+    codec=Codec(str.encode, text_queries.decode_query, text_queries.encode_query, format_array=_as_strings),
+    cast=scalar_casts.cast_from_parser(text_queries.parse_query),
+)
+_REGCONFIG: Final = replace(
+    _TSVECTOR,
+    type=REGCONFIG,
+    names=("regconfig",),
+    precedence=38,
+    postgres=PostgresType("regconfig", 3734, 3735, 4),
+    codec=Codec(
+        format=str.encode,
+        format_array=_as_strings,
+        decode=lambda data: parse_configuration(str(wire.unpack_one(">I", data))),
+        encode=lambda name: wire.pack_int4(CONFIGURATIONS[name]),
+    ),
+    cast=scalar_casts.cast_from_parser(parse_configuration),
 )
 
 # --- dates and times -------------------------------------------------------------------------------------------------
@@ -758,7 +808,7 @@ DEFINITIONS: Final[dict[TypeKind, TypeDefinition]] = {
     for definition in (
         _BOOLEAN, _BYTE, _SMALLINT, _INTEGER, _BIGINT, _REAL, _DOUBLE, _NUMERIC,
         _TIMESTAMP, _TIMESTAMPTZ, _DATE, _TIMETZ, _INTERVAL,
-        _TEXT, _CHARACTER, _IP, _UUID, _TIME, _BYTEA, _BIT,
+        _TEXT, _CHARACTER, _IP, _UUID, _TIME, _BYTEA, _BIT, _TSVECTOR, _TSQUERY, _REGCONFIG,
         _OBJECT, _JSON, _JSONB, _GEO_SHAPE, _GEO_POINT, _FLOAT_VECTOR,
         _REGCLASS, _REGPROC, _REGTYPE, _OIDVECTOR,
         _UNDEFINED, _ARRAY, _RECORD, _ENUM, _RANGE, _COMPOSITE,
@@ -814,6 +864,9 @@ TYPE_NAMES: Final[dict[str, DataType]] = {
     },
     **RANGES,
 }
+#: The names that a user's own type may have too, because earlier releases lacked them. It then takes precedence.
+ADDED_TYPE_NAMES: Final = frozenset(map(str, TEXT_SEARCH_KINDS))
+RESERVED_TYPE_NAMES: Final = TYPE_NAMES.keys() - ADDED_TYPE_NAMES
 POSTGRES_TYPES: Final = tuple(definition.postgres for definition in DEFINITIONS.values())
 #: PostgreSQL's short name for each OID, as clients get a regtype.
 TYPE_NAMES_BY_OID: Final[dict[int, str]] = {

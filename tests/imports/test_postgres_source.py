@@ -20,11 +20,13 @@ CREATE TABLE store.items (
     token uuid NOT NULL DEFAULT public.gen_random_uuid(), n int UNIQUE,
     price money DEFAULT 0 CHECK (price >= 0::money),
     total int GENERATED ALWAYS AS (n * 5) STORED,
-    words tsvector GENERATED ALWAYS AS (to_tsvector('simple', n::text)) STORED
+    words tsvector GENERATED ALWAYS AS (to_tsvector('simple', n::text)) STORED, notes jsonb,
+    terms tsvector GENERATED ALWAYS AS (jsonb_to_tsvector('simple', notes, '"all"')) STORED
 );
 CREATE INDEX by_n ON store.items (n DESC) WHERE n > 0;
 CREATE UNIQUE INDEX by_token ON store.items (token);
 CREATE INDEX by_words ON store.items USING gin (to_tsvector('simple', n::text));
+CREATE INDEX by_notes ON store.items USING gin (notes);
 INSERT INTO store.items (n, price) VALUES (1, 9), (2, 1000.50);
 CREATE VIEW store.guarded WITH (security_barrier) AS SELECT n FROM store.items WHERE n > 1
 """
@@ -65,20 +67,22 @@ def test_the_application_works_and_omissions_are_ordered_by_consequence(
     assert import_postgres() == 0
     lists = read_lists(capsys.readouterr().out)
     assert list(lists) == [INSERTS, ANSWERS, HARMLESS]
-    assert lists[INSERTS] == {"expression of store.items.words"}
+    assert lists[INSERTS] == {"expression of store.items.terms"}
     assert lists[ANSWERS] > {
         "time zone Asia/Tokyo",
         "search path store",
         "tools.uuid_generate_v1mc() in the default of store.items.batch",
     }
     assert ("view store.mine" in lists[ANSWERS]) == has_invokers
-    assert lists[HARMLESS] == {"index store.by_words on store.items"}
+    assert lists[HARMLESS] == {"index store.by_notes on store.items"}
     assert store.execute(
         "SELECT indexdef FROM pg_indexes WHERE indexname LIKE 'by%' AND schemaname = 'store' ORDER BY 1"
     ).fetchall() == [
         ("CREATE INDEX by_n ON store.items USING btree (n DESC) WHERE (n > 0)",),
+        ("CREATE INDEX by_words ON store.items USING gin (to_tsvector('simple'::regconfig, (n)::text))",),
         ("CREATE UNIQUE INDEX by_token ON store.items USING btree (token)",),
     ]
+    assert store.execute("SELECT n FROM store.items WHERE words @@ '2'").fetchall() == [(2,)]
     assert not any("unique" in line for line in lists[ANSWERS])
     constraints = "SELECT conname FROM pg_constraint WHERE conrelid = 'store.items'::regclass AND contype = 'u'"
     assert store.execute(constraints).fetchall() == [("items_n_key",)]

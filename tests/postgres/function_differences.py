@@ -16,7 +16,6 @@ LEFT_OUT_OVERLOADS = {
         "~<~(text,text) ~<=~(text,text) ~>=~(text,text) ~>~(text,text)"
     ),
     "Write `substring(text SIMILAR pattern ESCAPE character)`.": "substring(text,text,text)",
-    "Full-text search uses MATCH.": "@@(text,text)",
 }
 _STATISTICS = r"(avg|corr|covar_\w+|regr_\w+|stddev\w*|var\w+)\("
 #: The known differences. Each is a pattern for "query => our result => PostgreSQL's result".

@@ -37,12 +37,10 @@ LEFT_OUT = {
     "trigger touched on rentals.films",
     "type date of rentals.Customers.valid_to",
     "type public.citext of rentals.Customers.email",
-    "type tsvector of rentals.Customers.words",
 }
 REFUSED = {
     "check coded on rentals.films",
     "default of rentals.films.code",
-    "expression of rentals.Customers.words",
     "view rentals.codes",
 }
 

@@ -55,6 +55,9 @@ SAMPLES = {
     "uuid": {"uuid": ["00000000-0000-0000-0000-000000000000", "ffffffff-ffff-4fff-bfff-fffffffffff0"]},
     "bit": {"bit(9)": ["000000000", "010000001"]},
     "bytea": {"bytea": ["\\x", "\\x00ff5c0a", "\\x5c783431", "abc"]},
+    "tsvector": {"tsvector": ["", "b:2,1A a", "'it''s' 'a\\\\b' 'é \"':16383C"]},
+    "tsquery": {"tsquery": ["", "a:*AB & !(b | c <2> 'it''s')"]},
+    "regconfig": {"regconfig": ["english", "simple"]},
     "date": {"date": ["1970-01-01", "1969-12-31", "0001-01-01", "9999-12-31", "2024-02-29"]},
     "time without time zone": {"time": ["00:00:00", "23:59:59.999999", "24:00:00"]},
     "timestamp with time zone": {

@@ -46,6 +46,12 @@ TYPES = {
     "inet": ("'10.0.0.1'", "Like `ip`, but PostgreSQL clients receive it as their own `inet` type."),
     "uuid": ("'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'", "A universally unique identifier of 128 bits."),
     "bytea": ("'ab'", "A string of bytes. HTTP returns it in hexadecimal."),
+    "tsvector": (
+        "'fat:2 cat:3A'",
+        "The words of a text for [PostgreSQL's text search](search.md#postgresqls-text-search).",
+    ),
+    "tsquery": ("'fat & cat:*'", "A condition on the words of a `tsvector`."),
+    "regconfig": ("'english'", "The name of a configuration of that search."),
     "bit(4)": ("B'0110'", "A string of bits of a fixed length."),
     "object": (
         "{a = 1}",

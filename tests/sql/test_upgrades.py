@@ -25,6 +25,9 @@ STATE = with_tables(
     [
         (6, "SELECT -i FROM m", "The negation of an interval"),
         (6, "CREATE VIEW x AS SELECT to_char(k, '999') AS n FROM m", "to_char of a number"),
+        (31, "ALTER TABLE m ADD COLUMN words tsvector", "The type tsvector"),
+        (31, "SELECT to_tsvector(s) FROM m", "The function to_tsvector"),
+        (31, "SELECT s % 'a' FROM m", "The call (doc.m.s % 'a')"),
         (7, "ALTER TABLE m ADD PRIMARY KEY (k)", "A change of the schema that rewrites the table"),
         (7, "ALTER USER u SET (compatibility = 'postgres')", "The compatibility of a user"),
         (8, "CREATE USER u CONNECTION LIMIT 5", "The limits of a user"),

@@ -24,7 +24,7 @@ from cratepy.model.catalog.rollup_history import stores_documents
 from cratepy.model.catalog.schema import has_missing_values
 from cratepy.model.catalog.stored_compatibility import read_revision
 from cratepy.model.cluster.dependencies import list_expressions
-from cratepy.model.cluster.new_types import find_new_type, has_low_precision
+from cratepy.model.cluster.new_types import find_new_type, has_low_precision, has_text_search_type
 from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.model.cluster.schema_shards import has_shard_limits
 from cratepy.model.cluster.series_placement import find_series_placement
@@ -76,6 +76,14 @@ def _limits_sizes(state: ClusterState) -> bool:
         )
         or any(progress.delay is not None and progress.delay.cause == "size" for progress in state.retention.values())
         or any(state.setting(name) is not None for name in (INGEST_MAX_SIZE, INGEST_MAX_LOCAL_SIZE))
+    )
+
+
+def _uses_text_search_types(state: ClusterState) -> bool:
+    """Return True if a column, the key of an index, a view, a type or a function has a type of text search."""
+    tables = [table.definition for table in state.tables.values() if table.definition.partition is None]
+    return has_text_search_type(
+        [[(table.columns, table.sorted_indexes) for table in tables], state.views, state.objects]
     )
 
 
@@ -296,6 +304,7 @@ FEATURES: Final = (
             for column in table.definition.columns
         ),
     ),
+    StateFeature(Capability.TEXT_SEARCH, "the types tsvector, tsquery and regconfig", _uses_text_search_types),
     StateFeature(Capability.RETENTION_BY_SIZE, "retention by size", _limits_sizes),
     StateFeature(
         Capability.SERIES_PLACEMENT,

@@ -12,7 +12,7 @@ import msgspec
 
 from cratepy.errors import upgrade_needed
 from cratepy.model.catalog.schema import ColumnDefinition
-from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.data_types import TEXT_SEARCH_KINDS, DataType, TypeKind, innermost
 from cratepy.types.temporal import MILLIS
 
 
@@ -34,6 +34,17 @@ def has_low_precision(data_type: DataType) -> bool:
     if inner.has_micros:
         return inner.second_digits < MILLIS.digits
     return any(has_low_precision(field.type) for field in (*inner.fields, *inner.attributes))
+
+
+def has_text_search_type(value: Any) -> bool:
+    """Return True if a structure has a type of ``Capability.TEXT_SEARCH`` anywhere."""
+    if isinstance(value, DataType) and value.kind in TEXT_SEARCH_KINDS:
+        return True
+    if isinstance(value, msgspec.Struct):
+        value = msgspec.structs.astuple(value)
+    elif isinstance(value, dict):
+        value = tuple(value.values())
+    return isinstance(value, tuple | list) and any(map(has_text_search_type, value))
 
 
 def refuse_new_types(command: Any) -> None:

@@ -17,11 +17,13 @@ from cratepy.model.settings.session_settings import (
     LOCK_TIMEOUT,
 )
 from cratepy.model.settings.session_values import read_timeout_s
+from cratepy.types.text_configurations import CONFIGURATIONS
 
 _OFF: Final = "off|false|f|no|n|0"
 _ON: Final = "on|true|t|yes|y|1"
 _NO_TIMEOUT: Final = r"0+ *[a-z]*"
 _PLAIN_LOCALE: Final = r"(c|posix|en_us)(\..*)?|"
+_CONFIGURATION: Final = rf"(pg_catalog\.)?({'|'.join(CONFIGURATIONS)})"
 _NO_ISOLATION: Final = "read uncommitted", "other sessions see each write immediately"
 _INVALID_MODE: Final = f"{_ON}|{_OFF}", "it is neither on nor off, and the session may write"
 
@@ -30,7 +32,7 @@ IGNORED_SETTINGS: Final[dict[str, tuple[str, str]]] = {
     "array_nulls": (_ON, "NULL in the text of an array is always a null element"),
     "backslash_quote": (f"{_ON}|safe_encoding", "a backslash can always escape a quote in E'…'"),
     "bytea_output": ("hex", "values are written in the style hex"),
-    "default_text_search_config": (r"(pg_catalog\.)?simple", "a search uses the analyzer of its index"),
+    "default_text_search_config": (_CONFIGURATION, "there is no such configuration, so calls that need it fail"),
     "default_transaction_isolation": _NO_ISOLATION,
     "default_transaction_read_only": _INVALID_MODE,
     "exit_on_error": (_OFF, "an error does not end the session"),

@@ -184,6 +184,11 @@ RESTORE: Final = "restore"
 #: The entry in the settings of a session whose transactions the script of a dump has switched off.
 HAD_TRANSACTIONS: Final = "had transactions"
 TIME_ZONE: Final = "timezone"
+TEXT_SEARCH_CONFIG: Final = "default_text_search_config"
+SIMILARITY_THRESHOLD: Final = "pg_trgm.similarity_threshold"
+WORD_SIMILARITY_THRESHOLD: Final = "pg_trgm.word_similarity_threshold"
+STRICT_WORD_SIMILARITY_THRESHOLD: Final = "pg_trgm.strict_word_similarity_threshold"
+TRIGRAM_THRESHOLDS: Final = (SIMILARITY_THRESHOLD, WORD_SIMILARITY_THRESHOLD, STRICT_WORD_SIMILARITY_THRESHOLD)
 SQL_DIALECT: Final = "sql_dialect"
 SQL_DIALECTS: Final = (
     "crate", "athena", "bigquery", "clickhouse", "databricks", "doris", "duckdb", "hive", "mysql", "oracle", "postgres",
@@ -218,6 +223,10 @@ _SILENT: Final = (
         "Shows the version of CrateDB that this server is compatible with.", is_read_only=True,
     ),
     _declare(
+        TEXT_SEARCH_CONFIG, "text", "pg_catalog.english",
+        "The configuration of to_tsvector, to_tsquery and their kin, if a call names none.",
+    ),
+    _declare(
         TIMESTAMP_PRECISION, ("3", "6"), "3",
         "The digits of a second in a TIMESTAMP that has no precision, in the session's new columns and casts.",
     ),
@@ -244,6 +253,12 @@ _SILENT: Final = (
     _declare(
         "intervalstyle", "text", "postgres",
         "The text format of intervals for PostgreSQL clients.",
+    ),
+    _declare(SIMILARITY_THRESHOLD, "text", "0.3", "The least similarity for which the operator % is true."),
+    _declare(WORD_SIMILARITY_THRESHOLD, "text", "0.6", "The same for word_similarity, and the operators <% and %>."),
+    _declare(
+        STRICT_WORD_SIMILARITY_THRESHOLD, "text", "0.5",
+        "The same for strict_word_similarity, and the operators <<% and %>>.",
     ),
     _declare(
         READ_OWN_WRITES, "text", "on",

@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.errors import CrateError, SQLParseError, UnsupportedFeature
+from cratepy.errors import BadRequest, CrateError, SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH, quoted_name
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
@@ -18,10 +18,13 @@ from cratepy.model.settings.session_settings import (
     COMPATIBILITY,
     DEFINITIONS,
     SILENT_SETTINGS,
+    TEXT_SEARCH_CONFIG,
     TIME_ZONE,
     TRANSACTIONS,
+    TRIGRAM_THRESHOLDS,
 )
 from cratepy.model.settings.values import STORABLE_MAX, STORABLE_MIN, text_value
+from cratepy.types.text_configurations import CONFIGURATIONS
 from cratepy.types.time_zones import parse_zone_setting
 
 DATE_STYLES: Final = {"iso": "ISO", "sql": "SQL", "postgres": "Postgres", "german": "German"}
@@ -82,6 +85,10 @@ def normalize_value(name: str, text: str) -> str:
         return parse_zone_setting(text).name
     if name == TRANSACTIONS:
         return "on" if normalize_boolean(text) == "true" else "off"
+    if name in TRIGRAM_THRESHOLDS:
+        read_threshold(name, text)
+    if name == TEXT_SEARCH_CONFIG and text.lower() in CONFIGURATIONS:
+        return f"pg_catalog.{text.lower()}"
     if name == CLOSED_PATHS:
         return normalize_closed_paths(text)
     if (silent := SILENT_SETTINGS.get(name)) is not None:
@@ -110,6 +117,16 @@ def normalize_value(name: str, text: str) -> str:
     if definition.type == "interval":
         return duration_text(duration_ms(text))
     return text
+
+
+def read_threshold(name: str, text: str) -> float:
+    """Return the value of a threshold of pg_trgm. Raises BadRequest."""
+    try:
+        if 0 <= (threshold := float(text)) <= 1:
+            return threshold
+    except ValueError:
+        pass
+    raise BadRequest(f'Invalid value for parameter "{name}": "{text}". It must be between 0 and 1')
 
 
 def format_value(value: Any) -> str:

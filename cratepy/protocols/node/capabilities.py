@@ -133,6 +133,7 @@ class Capability(IntEnum):
     TRANSACTIONS = 31  # Keeps drafts and locks, and asks the commit table before a new primary serves.
     FOREIGN_KEYS = 31  # Keeps and obeys ``ForeignKey.is_enforced``, and constraints that are not validated yet.
     UNDONE_DDL = 31  # Keeps the inverses of a transaction's DDL in the cluster state, and applies them as master.
+    TEXT_SEARCH = 31  # Has the types tsvector, tsquery and regconfig, their functions, and those of pg_trgm.
     REPLACED_KEYS = 31  # Rewrites a table to remove or replace its primary key.
 
 

@@ -93,12 +93,14 @@ class Unary(msgspec.Struct, frozen=True):
     operand: Node
 
 
-class Binary(msgspec.Struct, frozen=True):
+class Binary(msgspec.Struct, frozen=True, repr_omit_defaults=True):
     """A binary operation: arithmetic, comparison, concatenation, bitwise or regular expression."""
 
     operator: str
     left: Node
     right: Node
+    #: For ``&&``, the number of operators such as ``||`` that make up ``right`` without parentheses.
+    bare_operators: int = 0
 
 
 class Logic(msgspec.Struct, frozen=True):

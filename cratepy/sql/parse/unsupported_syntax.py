@@ -132,7 +132,7 @@ _CONSTRUCTS: Final = (
     (r"(?:select|[(,=<>]) (?:[\w\"]+ \. )*(?:[a-z_]\w+|\") §' (?!')", "This name before a string, in place of a cast,"),
 )
 #: PostgreSQL's operators for text search, geometry, networks and patterns.
-_OPERATOR: Final = re.compile(r"@@@|@-@|<<[=|]|>>=|\|>>|\|&>|&<\||~[<>]=?~|!!|##|\?[-#]\|?|~=|[<>]\^")
+_OPERATOR: Final = re.compile(r"@@@|@-@|<<[=|]|>>=|\|>>|\|&>|&<\||~[<>]=?~|##|\?[-#]\|?|~=|[<>]\^")
 _OPERATOR_CHARS_MAX: Final = 4
 
 

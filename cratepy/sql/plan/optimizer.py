@@ -34,6 +34,7 @@ from cratepy.sql.plan.rules.join_order import order_joins
 from cratepy.sql.plan.rules.limits import push_limits_down, push_sorts_down
 from cratepy.sql.plan.rules.matches import require_matches, take_best_matches
 from cratepy.sql.plan.rules.outer_joins import postpone_left_joins
+from cratepy.sql.plan.rules.search_queries import inline_search_queries
 from cratepy.sql.plan.rules.subcolumns import take_leaves
 from cratepy.sql.plan.subqueries import Subqueries, Subquery, rewrite_subqueries
 from cratepy.sql.plan.subquery_placement import place_subqueries
@@ -128,6 +129,7 @@ def optimize(
     ordered = make_orders_explicit(current, has_positions=has_positions)
     current = _record_step(current, ordered, "make_orders_explicit", steps)
     current = _record_step(current, split_disjunctions(current), "split_disjunctions", steps)
+    current = _record_step(current, inline_search_queries(current), "inline_search_queries", steps)
     subqueries = Subqueries(unused_ids(current).__next__, first_slot=first_slot)
     isolate = partial(isolate_volatile_operands, new_id=subqueries.new_id, precompute=subqueries.precompute)
     current = _record_step(current, place_subqueries(current), "place_subqueries", steps)

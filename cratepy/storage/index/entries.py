@@ -1,7 +1,7 @@
 """Reads the *entries* of an index from blocks of rows. An entry is a key and the position of its row.
 
-A row has one entry, or one for each element of an array. An empty array counts as one NULL, so that the other parts of
-the key still find its row.
+A row has one entry, or one for each element of an array or lexeme of a ``tsvector``. An empty array counts as one NULL,
+so that the other parts of the key still find its row.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from cratepy.storage.segment.time_slice import TimeSlice
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, stored_type, to_arrow
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.text_vectors import list_lexemes
 from cratepy.types.value_sizes import value_bytes
 
 IndexedBlock = StoredBlock | BufferedBlock | HeadBlock | TimeSlice
@@ -115,7 +116,8 @@ def _read_parts(
         if (array := compute_array(part.expression, arrays, block.row_count)) is not None:
             whole[number] = array
         else:
-            computed[number] = _ComputedPart(part.expression, columns, arrays, is_cut=part.type.kind is TypeKind.TEXT)
+            is_cut = part.type.kind is TypeKind.TEXT and not part.has_lexemes
+            computed[number] = _ComputedPart(part.expression, columns, arrays, is_cut=is_cut)
     if not computed:
         yield list(whole.values()), []
         return
@@ -215,7 +217,7 @@ def _pair_with_rows(
         yield rows, converted
         return
     lists, part = next(pair for pair in pairs if pair[1].has_elements)
-    rows, elements = _list_elements(lists, rows, part.type)
+    rows, elements = _list_elements(list_lexemes(lists) if part.has_lexemes else lists, rows, part.type)
     for start in range(0, len(rows), limits.SEGMENT_BLOCK_ROWS):
         owners = rows[start : start + limits.SEGMENT_BLOCK_ROWS]
         values = _convert(elements.slice(start, len(owners)), part, owners, failed)

@@ -65,12 +65,16 @@ class Form(enum.Enum):
 class Lookup:
     """The keys that are in any of some ranges. A scan makes it once, and passes it to the index of each segment."""
 
-    __slots__ = ("integers", "ranges")
+    __slots__ = ("groups", "integers", "ranges")
 
-    def __init__(self, ranges: Sequence[KeyRange], integers: np.ndarray | None = None) -> None:
+    def __init__(
+        self, ranges: Sequence[KeyRange], integers: np.ndarray | None = None, *, groups: Sequence[Sequence[Lookup]] = ()
+    ) -> None:
         self.ranges = ranges
         #: More values of the first part, ascending and distinct, which are searched for all at once.
         self.integers = integers
+        #: A row with several entries is also found if each lookup of one of these groups finds it.
+        self.groups = groups
 
 
 def choose_form(data_type: DataType) -> Form:

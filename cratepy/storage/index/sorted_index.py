@@ -12,6 +12,7 @@ the interpreter's lock to another thread.
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from typing import Final, NamedTuple
@@ -103,9 +104,23 @@ class SortedIndex:
                 if (positions := _find_integers(section, lookup.integers, rows_max)) is None:
                     return None
                 found.append(positions)
+        if lookup.groups:
+            found += [self._find_common(group).astype(np.uint32).data for group in lookup.groups]
         if not found:
             return NO_ROWS
         return None if sum(map(len, found)) > rows_max else join_positions(found)
+
+    def _find_common(self, lookups: Sequence[Lookup]) -> np.ndarray:
+        """Return the ascending positions of the rows that all of some lookups find."""
+        common: np.ndarray | None = None
+        for lookup in lookups:
+            positions = self.find(lookup, math.inf)
+            assert positions is not None
+            common = positions if common is None else np.intersect1d(common, positions, assume_unique=True)
+            if not len(common):
+                break
+        assert common is not None
+        return common
 
 
 def narrow(columns: Sequence[WordColumn], words: Words, first: int, end: int) -> tuple[int, int]:

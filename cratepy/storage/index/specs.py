@@ -35,7 +35,7 @@ from cratepy.storage.index.keys import (
 from cratepy.storage.segment.blocks import Layout
 from cratepy.support.decoders import make_msgpack_decoder
 from cratepy.support.records import dataclass
-from cratepy.types.data_types import OBJECT, TEXT, DataType, TypeKind, innermost
+from cratepy.types.data_types import OBJECT, TEXT, TSVECTOR, DataType, TypeKind, innermost
 
 #: The combinations of columns whose specification a layout keeps.
 LAYOUT_SPECS_MAX: Final = 256
@@ -43,6 +43,8 @@ LAYOUT_SPECS_MAX: Final = 256
 INDEX_FORMAT: Final = 1
 #: From this many integers on, one search by NumPy is faster than a search for each.
 _MANY_INTEGERS: Final = 12
+#: With these methods, an index of a ``tsvector`` has an entry for each lexeme.
+_LEXEME_METHODS: Final = ("gin", "gist")
 _SIGNATURE_BYTES: Final = 12
 _decode_expression: Final = make_msgpack_decoder(Expression).decode
 
@@ -58,6 +60,8 @@ class KeyPart:
     type: DataType
     has_elements: bool
     form: Form
+    #: True if the elements are the lexemes of a ``tsvector``.
+    has_lexemes: bool = False
 
     def computes(self, expression: Expression, source_of: Callable[[int], str]) -> bool:
         """Return True if an expression of a scan is this part. ``source_of`` gives the source of a column's id."""
@@ -142,7 +146,10 @@ def list_declared(layout: Layout) -> Mapping[str, IndexSpec]:
     if found is None:
         table = layout.definition
         specs = [
-            (index.name, None if index.failure else _resolve(index.keys, layout, open_allowance(table, index)))
+            (
+                index.name,
+                None if index.failure else _resolve(index.keys, layout, open_allowance(table, index), index.method),
+            )
             for index in table.sorted_indexes
         ]
         key = [get_key_column(table, name) for name in table.primary_key] if specs else []
@@ -163,10 +170,24 @@ def make_spec(layout: Layout, *sources: str) -> IndexSpec | None:
     return found
 
 
-def _resolve(keys: Sequence[IndexKey], layout: Layout, allowance: Allowance | None = None) -> IndexSpec | None:
+def _resolve(
+    keys: Sequence[IndexKey], layout: Layout, allowance: Allowance | None = None, method: str = "btree"
+) -> IndexSpec | None:
     parts = resolve_parts(keys, layout, splits_arrays=True)
     if parts is None:
         return None
+    if method in _LEXEME_METHODS and not any(part.has_elements for part in parts):
+        # Such an index exists for searches, so it has only the lexemes of its first vector.
+        if (vector := next((part for part in parts if part.type == TSVECTOR), None)) is not None:
+            lexemes = KeyPart(
+                source=vector.source,
+                expression=vector.expression,
+                type=TEXT,
+                has_elements=True,
+                form=Form.TEXT,
+                has_lexemes=True,
+            )
+            parts = [lexemes]
     return IndexSpec(parts, allowance=allowance if any(part.expression for part in parts) else None)
 
 

@@ -173,7 +173,9 @@ def _search_segment(
     block, at_once = blocks[0].block, is_forced(request.context)
     stored_rows = sum([rows.block.stored.row_count for rows in blocks])
     segment, found = block.live.segment, []
-    rows_max = math.inf if at_once else max(stored_rows, _SAMPLE_ROWS) // _SELECTIVE
+    # Testing a row for lexemes costs so much that each row which the index rules out pays.
+    is_unlimited = at_once or any(probe.spec.parts[0].has_lexemes for probe in search.probes)
+    rows_max = math.inf if is_unlimited else max(stored_rows, _SAMPLE_ROWS) // _SELECTIVE
     for probe in search.probes:
         if is_scan_faster(probe.spec, len(probe.lookup.ranges), stored_rows):
             return None

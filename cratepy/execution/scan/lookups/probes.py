@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
+from cratepy.execution.scan.lookups.lexemes import look_up_lexemes
 from cratepy.execution.scan.lookups.plans import LookupPlan
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import StatementContext
@@ -114,6 +115,9 @@ def _bind_union(
 def _bind_key(plan: LookupPlan, match: KeyMatch, context: StatementContext, segment_rows: int) -> Search | None:
     """Use lists of values for as many parts as have them, and then a range of the next part."""
     spec, path = plan.indexes[match.number]
+    if spec.parts[0].has_lexemes:
+        found = look_up_lexemes(spec, match.parts[0], context)
+        return None if found is None else Search((Probe(match.number, spec, path, found, (), 1),), 0)
     domains: list[Domain] = []
     lists: list[list[Any]] = []
     decided, key_count = 0, 1

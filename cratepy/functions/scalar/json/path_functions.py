@@ -67,6 +67,12 @@ def _match(evaluation: Evaluation, is_silent: bool) -> bool | None:
     raise PathMismatch("single boolean result is expected")
 
 
+def match_silently(document: str, path: str) -> bool | None:
+    """Implement ``document @@ path``."""
+    truth: bool | None = _make_row(_match)(document, path, is_silent=True)
+    return truth
+
+
 def _query_rows(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
     query = with_size_check("jsonb_path_query", _make_row(_collect), types, array_of(JSONB))
     return zip(() if None in values else query(*values))

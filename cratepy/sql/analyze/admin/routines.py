@@ -19,7 +19,7 @@ from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.analyzed_statements import AnalyzedDirect
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import Field
-from cratepy.types.registry import TYPE_NAMES
+from cratepy.types.registry import RESERVED_TYPE_NAMES
 
 _ONLY_RESULTS: Final = "A query of a function in PL/pgSQL can only list its OUT parameters, and rows only by field"
 
@@ -37,7 +37,7 @@ def analyze_routine(context: Context, node: statement_tree.RoutineNode) -> Analy
 
 
 def _resolve_parameter(context: Context, name: str, written: tree.TypeName) -> OutParameter:
-    if not written.depth and (written.schema or written.name not in TYPE_NAMES):
+    if not written.depth and (written.schema or written.name not in RESERVED_TYPE_NAMES):
         table = context.catalog.find((written.schema, written.name) if written.schema else (written.name,))
         if isinstance(table, TableDefinition):
             return OutParameter(name, tuple(Field(c.name, c.type) for c in table.visible_columns), is_row=True)

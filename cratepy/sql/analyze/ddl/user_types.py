@@ -21,7 +21,7 @@ from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.analyze.expression.storable import check_composite
 from cratepy.sql.parse.statement_tree import AddLabelNode, CreateTypeNode, DropNode, RenameTypeNode
 from cratepy.types.data_types import DataType, Field, NamedType, TypeKind
-from cratepy.types.registry import TYPE_NAMES, type_oid
+from cratepy.types.registry import RESERVED_TYPE_NAMES, type_oid
 
 #: Labels of an enum, and bytes of one (PostgreSQL's): every plan that reads a column carries them.
 ENUM_LABELS_MAX: Final = 1_000
@@ -54,7 +54,7 @@ def _check_new_name(context: Context, parts: tuple[str, ...]) -> RelationName:
     """Return the qualified name of a new type, if it is free and the user may take it."""
     name = context.catalog.new_relation(parts)
     check_relation_name(name)
-    if name.name in TYPE_NAMES or context.catalog.user_type((name.schema, name.name)) is not None:
+    if name.name in RESERVED_TYPE_NAMES or context.catalog.user_type((name.schema, name.name)) is not None:
         raise DuplicateObject(f'type "{name.name}" already exists')
     return name
 

@@ -75,6 +75,7 @@ from cratepy.sql.analyze.expression.session_calls import is_session_call
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
 from cratepy.sql.analyze.expression.summary_calls import SUMMARY_CALLS, analyze_summary_call, order_named_arguments
+from cratepy.sql.analyze.expression.text_search import TEXT_SEARCH_CALLS, TRIGRAM_ALIASES, analyze_text_search_call
 from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields, times_as_intervals
 from cratepy.sql.analyze.expression.time_fields import analyze_date_part, analyze_extract
 from cratepy.sql.analyze.expression.token_calls import add_custom_analyzers
@@ -140,6 +141,8 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if name in _RANDOM_UUID_ALIASES:
         a.context.require_in_definition("The name {} for gen_random_uuid", name)
         return a.analyze(msgspec.structs.replace(node, name=("gen_random_uuid",)))
+    if name in TRIGRAM_ALIASES:
+        return a.analyze(msgspec.structs.replace(node, name=("pg_catalog", node.name[-1])))
     if reason := left_out.REASONS.get(name.removeprefix("pg_catalog.")):
         shown = a.format_node(node)
         raise FunctionLeftOut(f"Unknown function: {shown}. PostgreSQL's {node.name[-1]} is not supported. {reason}")
@@ -211,6 +214,8 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
         case "normalize", (subject, tree.Name((form,))) if form.upper() in NORMAL_FORMS:
             written = (subject, tree.StringLiteral(form))
     arguments = adapt_own_pattern(a.context, name, [a.analyze(argument) for argument in written])
+    if bare_name in TEXT_SEARCH_CALLS and (search := analyze_text_search_call(a, node, arguments)) is not None:
+        return search
     if bare_name in ("trim", "ltrim", "rtrim") and len(arguments) == 2:
         name = "btrim" if bare_name == "trim" else bare_name
     match bare_name, arguments:

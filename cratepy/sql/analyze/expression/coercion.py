@@ -37,6 +37,7 @@ from cratepy.types.data_types import (
     OBJECT,
     REAL,
     TEXT,
+    TEXT_SEARCH_KINDS,
     UNDEFINED,
     DataType,
     Field,
@@ -49,7 +50,7 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.literal_format import literal_text
 from cratepy.types.numeric_keys import has_numeric_keys, restore_from_text
-from cratepy.types.registry import TYPE_NAMES
+from cratepy.types.registry import ADDED_TYPE_NAMES, TYPE_NAMES
 from cratepy.types.vector_measures import EARLIER_DIMENSIONS_MAX, VECTOR_DIMENSIONS_MAX
 from cratepy.types.written_times import explain_ambiguity
 from cratepy.types.zoned_casts import convert_in_zone
@@ -64,7 +65,7 @@ _WITH_LENGTH: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.BIT
 
 
 _POSTGRES_ONLY_TYPES: Final = frozenset(
-    {"money", "xml", "tsvector", "tsquery", "macaddr", "macaddr8", "cidr", "varbit", "pg_lsn"}
+    {"money", "xml", "macaddr", "macaddr8", "cidr", "varbit", "pg_lsn"}
     | {"point", "line", "lseg", "box", "path", "polygon", "circle"}
     | {f"{element}multirange" for element in ("int4", "int8", "num", "ts", "tstz", "date")}
 )
@@ -82,7 +83,11 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
     """Resolve a written type name with its length, precision or object fields, ignoring any ``[]`` suffixes."""
     name = written.name if not written.is_quoted else f'"{written.name}"'
     known = TYPE_NAMES.get(name) or TYPE_NAMES.get(written.name)
-    known = known or context.catalog.user_type((written.schema, written.name) if written.schema else (written.name,))
+    if known is None or written.name in ADDED_TYPE_NAMES:
+        parts = (written.schema, written.name) if written.schema else (written.name,)
+        known = context.catalog.user_type(parts) or known
+    if known is not None and known.kind in TEXT_SEARCH_KINDS:
+        context.require("The type {}", known.name)
     if written.name == "vector" and (known is None or written.arguments):  # A user's own type has no length.
         context.require_in_definition("pgvector's spelling of a vector")
         known = DataType(TypeKind.FLOAT_VECTOR)
@@ -468,6 +473,8 @@ _CONCATENATED_KINDS: Final = frozenset(
         TypeKind.OBJECT,
         TypeKind.JSON,
         TypeKind.JSONB,
+        TypeKind.TSVECTOR,
+        TypeKind.TSQUERY,
         TypeKind.UNDEFINED,
     }
 )

@@ -91,6 +91,7 @@ from cratepy.sql.analyze.expression.subscripts import (
     analyze_subscript,
     build_attribute_access,
 )
+from cratepy.sql.analyze.expression.text_search import analyze_text_operator, regroup_queries
 from cratepy.sql.analyze.expression.time_calls import as_moments, build_time_call
 from cratepy.sql.analyze.expression.time_comparisons import align_with_time
 from cratepy.sql.analyze.expression.timestamp_precision import (
@@ -116,6 +117,7 @@ from cratepy.types.data_types import (
     NUMERIC,
     TEXT,
     TIME,
+    TSQUERY,
     UNDEFINED,
     DataType,
     TypeKind,
@@ -128,7 +130,7 @@ _KEEPS_PADDING: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "_pos
 #: Functions that write values of any type as text, without a cast.
 _WRITE_ANY_TYPE: Final = frozenset({"format", "_postgres_format", "array_to_string"})
 #: The beginnings of the names of functions and operators that read a string constant as a path, a document or an array.
-_JSON_FUNCTIONS: Final = ("op_#>", "op_#-", "op_?", "jsonb_", "json_object", "array_fill")
+_JSON_FUNCTIONS: Final = ("op_#>", "op_#-", "op_?", "jsonb_", "json_object", "array_fill", "setweight", "ts_")
 #: The kind of a PendingApply that is no subquery. It makes its ``operand`` a column, to which a later subquery refers.
 OUTER_VALUE: Final = "outer value"
 
@@ -361,7 +363,11 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
     if operator == "#" and left.type == JSONB and isinstance(node.right, tree.Unary) and node.right.operator == "-":
         a.context.require("The operator #- with a computed path")
         return a.call("op_#-", [left, a.analyze(node.right.operand)], node)  # The grammar has read ``# -path``.
+    if node.bare_operators and left.type == TSQUERY:
+        return regroup_queries(a, node, left)
     right = a.analyze(node.right)
+    if operator in ("%", "&&") and (on_texts := analyze_text_operator(a, node, left, right)) is not None:
+        return on_texts
     if operator in _SHIFTS and _is_shift(left, right):
         a.context.require("A shift of bits")
         left = cast_to(a.context, left, INTEGER) if left.type == UNDEFINED else left

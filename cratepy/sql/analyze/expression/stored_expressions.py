@@ -48,7 +48,7 @@ from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse, parse_to_cursor
 from cratepy.sql.parse.tokens import STRING, Cursor, tokenize_statements
 from cratepy.types.data_types import BOOLEAN, DataType, innermost
-from cratepy.types.registry import TYPE_NAMES
+from cratepy.types.registry import RESERVED_TYPE_NAMES
 from cratepy.types.time_zones import TimeZone
 
 #: The stored expressions, such as defaults and checks, whose syntax trees are kept.
@@ -157,7 +157,7 @@ def qualify_user_objects(catalog: CatalogView, query: str) -> str:
         parts = tuple(words)
         found: CatalogObject | None = None
         if index in cursor.type_names:
-            kind = None if parts[-1] in TYPE_NAMES else catalog.user_type(parts)
+            kind = None if parts[-1] in RESERVED_TYPE_NAMES else catalog.user_type(parts)
             found = None if kind is None else user_type(kind)
         elif not registry.hides_user_function(".".join(parts)):
             found = next(iter(catalog.functions(parts)), None)

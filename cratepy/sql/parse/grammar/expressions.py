@@ -32,9 +32,16 @@ _PREDICATE_WORDS: Final = frozenset(
 )
 #: The operators of pgvector, which are other names of functions.
 _DISTANCES: Final = {"<->": "l2_distance", "<=>": "cosine_distance", "<#>": "vector_negative_inner_product"}
+#: The operators of pg_trgm that have no other meaning. The second of each pair swaps its operands.
+_TRIGRAM_OPERATORS: Final = {
+    **dict.fromkeys(("<%", "%>"), "_has_word_similarity"),
+    **dict.fromkeys(("<<%", "%>>"), "_has_strict_word_similarity"),
+    **dict.fromkeys(("<<->", "<->>"), "_word_similarity_distance"),
+    **dict.fromkeys(("<<<->", "<->>>"), "_strict_word_similarity_distance"),
+}
 _LEVELS: Final[tuple[frozenset[str], ...]] = (
     frozenset({"&&"}),
-    frozenset({"||", "->", "->>", "#>", "#>>", "?", "<<", ">>", *_DISTANCES}),
+    frozenset({"||", "->", "->>", "#>", "#>>", "?", "<<", ">>", *_DISTANCES, *_TRIGRAM_OPERATORS}),
     frozenset({"&", "|", "#"}),
     frozenset({"+", "-"}),
     frozenset({"*", "/", "%"}),
@@ -45,7 +52,7 @@ _TRUTHS: Final[dict[str, bool | None]] = {"true": True, "false": False, "unknown
 _LEVEL_OF: Final = {operator: level for level, operators in enumerate(_LEVELS) for operator in operators}
 _SHIFTS: Final = frozenset({"<<", ">>"})
 #: The prefix operators of PostgreSQL that are other names of functions.
-_PREFIX_FUNCTIONS: Final = {("|", "/"): "sqrt", ("||", "/"): "cbrt", ("@",): "abs"}
+_PREFIX_FUNCTIONS: Final = {("|", "/"): "sqrt", ("||", "/"): "cbrt", ("@",): "abs", ("!", "!"): "_tsquery_not"}
 #: The maximum number of operators in a chain such as ``1 + 1 + …``. Each one makes the tree a level deeper.
 _CHAIN_MAX: Final = STATEMENT_NESTING_MAX
 _POSTFIX: Final = frozenset({"::", "[", ".", "at"})
@@ -256,7 +263,7 @@ def _parse_qualified_operator(cursor: Cursor, left: Node) -> Node:
     if key in _LEVEL_OF:
         cursor.advance()
         cursor.expect(")")
-        return tree.Binary(key, left, parse_value(cursor))
+        return _build_binary(key, left, parse_value(cursor))
     raise cursor.error()
 
 
@@ -288,11 +295,30 @@ def _parse_binary(cursor: Cursor, lowest: int, first: Node | None = None) -> Nod
             (operator, cursor.key) == ("#", "-") and cursor.peek() in (STRING, "array")
         ):
             operator += cursor.advance()
-        right = _parse_shift_operand(cursor) if operator in _SHIFTS else _parse_binary(cursor, level + 1)
-        if operator in _DISTANCES:
-            node = tree.Function(("pg_catalog", _DISTANCES[operator]), (node, right), label="?column?")
+        if operator == "&&":
+            node = _parse_overlap(cursor, node)
         else:
-            node = tree.Binary(operator, node, right)
+            right = _parse_shift_operand(cursor) if operator in _SHIFTS else _parse_binary(cursor, level + 1)
+            node = _build_binary(operator, node, right)
+
+
+def _build_binary(operator: str, left: Node, right: Node) -> Node:
+    """Return a binary operation, which is a call if the operator is another name of a function."""
+    if (function := _DISTANCES.get(operator) or _TRIGRAM_OPERATORS.get(operator)) is None:
+        return tree.Binary(operator, left, right)
+    is_swapped = operator.count(">") > operator.count("<")
+    return tree.Function(("pg_catalog", function), (right, left) if is_swapped else (left, right), label="?column?")
+
+
+def _parse_overlap(cursor: Cursor, left: Node) -> Node:
+    """Parse the right side of ``&&``. Arrays take all of ``b || c`` there, and queries of text search only ``b``."""
+    first = _parse_binary(cursor, _LEVEL_OF["||"] + 1)
+    right = inner = _parse_binary(cursor, _LEVEL_OF["||"], first)
+    count = 0
+    while inner is not first and isinstance(inner, tree.Binary | tree.Function):
+        inner = inner.left if isinstance(inner, tree.Binary) else next(iter(inner.arguments), tree.NullLiteral())
+        count += 1
+    return tree.Binary("&&", left, right, count if inner is first else 0)
 
 
 def _parse_shift_operand(cursor: Cursor) -> Node:
@@ -398,13 +424,13 @@ def _parse_primary(cursor: Cursor) -> Node:
         # The word is reserved, but it is also the name of an option of read_csv.
         cursor.advance()
         return tree.Name((key,))
-    if key in ("~", "@", "|", "||"):
+    if key in ("~", "@", "|", "||", "!"):
         return _parse_prefix_operator(cursor)
     return _parse_keyword_primary(cursor)
 
 
 def _parse_prefix_operator(cursor: Cursor) -> Node:
-    """Parse ``~``, ``@``, ``|/`` or ``||/`` and its operand, which as in PostgreSQL includes all arithmetic."""
+    """Parse ``~``, ``@``, ``!!``, ``|/`` or ``||/`` and its operand, which as in PostgreSQL includes all arithmetic."""
     function = next((name for words, name in _PREFIX_FUNCTIONS.items() if cursor.take_words(*words)), None)
     if function is None and not cursor.take("~"):
         raise cursor.error()

@@ -31,6 +31,7 @@ _UNUSUAL_DAY: Final = r"infinity| BC|\d{5}-\d\d-"
 _SHARED: Final = {
     **dict.fromkeys(("bool", "int2", "int4", "int8", "float4", "float8", "text", "varchar", "bpchar", "bytea"), ""),
     **dict.fromkeys(("uuid", "time", "json", "jsonb", "bit", "int4range", "int8range"), ""),
+    **dict.fromkeys(("tsvector", "tsquery"), ""),
     **dict.fromkeys(("numeric", "numrange"), "NaN|Infinity"),
     **dict.fromkeys(("date", "timestamp", "timestamptz", "daterange"), _UNUSUAL_DAY),
     **dict.fromkeys(("tsrange", "tstzrange"), _UNUSUAL_DAY + r"|\.\d{4}"),

@@ -1,0 +1,122 @@
+"""Turns the tokens of a text into lexemes, with the stop words and the stemmer of a configuration."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
+from typing import Final
+
+from cratepy.functions.analysis.words.snowball import build_snowball_stemmer
+from cratepy.functions.analysis.words.stop_words import read_stop_words
+from cratepy.functions.text_search.tokens import Kind, split_tokens, to_lower_case
+from cratepy.runtime.abandonment import end_if_abandoned
+from cratepy.types.text_vectors import LEXEME_BYTES_MAX, LEXEME_POSITIONS_MAX, POSITION_MAX, quote_lexeme
+
+#: The runs of characters between spaces whose lexemes a node keeps, in about 10 MB, and their greatest length.
+RUNS_CACHED_MAX: Final = 32_768
+CACHED_RUN_CHARS_MAX: Final = 40
+#: A longer text is not split into a list of runs, which would take many times its memory.
+SPLIT_TEXT_CHARS_MAX: Final = 1_000_000
+#: A longer token is no word of any language, and PostgreSQL does not stem it either.
+_STEMMED_BYTES_MAX: Final = 1_000
+
+#: The languages in which PostgreSQL drops stop words, with the words that its list has beyond ours and those that it
+#: lacks. Both come from Snowball, at different times. Nepali and Turkish are missing, because their lists are unlike.
+_STOP_WORD_CHANGES: Final = {
+    **dict.fromkeys(("danish", "dutch", "german", "hungarian", "italian", "norwegian", "portuguese"), ("", "")),
+    "english": (
+        "about above after again against all am any because been before being below between both can did do does "
+        "doing don down during each few from further had has have having he her here hers herself him himself his how "
+        "i its itself just me more most my myself nor now off once only other our ours ourselves out over own s same "
+        "she should so some t than theirs them themselves those through too under until up very we were what when "
+        "where which while who whom why you your yours yourself yourselves",
+        "",
+    ),
+    "finnish": ("tallä tuotä", "tuota tällä"),
+    "french": (
+        "as aura auras avions ayante ayantes ayants est fût sommes son étante étantes étants été étés",
+        "ceci cela celà cet cette ici ils les leurs quel quelle quelles quels sans soi",
+    ),
+    "russian": ("", "говорил жизнь кажется сегодня сказал сказала сказать человек"),
+    "spanish": (
+        "sentid sentida sentidas sentido sentidos siente sintiendo vosostras vosostros",
+        "sido siendo vosotras vosotros",
+    ),
+    "swedish": ("sitta", "sitt"),
+}
+#: The configurations that take a word of ASCII letters for English, because their own script is another one.
+_WITH_ENGLISH: Final = frozenset({"hindi", "russian"})
+_INDEXED_KINDS: Final = (Kind.WORD, Kind.NAME, Kind.NUMBER)
+
+
+@functools.cache
+def _build_normalizer(configuration: str) -> Callable[[str], str]:
+    """Return the function that gives the stem of a word in lower case, or "" for a stop word."""
+    stem = build_snowball_stemmer("dutch_porter" if configuration == "dutch" else configuration)
+    if stem is None:
+        return str
+    stop_words: set[str] = set()
+    if configuration in _STOP_WORD_CHANGES:
+        added, removed = _STOP_WORD_CHANGES[configuration]
+        stop_words = {*read_stop_words()[configuration].split(), *added.split()}.difference(removed.split())
+    return lambda word: "" if word in stop_words else stem(word)
+
+
+def find_lexeme(configuration: str, token: str, kind: Kind) -> str | None:
+    """Return the lexeme of a token, "" for a stop word, which still has a position, or None if it has neither."""
+    if kind not in _INDEXED_KINDS:
+        return None
+    word = to_lower_case(token)
+    size = len(word.encode())
+    if size > LEXEME_BYTES_MAX:
+        return None
+    if kind is not Kind.WORD or size > _STEMMED_BYTES_MAX:
+        return word
+    return _build_normalizer("english" if configuration in _WITH_ENGLISH and token.isascii() else configuration)(word)
+
+
+def split_lexemes(configuration: str, text: str) -> Iterable[str]:
+    """Return the lexeme at each position of a text, which is "" for a stop word."""
+    # Only a tag can contain a space, so in other texts each run can be looked up by itself. At the very start, a dot
+    # or a tilde can begin a path.
+    if "<" in text or text.startswith((".", "~")) or len(text) > SPLIT_TEXT_CHARS_MAX:
+        return _analyze(configuration, text)
+    end_if_abandoned()
+    return chain.from_iterable(
+        [
+            (_analyze_cached_run if len(run) <= CACHED_RUN_CHARS_MAX else _analyze_run)(configuration, run)
+            for run in text.split()
+        ]
+    )
+
+
+def _analyze_run(configuration: str, run: str) -> tuple[str, ...]:
+    return tuple(_analyze(configuration, f" {run}"))
+
+
+_analyze_cached_run: Final = functools.lru_cache(RUNS_CACHED_MAX)(_analyze_run)
+
+
+def _analyze(configuration: str, text: str) -> Iterator[str]:
+    for token, kind, _ in split_tokens(text):
+        if (lexeme := find_lexeme(configuration, token, kind)) is not None:
+            yield lexeme
+
+
+def make_vector(configuration: str, *texts: str) -> str:
+    """Return the vector of some texts. A free position between them keeps a phrase from spanning two."""
+    positions: dict[str, list[int]] = {}
+    last = 0
+    for text in texts:
+        position, has_lexemes = last, False
+        for position, lexeme in enumerate(split_lexemes(configuration, text), last + 1):
+            if not lexeme:
+                continue
+            has_lexemes = True
+            if (known := positions.get(lexeme)) is None:
+                positions[lexeme] = [min(position, POSITION_MAX)]
+            elif len(known) < LEXEME_POSITIONS_MAX - 1 and known[-1] < POSITION_MAX:
+                known.append(min(position, POSITION_MAX))
+        last = position + has_lexemes
+    return " ".join([f"{quote_lexeme(key)}:{','.join(map(str, positions[key]))}" for key in sorted(positions)])

@@ -1,0 +1,156 @@
+"""Decides whether a ``tsvector`` satisfies a ``tsquery``, for one row and for an array."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection
+from typing import Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, null_mask, to_mask
+from cratepy.resources.work_budget import spend_work
+from cratepy.types import lazy_compute as pc
+from cratepy.types.text_queries import AND, OR, PHRASE, Chain, Lexeme, Not, Query, list_operands, read_query
+from cratepy.types.text_vectors import can_find_as_text, find_entries, quote_lexeme
+
+#: The kernel reads all vectors once for each lexeme, so it leaves longer queries to the row function.
+KERNEL_LEXEMES_MAX: Final = 64
+#: For fewer rows, the row function is faster than compiling the kernel's patterns.
+_KERNEL_ROWS_MIN: Final = 32
+#: The rough time in nanoseconds for looking a lexeme up in a vector, apart from a nanosecond for each character.
+_LOOKUP_NS: Final = 3_000
+
+#: Returns the positions of a lexeme in a text, or None if it occurs there but has been stripped of them.
+FindPositions = Callable[[Lexeme], Collection[int] | None]
+
+
+class _Places(NamedTuple):
+    """The positions at which the matches of a part of a phrase end."""
+
+    ends: frozenset[int]
+    #: True if it matches everywhere except at ``ends``.
+    is_negated: bool = False
+    #: The distance from the first position of a match to its last.
+    width: int = 0
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.ends or self.is_negated)
+
+
+def is_match(vector: str, query: str) -> bool:
+    """Implement ``vector @@ query``."""
+    tree = read_query(query)
+    return tree is not None and is_satisfied(tree, lambda lexeme: _find_positions(vector, lexeme))
+
+
+def _find_positions(vector: str, lexeme: Lexeme) -> Collection[int] | None:
+    spend_work(_LOOKUP_NS + len(vector))
+    found: list[int] = []
+    for _, positions in find_entries(vector, lexeme.text, is_prefix=lexeme.is_prefix):
+        if not positions:
+            return None
+        found += [position for position, weight in positions.items() if lexeme.accepts(weight)]
+    return found
+
+
+def is_satisfied(query: Query, find: FindPositions) -> bool:
+    """Return True if a text satisfies a query. A phrase is false if one of its lexemes has no positions."""
+    if isinstance(query, Lexeme):
+        return (positions := find(query)) is None or bool(positions)
+    if isinstance(query, Not):
+        return not is_satisfied(query.operand, find)
+    if query.operator == PHRASE:
+        return (places := _locate(query, find)) is not None and not places.is_empty
+    return (all if query.operator == AND else any)(is_satisfied(operand, find) for operand in query.operands)
+
+
+def _locate(query: Query, find: FindPositions) -> _Places | None:
+    """Return where a part of a phrase matches, or None if that depends on a lexeme without positions."""
+    if isinstance(query, Lexeme):
+        return None if (positions := find(query)) is None else _Places(frozenset(positions))
+    if isinstance(query, Not):
+        return (places := _locate(query.operand, find)) and _negate(places)
+    left = _locate(query.operands[0], find)
+    for at, operand in enumerate(query.operands[1:]):
+        right = _locate(operand, find)
+        if query.operator != OR and any(side is not None and side.is_empty for side in (left, right)):
+            return _Places(frozenset())
+        left = left and right and _combine(query, at, left, right)
+    return left
+
+
+def _combine(chain: Chain, at: int, left: _Places, right: _Places) -> _Places:
+    """Apply a chain's operator to the places of the operands before and after its occurrence number ``at``."""
+    if chain.operator == PHRASE:
+        width = left.width + chain.distances[at] + right.width
+        return _intersect(_widen(left, width), right._replace(width=width))
+    # The operands of AND and OR begin at the same position, and the narrower one is taken to be as wide as the other.
+    width = max([side.width for side in (left, right) if not side.is_empty], default=0)
+    left, right = _widen(left, width), _widen(right, width)
+    return _intersect(left, right) if chain.operator == AND else _negate(_intersect(_negate(left), _negate(right)))
+
+
+def _negate(places: _Places) -> _Places:
+    return _Places(places.ends, not places.is_negated, places.width)
+
+
+def _widen(places: _Places, width: int) -> _Places:
+    return _Places(frozenset([end + width - places.width for end in places.ends]), places.is_negated, width)
+
+
+def _intersect(left: _Places, right: _Places) -> _Places:
+    if left.is_negated and right.is_negated:
+        return _Places(left.ends | right.ends, True, left.width)
+    if left.is_negated:
+        left, right = right, left
+    return _Places(left.ends - right.ends if right.is_negated else left.ends & right.ends, False, left.width)
+
+
+def match_array(vectors: pa.Array, queries: pa.Array) -> PartialResult | None:
+    """Match many vectors with one query. Only the rows that have its lexemes and need their positions are left."""
+    if len(vectors) < _KERNEL_ROWS_MIN or (text := constant_value_of(queries)) is None:
+        return None
+    query = read_query(text)
+    if query is None or (count := len(list(list_operands(query)))) > KERNEL_LEXEMES_MAX:
+        return None
+    vectors = as_large_string(vectors)
+    spend_work(count * vectors.nbytes)
+    is_certain, is_possible = _bound_matches(query, vectors)
+    is_null = null_mask(vectors)
+    is_open = is_possible & ~is_certain
+    return PartialResult(pa.array(is_certain, mask=is_null), is_open if is_null is None else is_open & ~is_null)
+
+
+def _bound_matches(query: Query, vectors: pa.Array) -> tuple[np.ndarray, np.ndarray]:
+    """Return the masks of the vectors that certainly match, and of those that may."""
+    if isinstance(query, Not):
+        is_certain, is_possible = _bound_matches(query.operand, vectors)
+        return ~is_possible, ~is_certain
+    nowhere: np.ndarray = np.zeros(len(vectors), bool)
+    if isinstance(query, Lexeme):
+        # Each character is given by its number, so that none has a meaning in the pattern.
+        opening = re.sub(r"[^A-Za-z0-9]", lambda found: rf"\x{{{ord(found[0]):x}}}", quote_lexeme(query.text)[:-1])
+        pattern = f"(?:^| ){opening}" + ("" if query.is_prefix else "'(?:[: ]|$)")
+        is_present = to_mask(pc.match_substring_regex(vectors, pattern))
+        return is_present if can_find_as_text(query.text) and not query.weights else nowhere, is_present
+    if query.operator == PHRASE:
+        required = find_required(query)
+        return nowhere, ~nowhere if required is None else _bound_matches(required, vectors)[1]
+    certain, possible = zip(*(_bound_matches(operand, vectors) for operand in query.operands), strict=True)
+    join = np.logical_and if query.operator == AND else np.logical_or
+    return join.reduce(certain), join.reduce(possible)
+
+
+def find_required(query: Query) -> Query | None:
+    """Return a query of only AND and OR that holds wherever this one does, or None if it needs no lexeme."""
+    if isinstance(query, Lexeme):
+        return query
+    if isinstance(query, Not):
+        return None
+    operands = [required for operand in query.operands if (required := find_required(operand)) is not None]
+    if not operands or (query.operator == OR and len(operands) < len(query.operands)):
+        return None
+    return operands[0] if len(operands) == 1 else Chain(OR if query.operator == OR else AND, tuple(operands))

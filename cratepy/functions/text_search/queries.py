@@ -1,0 +1,95 @@
+"""Makes a ``tsquery`` of what a user has typed, in the four ways that PostgreSQL offers."""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Callable
+from typing import Final
+
+from cratepy.errors import SQLParseError
+from cratepy.functions.text_search.lexemes import split_lexemes
+from cratepy.resources.work_budget import spend_work
+from cratepy.types.parsing import Unparsable
+from cratepy.types.text_queries import (
+    AND,
+    CACHED_QUERY_CHARS_MAX,
+    DISTANCE_MAX,
+    OR,
+    PHRASE,
+    QUERIES_CACHED_MAX,
+    Lexeme,
+    Not,
+    Piece,
+    Query,
+    format_query,
+    join_pieces,
+    join_queries,
+    read_query_with,
+)
+
+#: The rough time in nanoseconds for analyzing a character of a search.
+_CHARACTER_NS: Final = 3_000
+#: A longer row of minus signs loses pairs of them, so that no search is nested too deeply.
+_NEGATIONS_MAX: Final = 16
+#: The minus signs before an operand of a web search, and the operand. The signs of ``to_tsquery`` count as spaces.
+_WEB_OPERAND: Final = re.compile(r'([\s!&|()<-]*+)(?:"([^"]*+)"?|(.[^\s!&|()<":]*+))', re.DOTALL)
+_WEB_OR: Final = re.compile(r"[\s!&|()<]*+or(?=[^\w-]\s*+\S)", re.IGNORECASE)
+
+MakeQuery = Callable[[str, str], Query | None]
+
+
+def make_query(make: MakeQuery, configuration: str, text: str) -> str:
+    """Return the canonical string of a search. It is cached, because a scan may ask for it once for each row."""
+    return (_make_cached if len(text) <= CACHED_QUERY_CHARS_MAX else _make_cached.__wrapped__)(
+        make, configuration, text
+    )
+
+
+@functools.lru_cache(QUERIES_CACHED_MAX)
+def _make_cached(make: MakeQuery, configuration: str, text: str) -> str:
+    spend_work(_CHARACTER_NS * len(text))
+    return format_query(make(configuration, text))
+
+
+def read_operators(configuration: str, text: str) -> Query | None:
+    """Implement ``to_tsquery``, whose text has the syntax of the type."""
+    try:
+        return read_query_with(text, functools.partial(_analyze_operand, configuration))
+    except Unparsable:
+        raise SQLParseError(f'syntax error in tsquery: "{text}"') from None
+
+
+def read_words(configuration: str, text: str) -> Query | None:
+    """Implement ``plainto_tsquery``, which asks for all words."""
+    return join_queries(AND, [Lexeme(lexeme) for lexeme in split_lexemes(configuration, text) if lexeme])
+
+
+def read_phrase(configuration: str, text: str) -> Query | None:
+    """Implement ``phraseto_tsquery``, which asks for the words in their order."""
+    return _analyze_operand(configuration, Lexeme(text))
+
+
+def read_web_search(configuration: str, text: str) -> Query | None:
+    """Implement ``websearch_to_tsquery``, which knows quotes, ``or`` and minus signs, and accepts any text."""
+    branches: list[list[Piece]] = [[]]
+    at = 0
+    while operand := _WEB_OPERAND.match(text, at):
+        query = read_phrase(configuration, operand[3] or operand[2])
+        negations = operand[1].count("-")
+        for _ in range(min(negations, _NEGATIONS_MAX + negations % 2)):
+            query = query and Not(query)
+        branches[-1].append(Piece(query))
+        at = operand.end()
+        if separator := _WEB_OR.match(text, at):
+            branches.append([])
+            at = separator.end()
+    pieces = [join_pieces(AND, branch, ()) for branch in branches if branch]
+    return join_pieces(OR, pieces, ()).query if pieces else None
+
+
+def _analyze_operand(configuration: str, operand: Lexeme) -> Query | None:
+    """Return the phrase of the lexemes in an operand. Each gets the operand's weights, and is a prefix if that is."""
+    found = [(at, lexeme) for at, lexeme in enumerate(split_lexemes(configuration, operand.text)) if lexeme]
+    distances = [min(found[at][0] - found[at - 1][0], DISTANCE_MAX) for at in range(1, len(found))]
+    return join_queries(PHRASE, [Lexeme(lexeme, operand.weights, operand.is_prefix) for _, lexeme in found], distances)

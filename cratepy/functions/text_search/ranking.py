@@ -1,0 +1,162 @@
+"""Implements ``ts_rank`` and ``ts_rank_cd``, whose results programs compare with thresholds and with each other.
+
+They therefore have the values that PostgreSQL gives. We compute in doubles, so the last digit of a rank can differ.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from cratepy.errors import BadRequest
+from cratepy.functions.text_search.matching import is_satisfied
+from cratepy.runtime.abandonment import end_if_abandoned
+from cratepy.types.text_queries import OR, Chain, Lexeme, Query, list_operands, read_query
+from cratepy.types.text_vectors import POSITION_MAX, count_entries, find_entries
+
+#: The worth of the weights D, C, B and A.
+DEFAULT_WEIGHTS: Final = (0.1, 0.2, 0.4, 1.0)
+#: The bits of the argument that says by what a rank is divided (PostgreSQL's manual, section 12.3.3).
+_BY_LOG_LENGTH, _BY_LENGTH, _BY_COVER_DISTANCE, _BY_LEXEMES, _BY_LOG_LEXEMES, _BY_ITSELF = 1, 2, 4, 8, 16, 32
+#: The sum of 1 / n², which is the most that the occurrences of one lexeme can add up to.
+_SERIES_LIMIT: Final = math.pi**2 / 6
+#: Two lexemes that are further apart count as almost nothing, and a text without any pair as a little more.
+_NEAR_DISTANCE_MAX: Final = 100
+_FAR_CLOSENESS: Final = 1e-30
+_RANK_WITHOUT_PAIRS: Final = 1e-20
+
+
+class _Occurrence(NamedTuple):
+    position: int
+    weight: int
+    lexeme: str
+
+
+def read_weights(given: Sequence[float | None]) -> Sequence[float]:
+    """Return the worth of each weight. A negative number stands for the default."""
+    if len(given) < len(DEFAULT_WEIGHTS):
+        raise BadRequest("array of weight is too short")
+    weights = []
+    for weight, default in zip(given, DEFAULT_WEIGHTS, strict=False):
+        if weight is None:
+            raise BadRequest("array of weight must not contain nulls")
+        if weight > 1:
+            raise BadRequest("weight out of range")
+        weights.append(weight if weight >= 0 else default)
+    return weights
+
+
+def rank_by_frequency(weights: Sequence[float], vector: str, query: str, normalization: int = 0) -> float:
+    """Implement ``ts_rank``. It measures how near the lexemes of an AND or a phrase are, and otherwise counts them."""
+    tree = read_query(query)
+    if tree is None or not vector:
+        return 0.0
+    operands = sorted({operand.text: operand for operand in list_operands(tree)}.items())
+    found = [
+        [
+            [(position, weights[weight]) for position, weight in positions.items()] or [(0, weights[0])]
+            for _, positions in find_entries(vector, text, is_prefix=operand.is_prefix)
+        ]
+        for text, operand in operands
+    ]
+    if isinstance(tree, Chain) and tree.operator != OR and len(operands) > 1:
+        rank = _measure_nearness(found)
+    else:
+        rank = sum(_measure_frequency(entry) for entries in found for entry in entries) / len(operands)
+    return _normalize(rank, vector, normalization, log_base=2)
+
+
+def _measure_frequency(entry: Sequence[tuple[int, float]]) -> float:
+    """Add up the worth of a lexeme's occurrences. The n-th counts 1 / n², except that the best one counts in full."""
+    worths = [worth for _, worth in entry]
+    shares = [worth / number**2 for number, worth in enumerate(worths, 1)]
+    best = worths.index(max(worths))
+    shares[best] = worths[best]
+    return sum(shares) / _SERIES_LIMIT
+
+
+def _measure_nearness(found: Sequence[Sequence[Sequence[tuple[int, float]]]]) -> float:
+    """Combine the closeness of all pairs of occurrences of different operands, like independent probabilities.
+
+    ``found`` has the entries of each operand. The position 0 stands for a stripped lexeme.
+    """
+    rank: float | None = None
+    earlier: list[tuple[int, float]] = []
+    for entries in found:
+        for position, worth in (occurrence for entry in entries for occurrence in entry):
+            end_if_abandoned()
+            for other, other_worth in earlier:
+                distance = abs((position or POSITION_MAX) - (other or POSITION_MAX))
+                if distance == 0 and position and other:
+                    continue
+                is_near = 0 < distance <= _NEAR_DISTANCE_MAX
+                closeness = 1 / (1.005 + 0.05 * math.exp(distance / 1.5 - 2)) if is_near else _FAR_CLOSENESS
+                pair = math.sqrt(worth * other_worth * closeness)
+                rank = pair if rank is None else 1 - (1 - rank) * (1 - pair)
+        if entries:
+            earlier += entries[-1]  # As in PostgreSQL, only the last lexeme with a prefix meets the later operands.
+    return _RANK_WITHOUT_PAIRS if rank is None else rank
+
+
+def rank_by_covers(weights: Sequence[float], vector: str, query: str, normalization: int = 0) -> float:
+    """Implement ``ts_rank_cd``. It adds up the density of the *covers*, the shortest stretches that match."""
+    tree = read_query(query)
+    operands: dict[_Occurrence, list[Lexeme]] = {}
+    for operand in dict.fromkeys(list_operands(tree)):
+        for lexeme, positions in find_entries(vector, operand.text, is_prefix=operand.is_prefix):
+            for position, weight in positions.items():
+                if operand.accepts(weight):
+                    operands.setdefault(_Occurrence(position, weight, lexeme), []).append(operand)
+    if tree is None or not operands:
+        return 0.0
+    occurrences = sorted(operands)
+    rank, middles = 0.0, []
+    for first, last in _list_covers(tree, [(found.position, operands[found]) for found in occurrences]):
+        cover = occurrences[first : last + 1]
+        worths = [weights[found.weight] for found in cover]
+        harmonic_mean = len(cover) / sum(1 / worth for worth in worths) if all(worths) else 0.0
+        other_words = cover[-1].position - cover[0].position - (last - first)
+        rank += harmonic_mean / (1 + (other_words if other_words >= 0 else (last - first) // 2))
+        middles.append((cover[0].position + cover[-1].position) / 2)
+    nearness = sum(1 / (later - earlier) for earlier, later in pairwise(middles) if later > earlier)
+    if normalization & _BY_COVER_DISTANCE and nearness:
+        rank *= nearness / len(middles)
+    return _normalize(rank, vector, normalization, log_base=math.e)
+
+
+def _list_covers(query: Query, occurrences: Sequence[tuple[int, Sequence[Lexeme]]]) -> Iterator[tuple[int, int]]:
+    """Yield the indexes of the first and the last occurrence of each cover."""
+
+    def extend_until_match(indexes: range) -> int | None:
+        seen: dict[Lexeme, list[int]] = {}
+        for index in indexes:
+            end_if_abandoned()
+            position, operands = occurrences[index]
+            for operand in operands:
+                seen.setdefault(operand, []).append(position)
+            if is_satisfied(query, lambda operand: seen.get(operand, ())):
+                return index
+        return None
+
+    start = 0
+    while (last := extend_until_match(range(start, len(occurrences)))) is not None:
+        first = extend_until_match(range(last, start - 1, -1))
+        assert first is not None  # The whole range matches.
+        yield first, last
+        start = first + 1
+
+
+def _normalize(rank: float, vector: str, normalization: int, *, log_base: float) -> float:
+    """Divide a rank as the bits of ``normalization`` ask. The functions differ in the logarithm of the length."""
+    if normalization & (_BY_LOG_LENGTH | _BY_LENGTH | _BY_LEXEMES | _BY_LOG_LEXEMES):
+        lexemes, length = count_entries(vector)
+        divisors = {
+            _BY_LOG_LENGTH: math.log(length + 1, log_base),
+            _BY_LENGTH: length,
+            _BY_LEXEMES: lexemes,
+            _BY_LOG_LEXEMES: math.log2(lexemes + 1),
+        }
+        rank /= math.prod(divisor for bit, divisor in divisors.items() if normalization & bit)
+    return rank / (rank + 1) if normalization & _BY_ITSELF else rank

@@ -1,0 +1,144 @@
+"""Splits a text into the tokens that PostgreSQL's text search knows (its manual, section 12.5).
+
+Our other tokenizers follow Unicode's word boundaries, which keep ``l'eau`` whole and cut ``e-mail`` and paths apart.
+Vectors that were imported from PostgreSQL would then not match the queries that are made here.
+"""
+
+from __future__ import annotations
+
+import enum
+import functools
+from collections.abc import Iterator
+from typing import Final
+
+import regex
+
+from cratepy.runtime.abandonment import end_if_abandoned
+
+
+class Kind(enum.Enum):
+    """The classes of tokens that are treated differently."""
+
+    #: Letters, perhaps with hyphens. Only these tokens are stemmed.
+    WORD = enum.auto()
+    #: A word with digits, a host, an address or a path.
+    NAME = enum.auto()
+    NUMBER = enum.auto()
+    TAG = enum.auto()
+    ENTITY = enum.auto()
+    PROTOCOL = enum.auto()
+    BLANK = enum.auto()
+
+
+#: The text and the kind of a token, and whether the next tokens repeat it in parts, as for ``e-mail`` and a URL.
+Token = tuple[str, Kind, bool]
+
+#: The parts of a host name and the attributes of a tag that are looked at. Each failed attempt reads them again.
+_LABELS_MAX: Final = 64
+_TAG_ITEMS_MAX: Final = 1_000
+#: After so many characters, the tokenizer asks whether its statement has ended.
+_CHECK_CHARS: Final = 65_536
+
+#: As in the C library, the digits of other scripts count as letters.
+LETTER: Final = r"[[\p{Alphabetic}\p{Nd}]--[0-9]]"
+ALPHANUMERIC: Final = r"[\p{Alphabetic}\p{Nd}]"
+_INNER: Final = r"[\p{Alphabetic}\p{Nd}\p{M}]"
+_WORD: Final = rf"[0-9]*+{LETTER}{_INNER}*+"
+_WORD_WITH_DIGITS: Final = rf"(?={LETTER}*+[0-9]){_WORD}"
+_LABELS: Final = rf"[A-Za-z0-9]++(?:[._\-][A-Za-z0-9]++){{0,{_LABELS_MAX}}}"
+_HOST: Final = rf"{_LABELS}\.[A-Za-z]{{2,}}+(?![0-9])(?::[0-9]++)?"
+_FILE_NAME: Final = r"[A-Za-z0-9_][A-Za-z0-9_\-]*+"
+_EXTENSIONS: Final = rf"(?>\.{_FILE_NAME})"
+_PATH: Final = rf"(?>/(?:\.\.?/|~/){{0,{_LABELS_MAX}}}(?:[.~]?{_FILE_NAME}{_EXTENSIONS}*+|\.\.(?![^/\s])))"
+_EXPONENT: Final = r"[eE][\-+]?[0-9]++"
+_ATTRIBUTES: Final = (
+    r"""(?>[A-Za-z0-9=_#/:.&?%~\s\-]++|"(?>[^"\\]++|\\.)*+"|'(?>[^'\\]++|\\.)*+')""" f"{{0,{_TAG_ITEMS_MAX}}}+"
+)
+#: The patterns in the order in which they are tried. One of them matches at any position.
+_PATTERNS: Final = {
+    "plain": r"[A-Za-z]++(?![\S])",
+    "tag": r"<!--(?:(?!<!--).)*?-->"
+    rf"|<(?:![dD]|\?x){_ATTRIBUTES}>"
+    rf"|<(?:/?[A-Za-z]|[_:])[{ALPHANUMERIC}:_.\-]*+(?:/|\s{_ATTRIBUTES})?>",
+    "entity": rf"&(?:[A-Za-z:_][{ALPHANUMERIC}:_.\-]*+|#[0-9]++|#[xX][0-9a-fA-F]++);",
+    "protocol": r"[A-Za-z]++://",
+    "scientific": rf"[0-9]++{_EXPONENT}",
+    "email": rf"(?:{_LABELS}|{_WORD_WITH_DIGITS})@{_HOST}",
+    "url": rf"(?P<host>{_HOST})/[[!-~]--[\"<>\\^`{{|}}]]++",
+    "name": rf"{_HOST}"
+    rf"|(?:[A-Za-z]++|{_WORD_WITH_DIGITS})(?:{_EXTENSIONS}++{_PATH}*+|{_PATH}++)"
+    rf"|(?:[0-9]++|\.\.?|~)?{_PATH}++|~{_FILE_NAME}{_EXTENSIONS}*+{_PATH}*+|\.\.(?![^/\s])",
+    "compound": rf"{_WORD}(?>-{_WORD})++(?P<hyphen>-(?=[0-9]))?",
+    "word": _WORD,
+    "number": rf"[0-9]++(?>\.[0-9]++){{2,}}+|[\-+]?[0-9]++(?!\.[0-9]++\.[0-9])(?:\.[0-9]++)?(?:{_EXPONENT})?",
+    "blank": rf".[^{ALPHANUMERIC}<\-+&/]*+",
+}
+_KINDS: Final = {
+    "plain": Kind.WORD,
+    "entity": Kind.ENTITY,
+    "protocol": Kind.PROTOCOL,
+    "scientific": Kind.NUMBER,
+    "email": Kind.NAME,
+    "name": Kind.NAME,
+    "number": Kind.NUMBER,
+    "blank": Kind.BLANK,
+}
+_DIGITS: Final = frozenset("0123456789")
+
+
+@functools.cache
+def _compile() -> tuple[regex.Pattern[str], regex.Pattern[str], regex.Pattern[str]]:
+    """Return the patterns of a token, and of the tags between which a text is code."""
+    token = "|".join(f"(?P<{name}>{pattern})" for name, pattern in _PATTERNS.items())
+    return (
+        regex.compile(token, regex.V1 | regex.DOTALL),
+        regex.compile(r"(?i)<(?:script|style)[\s>]"),
+        regex.compile(r"(?i)</(?:script|style)[\s>]"),
+    )
+
+
+def split_tokens(text: str) -> Iterator[Token]:
+    """Yield the tokens of a text. Those that are not repeated in parts add up to the text."""
+    pattern, code_start, code_end = _compile()
+    at, checked_at = 0, 0
+    while found := pattern.match(text, at):
+        token, name, at = found[0], found.lastgroup, found.end()
+        if name in _KINDS:
+            yield token, _KINDS[name], False
+        elif name == "word":
+            yield token, _classify_word(token), False
+        elif name == "compound":
+            yield from _split_compound(token)
+        elif name == "url":
+            yield token, Kind.NAME, True
+            yield found["host"], Kind.NAME, False
+            yield token.removeprefix(found["host"]), Kind.NAME, False
+        else:
+            yield token, Kind.TAG, False
+            if code_start.match(token):
+                end = closing.start() if (closing := code_end.search(text, at)) else len(text)
+                yield text[at:end], Kind.BLANK, False
+                at = end
+        if at - checked_at > _CHECK_CHARS:
+            checked_at = at
+            end_if_abandoned()
+
+
+def _classify_word(word: str) -> Kind:
+    return Kind.WORD if _DIGITS.isdisjoint(word) else Kind.NAME
+
+
+def _split_compound(token: str) -> Iterator[Token]:
+    """Yield a word with hyphens, and then its parts. A hyphen at its end is not the sign of the next number."""
+    whole = token.removesuffix("-")
+    yield whole, _classify_word(whole), True
+    for number, part in enumerate(token.split("-")):
+        if number:
+            yield "-", Kind.BLANK, False
+        if part:
+            yield part, _classify_word(part), False
+
+
+def to_lower_case(text: str) -> str:
+    """Return a text in lower case, letter by letter. Python alone would add a dot to an İ, and use the final sigma."""
+    return text.replace("İ", "i").replace("Σ", "σ").lower()

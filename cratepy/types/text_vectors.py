@@ -1,0 +1,192 @@
+"""Reads and writes values of ``tsvector``, which list the lexemes of a text with their positions.
+
+A value is the string that PostgreSQL prints, such as ``'cat':3 'fat':2A,4``. Its lexemes are sorted, so equal vectors
+have equal strings. A search looks its few lexemes up in that string, and never parses the others.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.resources.work_budget import spend_work
+from cratepy.types import lazy_compute as pc
+from cratepy.types.parsing import Unparsable
+
+#: PostgreSQL's limits. Its binary format has 14 bits for a position, and later positions count as the last one.
+POSITION_MAX: Final = 16_383
+LEXEME_POSITIONS_MAX: Final = 256
+LEXEME_BYTES_MAX: Final = 2_046
+#: The letter of each weight, from the lowest, which is the default and is not printed.
+WEIGHT_LETTERS: Final = "DCBA"
+#: The rough time in nanoseconds for parsing a character of a vector or a query.
+PARSED_CHARACTER_NS: Final = 200
+
+#: The weight at each position of a lexeme, as an index of ``WEIGHT_LETTERS``. A stripped lexeme has none.
+Positions = dict[int, int]
+
+#: Matches a lexeme in quotes. Within them, a quote is doubled or follows a backslash.
+QUOTED_LEXEME: Final = r"'(?>[^'\\]++|''|\\.)++'"
+_ENTRY: Final = re.compile(
+    rf"\s*+({QUOTED_LEXEME}|(?!')(?:[^\s\\]|\\.)(?>[^\s:\\]++|\\.)*+)"
+    r"(?::([0-9]++[a-dA-D*]?(?>,[0-9]++[a-dA-D*]?)*+)(?!\S)|(?!:))",
+    re.DOTALL,
+)
+_QUOTED: Final = re.compile(QUOTED_LEXEME, re.DOTALL)
+_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+_ESCAPE_IN_QUOTES: Final = re.compile(r"[\\'](.)", re.DOTALL)
+_WEIGHTS: Final = {"A": 3, "a": 3, "*": 3, "B": 2, "b": 2, "C": 1, "c": 1, "D": 0, "d": 0}
+_SUFFIXES: Final = ("", "C", "B", "A")
+_WEIGHT_SHIFT: Final = 14
+
+
+def parse_vector(text: str) -> str:
+    """Return the canonical string of a vector. Raises Unparsable."""
+    return format_vector(read_vector(text))
+
+
+def read_vector(text: str) -> dict[str, Positions]:
+    """Return the positions of each lexeme of a vector as a client writes it. Raises Unparsable."""
+    spend_work(PARSED_CHARACTER_NS * len(text))
+    lexemes: dict[str, Positions] = {}
+    at = 0
+    while entry := _ENTRY.match(text, at):
+        add_positions(lexemes.setdefault(check_lexeme(unquote_lexeme(entry[1])), {}), _read_positions(entry[2]))
+        at = entry.end()
+    if text[at:].strip():
+        raise Unparsable(text)
+    return lexemes
+
+
+def format_vector(lexemes: Mapping[str, Positions]) -> str:
+    """Return the canonical string of some lexemes."""
+    entries = []
+    for lexeme, positions in sorted(lexemes.items()):
+        kept = sorted(positions)[:LEXEME_POSITIONS_MAX]
+        listed = ",".join([f"{position}{_SUFFIXES[positions[position]]}" for position in kept])
+        entries.append(f"{quote_lexeme(lexeme)}:{listed}" if listed else quote_lexeme(lexeme))
+    return " ".join(entries)
+
+
+def add_positions(positions: Positions, added: Iterable[tuple[int, int]]) -> None:
+    """Add positions with their weights. A position that occurs twice keeps the higher weight."""
+    for given, weight in added:
+        position = min(given, POSITION_MAX)
+        positions[position] = max(weight, positions.get(position, 0))
+
+
+def find_entries(vector: str, lexeme: str, *, is_prefix: bool) -> list[tuple[str, Positions]]:
+    """Return the lexemes of a canonical vector that equal a lexeme or begin with it, with their positions."""
+    if not can_find_as_text(lexeme):
+        entries = read_vector(vector).items()
+        return [entry for entry in entries if (entry[0].startswith(lexeme) if is_prefix else entry[0] == lexeme)]
+    quoted = quote_lexeme(lexeme)
+    sought = quoted[:-1] if is_prefix else quoted
+    found = []
+    at = vector.find(sought)
+    while at >= 0:
+        if (at == 0 or vector[at - 1] == " ") and (entry := _ENTRY.match(vector, at)):
+            if is_prefix or entry[1] == quoted:
+                found.append((unquote_lexeme(entry[1]), dict(_read_positions(entry[2]))))
+        at = vector.find(sought, at + 1)
+    return found
+
+
+def count_entries(vector: str) -> tuple[int, int]:
+    """Return the number of lexemes in a canonical vector, and that of its positions. A stripped lexeme has one."""
+    spend_work(10 * len(vector))
+    positions, lexemes = _QUOTED.subn("", vector)
+    return lexemes, lexemes + positions.count(",")
+
+
+def can_find_as_text(lexeme: str) -> bool:
+    """Return True if a space, a quote and this lexeme can occur in a canonical vector only where an entry begins.
+
+    Any other quote ends a lexeme or is doubled, so a space, a colon or a quote follows it.
+    """
+    return lexeme[0] not in " :'"
+
+
+def list_lexemes(vectors: pa.Array) -> pa.Array:
+    """Return the list of lexemes of each canonical vector in a ``string`` array. That of NULL is empty."""
+    vectors = vectors.fill_null("")
+    spend_work(10 * vectors.nbytes)
+    has_escapes = pc.match_substring_regex(vectors, r"''|\\")
+    pieces = pc.split_pattern(pc.if_else(has_escapes, "", vectors), "'")
+    # Without escapes, every second piece of a vector is a lexeme.
+    rows = pc.list_parent_indices(pieces).to_numpy()
+    places = np.flatnonzero((np.arange(len(rows)) - pieces.offsets.to_numpy()[rows]) % 2)
+    lexemes, rows = pieces.values.take(places), rows[places]
+    if has_escapes.true_count:
+        others = pa.array([list(read_vector(vector)) for vector in vectors.filter(has_escapes).to_pylist()])
+        other_rows = pc.indices_nonzero(has_escapes).take(pc.list_parent_indices(others))
+        rows = np.concatenate([rows, other_rows.to_numpy().astype(rows.dtype)])
+        order = rows.argsort(kind="stable")
+        lexemes, rows = pa.concat_arrays([lexemes, others.values]).take(order), rows[order]
+    return pa.ListArray.from_arrays(rows.searchsorted(np.arange(len(vectors) + 1)).astype(np.int32), lexemes)
+
+
+def quote_lexeme(lexeme: str) -> str:
+    """Return a lexeme in quotes, as vectors and queries print it."""
+    return "'" + lexeme.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+def unquote_lexeme(written: str) -> str:
+    """Return a lexeme without its quotes, if it has any, and without its escapes."""
+    if written[0] != "'":
+        return _ESCAPE.sub(r"\1", written)
+    inner = written[1:-1]
+    return _ESCAPE_IN_QUOTES.sub(r"\1", inner) if "'" in inner or "\\" in inner else inner
+
+
+def check_lexeme(lexeme: str) -> str:
+    """Return the lexeme, or raise Unparsable if the binary format could not hold it."""
+    if not lexeme or "\0" in lexeme or len(lexeme.encode()) > LEXEME_BYTES_MAX:
+        raise Unparsable(lexeme)
+    return lexeme
+
+
+def _read_positions(listed: str | None) -> list[tuple[int, int]]:
+    """Return the positions and the weights of a list such as ``2A,4``."""
+    items = listed.split(",") if listed else ()
+    positions = [(int(item[:-1]), _WEIGHTS[item[-1]]) if item[-1] in _WEIGHTS else (int(item), 0) for item in items]
+    if positions and min(positions)[0] == 0:
+        raise Unparsable(str(listed))
+    return positions
+
+
+def encode_vector(vector: str) -> bytes:
+    """Return a vector in PostgreSQL's binary format."""
+    lexemes = read_vector(vector)
+    pieces = [struct.pack(">i", len(lexemes))]
+    for lexeme, positions in lexemes.items():
+        numbers = [weight << _WEIGHT_SHIFT | position for position, weight in positions.items()]
+        pieces += [lexeme.encode(), b"\0", struct.pack(f">H{len(numbers)}H", len(numbers), *numbers)]
+    return b"".join(pieces)
+
+
+def decode_vector(data: bytes) -> str:
+    """Return the vector that is given in PostgreSQL's binary format. Raises ValueError."""
+    spend_work(PARSED_CHARACTER_NS * len(data))
+    lexemes: dict[str, Positions] = {}
+    at = 4
+    try:
+        for _ in range(struct.unpack_from(">I", data)[0]):
+            end = data.index(b"\0", at)
+            (count,) = struct.unpack_from(">H", data, end + 1)
+            numbers = struct.unpack_from(f">{count}H", data, end + 3)
+            positions = [(number & POSITION_MAX, number >> _WEIGHT_SHIFT) for number in numbers]
+            if any(position == 0 for position, _ in positions):
+                raise Unparsable("a position of a tsvector is zero")
+            add_positions(lexemes.setdefault(check_lexeme(data[at:end].decode()), {}), positions)
+            at = end + 3 + 2 * count
+    except struct.error as error:
+        raise Unparsable("a tsvector is incomplete") from error
+    if at != len(data):
+        raise Unparsable("a tsvector is followed by other bytes")
+    return format_vector(lexemes)
