@@ -28,7 +28,6 @@ QUERIES = [
 LEFT_OUT = {
     "domain rentals.year",
     "extension citext",
-    "foreign key payments_film_fkey on rentals.payments",
     "function rentals.code()",
     "function rentals.touch()",
     "partitions or child tables of rentals.notes",

@@ -25,6 +25,7 @@ SETUP = (
     "INSERT INTO vault.wages (id, wages_text, wages_stamp) VALUES (1, 'wages_value', '')",
     "CREATE INDEX wages_index ON vault.wages (lower(wages_text), (wages_grade::text))",
     "ALTER TYPE own.grade ADD VALUE 'higher'",  # This outdates the index, so that REINDEX has an effect.
+    "ALTER TABLE own.decoy ADD CONSTRAINT link FOREIGN KEY (id) REFERENCES vault.wages NOT ENFORCED",
     "COMMENT ON TABLE vault.wages IS 'wages_comment'",
     "COMMENT ON COLUMN vault.wages.id IS 'wages_column_comment'",
     f"CREATE TABLE vault.shifts (id int, shifts_text text, day int) PARTITIONED BY (day) {_ONE_SHARD}"
@@ -152,14 +153,15 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "CREATE TABLE own.made (id int REFERENCES vault.wages ENFORCED)",
         "SET transactions = on; ALTER TABLE own.decoy ADD extra int [DEFAULT 1] REFERENCES vault.wages",
         "SET transactions = on; ALTER TABLE own.decoy ADD FOREIGN KEY (id) REFERENCES vault.wages [NOT VALID]",
-        "ALTER TABLE own.decoy ADD CONSTRAINT link FOREIGN KEY (id) REFERENCES vault.wages NOT ENFORCED;"
-        " ALTER TABLE own.decoy [VALIDATE CONSTRAINT link|ALTER CONSTRAINT link ENFORCED]",
+        "ALTER TABLE own.decoy [VALIDATE CONSTRAINT link|ALTER CONSTRAINT link ENFORCED]",
         "DROP SEQUENCE [IF EXISTS] own.numbers CASCADE",
         "ALTER TABLE [IF EXISTS] vault.wages [RENAME TO other|CLOSE|SET (number_of_shards = 2)]",
         "ALTER TABLE vault.wages [ADD COLUMN|ADD COLUMN IF NOT EXISTS] extra int [, ADD CHECK (id < 9)]",
         "ALTER TABLE vault.wages ADD COLUMN extra double DEFAULT [1|random()]",
         "ALTER TABLE vault.wages DROP [COLUMN wages_spare|COLUMN IF EXISTS wages_spare|CONSTRAINT wages_check]",
-        "ALTER TABLE vault.wages DROP CONSTRAINT IF EXISTS wages_check",
+        "ALTER TABLE vault.wages DROP CONSTRAINT IF EXISTS wages_check [CASCADE]",
+        "DROP INDEX vault.wages_index CASCADE",
+        "ALTER TABLE vault.wages ADD CHECK (id < 9) NOT VALID",
         "ALTER TABLE vault.wages ALTER wages_spare [SET DEFAULT 2|DROP DEFAULT|DROP NOT NULL]",
         "ALTER TABLE vault.wages ALTER wages_text TYPE varchar(30)",
         "ALTER TABLE vault.wages ALTER wages_stamp SET INDEX USING FULLTEXT WITH (analyzer = 'logs')",
