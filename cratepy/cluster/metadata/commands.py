@@ -30,7 +30,7 @@ from cratepy.cluster.metadata import (
 )
 from cratepy.cluster.metadata.catalog_objects import check_new_objects, drop_objects, put_objects
 from cratepy.cluster.metadata.enforced_keys import check_enforced_keys
-from cratepy.cluster.metadata.foreign_keys import update_foreign_keys
+from cratepy.cluster.metadata.foreign_keys import doubt_keys, update_foreign_keys
 from cratepy.cluster.metadata.publications import change_publications, publish_new_tables
 from cratepy.cluster.metadata.renamed_types import rename_type
 from cratepy.cluster.metadata.schema_limits import check_schema_limits
@@ -316,7 +316,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case MoveCopies(moves):
             return rerouting.move_copies(state, moves)
         case RerouteShard():
-            return rerouting.reroute_shard(state, command)
+            rerouted = rerouting.reroute_shard(state, command)
+            return doubt_keys(rerouted, command.table_uuid) if command.accepts_data_loss else rerouted
         case CreateRole():
             return role_identities.create_role(state, command)
         case DropRole():

@@ -132,6 +132,8 @@ def _list_obstacles(state: ClusterState, reference: Reference) -> Iterator[tuple
             yield table, f'is rewritten with other values in column "{altered}"'
         if table is parent and not is_unique_key(_get_future(table), key.target_columns):
             yield table, "is rewritten without its unique key"
+    if parent.subscription:
+        yield parent, "is subscribed, so that its publisher may delete any row"
     if removes_rows(parent.settings):
         yield parent, "is referred to and has retention"
     may_become_cold = any(parent.settings.get(name) is not None for name in (COLD_AFTER, MAX_LOCAL_SIZE))

@@ -8,8 +8,9 @@ from msgspec.structs import replace
 
 from cratepy.cluster.metadata.table_commands import with_definitions
 from cratepy.errors import DependentObjects
-from cratepy.model.catalog.foreign_keys import list_foreign_keys
+from cratepy.model.catalog.foreign_keys import list_foreign_keys, replace_foreign_key
 from cratepy.model.catalog.schema import ForeignKey, TableDefinition
+from cratepy.model.cluster.references import find_references
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_changes import skip_partitions
 
@@ -42,6 +43,15 @@ def update_foreign_keys(before: ClusterState, after: ClusterState, *, cascade: b
 
     changed = [_without_lost_verifications(new) for old in referring if (new := old.change_foreign_keys(follow)) != old]
     return with_definitions(after, changed) if changed else after
+
+
+def doubt_keys(state: ClusterState, table_uuid: str) -> ClusterState:
+    """Return the state with the keys from and to a table as NOT VALID, because a shard of it has lost writes."""
+    references = find_references(state, table_uuid)
+    for child, key, _ in (*references.to_parents, *references.from_children):
+        doubted = replace_foreign_key(state.tables[child.uuid].definition, replace(key, is_validated=False))
+        state = with_definitions(state, (doubted,))
+    return state
 
 
 def _without_lost_verifications(table: TableDefinition) -> TableDefinition:

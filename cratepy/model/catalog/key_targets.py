@@ -11,6 +11,7 @@ from cratepy.model.catalog.schema import ForeignKey, TableDefinition
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.unique_placement import list_key_columns
 from cratepy.types.data_types import CHARACTER_KINDS, DataType, TypeKind
+from cratepy.types.registry import type_oid
 
 _FLOAT_KINDS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
 
@@ -72,7 +73,7 @@ def check_key_types(child: TableDefinition, key: ForeignKey, parent: TableDefini
 def _may_refer(child: DataType, parent: DataType) -> bool:
     """Apply PostgreSQL's rule, except that dates and times need the same kind, so that no time zone matters."""
     if child.element is not None or parent.element is not None or child.named is not None:
-        return child == parent
+        return type_oid(child) == type_oid(parent)
     if child.kind == parent.kind or (child.kind in CHARACTER_KINDS and parent.kind in CHARACTER_KINDS):
         return True
     if parent.kind in _FLOAT_KINDS:

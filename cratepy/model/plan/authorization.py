@@ -25,10 +25,11 @@ from cratepy.model.catalog.catalog_objects import (
     UserType,
 )
 from cratepy.model.catalog.cold_tier import INGEST_COLD_REPOSITORY
+from cratepy.model.catalog.foreign_keys import list_enforced_keys
 from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.retention import COLD_REPOSITORY
 from cratepy.model.catalog.roles import Access, Permission
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import ForeignKey, TableDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.cluster import commands
 from cratepy.model.cluster.dependencies import find_dependents, find_tables_with_default
@@ -175,7 +176,10 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
                 )
                 if command.repository != table_repository:
                     _authorize_cold_repository({COLD_REPOSITORY: command.repository}, state, access)
-        case commands.AddColumns() | commands.RerouteShard():
+        case commands.AddColumns():
+            _require_on_tables(access, "DDL", state, (command.table_uuid,))
+            _authorize_parents((key for column in command.columns for key in column.foreign_keys), access)
+        case commands.RerouteShard():
             _require_on_tables(access, "DDL", state, (command.table_uuid,))
         case commands.ChangeTable():
             _require_on_tables(access, "DDL", state, (command.definition.uuid,))
@@ -354,10 +358,16 @@ def _authorize_new_table(table: TableDefinition, state: ClusterState, access: Ac
     """Require the privilege to create the table, and DML on the sequences that its defaults use."""
     access.require_to_create_table(table.name)
     _authorize_cold_repository(table.settings, state, access)
+    _authorize_parents((key for key in list_enforced_keys(table) if key.target != table.name), access)
     # LIKE copies defaults, and each insert into the new table would advance their sequences.
     defaults = {column.default_sql for column in table.columns if column.default_sql}
     used = [sequence for sequence in state.all_sequences() if sequence.default_sql in defaults] if defaults else []
     _require_on_all(access, "DML", (RelationName(*sequence.privilege_target) for sequence in used))
+
+
+def _authorize_parents(keys: Iterable[ForeignKey], access: Access) -> None:
+    """Require DDL on the tables that new keys refer to, because an enforced key keeps their rows from being deleted."""
+    _require_on_all(access, "DDL", (key.target for key in keys if key.is_enforced))
 
 
 def _authorize_cold_repository(settings: Mapping[str, object], state: ClusterState, access: Access) -> None:
@@ -384,6 +394,8 @@ def _authorize_changed_table(new: TableDefinition, state: ClusterState, access: 
     if table is None:
         return
     old = table.definition
+    parents = {key.target for key in list_enforced_keys(old)}
+    _authorize_parents((key for key in list_enforced_keys(new) if key.target not in parents), access)
     if old.materialized and new.materialized and old.materialized.owner != new.materialized.owner:
         _authorize_new_owner(new.materialized.owner, "materialized view", access)
     _refuse_hidden_views((name for name, _ in find_broken_views(state, old, new)), access)

@@ -109,7 +109,7 @@ def plan_truncate(context: Context, node: statement_tree.DeleteNode, text: str) 
     if len(tables) == 1 and not restarts:
         return None
     ordered, backward = _order_children_first(context, tables)
-    steps = (f"TRUNCATE {_quote(table)}{_TRUNCATE_STEP}" for table in ordered)
+    steps = (f"TRUNCATE {_quote(table)}{_TRUNCATE_STEP if _list_children(context, table) else ''}" for table in ordered)
     # No order suits a cycle, but the keys of one statement are checked when all its tables are empty.
     deletes = ", ".join(f"step_{number} AS (DELETE FROM {_quote(table)})" for number, table in enumerate(ordered))
     together = [f"WITH {deletes} SELECT 1"] if backward else []
