@@ -179,6 +179,12 @@ def test_one_statement_enforces_a_recorded_key_or_leaves_it_as_it_was(session, p
     assert list_states(session) == [("b_a_fkey", True, True)]
 
 
+def test_truncate_empties_a_cycle_without_transactions(session, plain):
+    session.execute(f"{PAIR}; ALTER TABLE a ADD FOREIGN KEY (u) REFERENCES b")
+    plain.execute("TRUNCATE a, b")
+    assert plain.execute("SELECT id FROM a UNION ALL SELECT id FROM b").fetchall() == []
+
+
 def test_a_key_without_an_index_is_reported(session):
     session.execute(PAIR)
     listed = "SELECT description FROM sys.checks WHERE id = 152"
@@ -220,12 +226,12 @@ def test_what_would_bypass_a_key_is_refused_in_either_order(session, plain):
     assert run(plain, "ALTER CLUSTER SWAP TABLE other TO a") == run(plain, "ALTER CLUSTER SWAP TABLE b TO other")
     assert run(plain, "ALTER CLUSTER SWAP TABLE other TO a WITH (drop_source = true)") == "2BP01"
     assert run(plain, "TRUNCATE a") == "0A000"
-    assert run(plain, "DELETE FROM a WHERE day = '2100-01-01'") in ("23503", "2BP01")
+    assert run(plain, "DELETE FROM a WHERE day = '2100-01-01'") == "23503"
     assert run(plain, "ALTER TABLE b ALTER id TYPE int USING id + 1") == "0A000"
     assert run(plain, "ALTER TABLE a ALTER id TYPE bigint USING id + 1") == "0A000"
     plain.execute("""ALTER TABLE b SET ("retention.column" = 'day', "retention.period" = '1 day')""")
     assert session.execute("SELECT a.id, b.id FROM a, b").fetchall() == [(1, 1)]
-    session.execute("TRUNCATE a CASCADE")
+    plain.execute("TRUNCATE a CASCADE")
     assert session.execute("SELECT id FROM a UNION ALL SELECT id FROM b").fetchall() == []
 
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -234,13 +235,18 @@ async def _check_parents(session: Session, child: RelationName, key: ForeignKey)
     access = Access(session.services.cluster.state.roles, session.user)
     if not all(access.may("DQL", name.schema, name.name) for name in (child, key.target)):
         raise MissingPrivilege(f"Missing 'DQL' privilege for user '{session.user}' on a table of the foreign key")
+    await check_no_orphans(partial(_query_pinned, session), child, key)
 
-    async def query(text: str) -> Sequence[Sequence[Any]]:
-        for name in () if session.transaction.is_enabled else dict.fromkeys((child, key.target)):
-            await run_text(session, f"REFRESH TABLE {quoted_name(name.schema, name.name)}")
+
+async def _query_pinned(session: Session, text: str) -> Sequence[Sequence[Any]]:
+    """Return the rows of a query that sees every earlier commit whole, even in a session without transactions."""
+    if session.transaction.is_enabled:
         return await collect_rows(await run_text(session, text))
-
-    await check_no_orphans(query, child, key)
+    with session.settings.with_transactions():
+        compiled = await session.compile(text)
+    execution, timeout_s = session.services.execution, session.settings.statement_timeout_s
+    async with execution.foreign_keys.own_transaction(session.make_context(compiled, ())) as context:
+        return await collect_rows(await execution.execute(compiled, context, timeout_s=timeout_s))
 
 
 @contextlib.asynccontextmanager

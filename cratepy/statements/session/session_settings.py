@@ -348,6 +348,18 @@ class SessionSettings:
         finally:
             self.use_request_zone(before)
 
+    @contextmanager
+    def with_transactions(self) -> Iterator[None]:
+        """Compile the statements of the block for a transaction, whatever the session's setting is."""
+        before = self._values
+        self._values = before | {TRANSACTIONS: "on"}
+        self._on_change()
+        try:
+            yield
+        finally:
+            self._values = before
+            self._on_change()
+
     @property
     def _zone_name(self) -> str:
         return self._request_zone or self._effective.get(TIME_ZONE, UTC.name)
