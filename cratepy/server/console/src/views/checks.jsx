@@ -44,6 +44,8 @@ const ADVICE = {
     140: "Set number_of_shards = 1 for the table and for each of its partitions, and run REINDEX TABLE.",
     141: "Find the duplicates with GROUP BY, delete them, and run REINDEX TABLE.",
     150: "Start a node that has a copy. If all copies are lost, allocate an empty primary with ALTER TABLE … REROUTE.",
+    151: "Enforce each key with ALTER TABLE … VALIDATE CONSTRAINT, or drop it.",
+    152: "Create an index on the columns of each key.",
   },
   node: {
     5: DISK,
