@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.names import COMMIT_TABLE, RelationName
 from cratepy.storage.manifest import decode_payload
 from cratepy.storage.repository.layout import data_names
 from tests.simulation.database.cluster import REPOSITORY_PATH, Cluster
@@ -76,7 +76,7 @@ async def check_filter(cluster: Cluster, database: Database, name: str, column: 
 async def check_catalog(cluster: Cluster, database: Database) -> None:
     """Check the users' privileges, that they take effect, and that the cluster has the model's tables and rollups."""
     relations = (table.definition.name for table in cluster.state.tables.values() if table.definition.is_relation)
-    names = {name.name for name in relations if name.schema != ORDERS_SCHEMA}
+    names = {name.name for name in relations if name.schema != ORDERS_SCHEMA and name != COMMIT_TABLE}
     if names != {*database.tables, *database.rollups}:
         raise Violation(f"the cluster has other tables than the model: {sorted(names)}")
     if set(cluster.state.roles) - {"crate"} != set(database.users):
