@@ -44,6 +44,19 @@ class Fault(StrEnum):
     UNCLOSED_QUOTE = "unclosed quote"
     DUPLICATE_COLUMN = "duplicate column"
     DUPLICATE_CONSTRAINT = "duplicate constraint"
+    DUPLICATE_ALIAS = "duplicate alias"
+    DUPLICATE_RELATION = "duplicate relation"
+    INVALID_DEFINITION = "invalid definition"
+    INVALID_SETTING = "invalid setting"
+    #: ORDER BY or GROUP BY refers to something that the select list lacks.
+    MISSING_OUTPUT = "missing output"
+    #: No value of an expression's type can be stored in the column.
+    NO_ASSIGNMENT = "no assignment"
+    NO_IDENTITY = "no identity"
+    #: A query or a write names a relation of an unknown schema.
+    UNKNOWN_RELATION = "unknown relation"
+    UNKNOWN_TYPE = "unknown type"
+    WRONG_COLUMN_COUNT = "wrong column count"
     #: A write has not reached its table, because another one has replaced it.
     REPLACED_TABLE = "replaced table"
 

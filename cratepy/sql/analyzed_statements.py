@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.cluster.commands import CreateTable
 from cratepy.model.plan.advisory_calls import ADVISORY_CALLS
 from cratepy.model.plan.plans import ChangeHistoryPlan, CopyFromPlan, CopyToPlan, InsertPlan, Plan, Recheck
@@ -116,6 +117,7 @@ class AnalyzedUpdate(msgspec.Struct, frozen=True, kw_only=True):
     returning: tuple[Item, ...]
     expects_version: bool
     columns: tuple[OutputColumn, ...] | None
+    drawn: tuple[tuple[int, SequenceDefinition], ...] = ()
     moves_rows: bool = False
     returns_old_ids: bool = False
     #: Set if the statement changes primary keys without a transaction, which a rewrite of the table has to do.

@@ -10,8 +10,9 @@ import array
 import decimal
 import ipaddress
 import math
+import re
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import UnsupportedFeature, ValueConversionError
@@ -215,11 +216,17 @@ def to_ip(value: Any, source: DataType, _target: DataType) -> str:
     return normalize_address(str(value).strip())
 
 
+#: PostgreSQL's spelling of a bit string in hexadecimal digits, such as ``x1f``.
+_HEX_BITS: Final = re.compile(r"[xX][0-9a-fA-F]+")
+
+
 def to_bit(value: Any, source: DataType, target: DataType) -> str:
     """Cast a value to a bit string, truncated or padded with zeros on the right to the target's length."""
     text = str(value)
     if source.kind != TypeKind.BIT:
         text = text[2:-1] if text.startswith("B'") and text.endswith("'") else text  # as results in JSON have it
+        if _HEX_BITS.fullmatch(text):
+            text = f"{int(text[1:], 16):0{4 * len(text[1:])}b}"
         if text.strip("01") or (not text and target.length is not None):
             raise Unparsable(text)
     return text if target.length is None else text[: target.length].ljust(target.length, "0")

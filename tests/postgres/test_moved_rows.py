@@ -89,6 +89,7 @@ MERGE = "MERGE INTO items USING (VALUES (1, 11), (2, 12), (8, 18)) s (old, new) 
         "UPDATE items SET id = n, n = id WHERE name = 'b' RETURNING id, n",
         "UPDATE items SET id = (SELECT max(id) + 1 FROM items) WHERE n = 10",
         "UPDATE items SET id = new FROM (VALUES (1, 5), (3, 6)) s (old, new) WHERE id = old",
+        "UPDATE items SET id = new FROM (VALUES (1, 5)) s (old, new) WHERE id = old RETURNING old, id, n",
         "WITH moved AS (UPDATE items SET id = id + 10 RETURNING id) SELECT sum(id) FROM moved",
         "INSERT INTO items VALUES (1, 'x', 0) ON CONFLICT (id) DO UPDATE SET id = 8 RETURNING *",
         "INSERT INTO items VALUES (1, 'x', 0) ON CONFLICT (id) DO UPDATE SET id = 2",

@@ -39,6 +39,7 @@ from cratepy.errors import CircuitBreaking, CrateError, OutcomeUnknown, ShardUna
 from cratepy.execution.column_values import column_of_values
 from cratepy.execution.scan.column_reads import read_local_columns
 from cratepy.execution.scan.row_reader import Row
+from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.conflict_subqueries import run_conflict_query
 from cratepy.execution.writes.recheck import recheck_rows
 from cratepy.execution.writes.refused_rows import find_refused_updates
@@ -222,7 +223,8 @@ class Decision:
 class Updater:
     """Updates rows safely under concurrent writes, retrying on version conflicts."""
 
-    def __init__(self, services: WriteServices, mover: RowMover) -> None:
+    def __init__(self, services: WriteServices, mover: RowMover, sequences: Sequences | None) -> None:
+        self._sequences = sequences
         self._services = services
         self._cluster = services.cluster
         self.mover = mover
@@ -449,6 +451,10 @@ class Updater:
             found, given = await self._add_subquery_values(changes, found, given, context, errors)
         if not found.positions:
             return Decision(rows=found, errors=errors)
+        for key, sequence in changes.drawn:
+            assert self._sequences is not None
+            numbers = await self._sequences.allocate(sequence, len(found.positions), context.drawn)
+            given[key] = pa.array(numbers, pa.int64())
         block, grown = await compute_inline_or_in_thread(
             context,
             partial(apply_changes, protocol_level=lowest_protocol_level(self._cluster), bytes_max=bytes_max),

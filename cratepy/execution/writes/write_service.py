@@ -160,7 +160,7 @@ class WriteService:
             conflicts=self.conflicts,
         )
         self._receiver = ChangeReceiver(services, store, self._remote)
-        updater = Updater(services, RowMover(cluster=cluster, router=services.router, clock=clock))
+        updater = Updater(services, RowMover(cluster=cluster, router=services.router, clock=clock), sequences)
         #: COPY FROM and Arrow batches write their rows through this.
         self.blocks = BlockWriter(services, updater, clock, sequences)
         self._singles = SingleRowChanges(services)
@@ -236,9 +236,9 @@ class WriteService:
                 plan.conflict.query is not None or self.services.layout_of(plan).unique_keys
             ):
                 return True
-            return bool(plan.numbered)
+            return bool(plan.numbered or (plan.conflict is not None and plan.conflict.drawn))
         return isinstance(plan, UpdatePlan) and bool(
-            list_changed_keys(update_changes(plan), self.services.layout_of(plan))
+            plan.drawn or list_changed_keys(update_changes(plan), self.services.layout_of(plan))
         )
 
     # --- bulk --------------------------------------------------------------------------------------------------------

@@ -331,6 +331,7 @@ class ConflictAction(msgspec.Struct, frozen=True, kw_only=True):
     arbiters: tuple[int, ...] | None = None
     #: As in UpdatePlan.
     moves_rows: bool = False
+    drawn: tuple[tuple[int, SequenceDefinition], ...] = ()
 
     @property
     def handles_primary_key(self) -> bool:
@@ -436,6 +437,8 @@ class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_on
     moves_rows: bool = False
     #: True for a branch of a MERGE, whose RETURNING has the ids that the rows had before they were moved.
     returns_old_ids: bool = False
+    #: The ids of the columns in the assignments that get the next value of a sequence for each row.
+    drawn: tuple[tuple[int, SequenceDefinition], ...] = ()
 
 
 class DeletePlan(msgspec.Struct, frozen=True, tag_field="$", tag="delete", kw_only=True, dict=True):

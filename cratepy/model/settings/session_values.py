@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.errors import BadRequest, CrateError, SQLParseError, UnsupportedFeature
+from cratepy.errors import BadRequest, CrateError, Fault, SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH, quoted_name
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
@@ -175,11 +175,11 @@ def duration_ms(text: str) -> int:
         unit = match.group(2) if match else ""
         weight = _DURATION_MS.get(unit, _DURATION_MS.get(unit.removesuffix("s"))) if match else None
         if match is None or weight is None:
-            raise SQLParseError(f"Invalid interval format: {text}")
+            raise SQLParseError(f"Invalid interval format: {text}", fault=Fault.INVALID_SETTING)
         total += float(match.group(1)) * weight
         position = match.end()
     if not lowered or total > limits.STATEMENT_TIMEOUT_MS_MAX:
-        raise SQLParseError(f"Invalid interval format: {text}")
+        raise SQLParseError(f"Invalid interval format: {text}", fault=Fault.INVALID_SETTING)
     return round(total)
 
 

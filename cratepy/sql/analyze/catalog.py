@@ -18,6 +18,7 @@ import msgspec
 from cratepy import limits
 from cratepy.errors import (
     CrateError,
+    Fault,
     NoTemporarySchema,
     OperationOnInaccessibleRelation,
     RelationUnknown,
@@ -383,6 +384,8 @@ class CatalogView:
         if parts == ("only",):
             raise UnsupportedFeature("ONLY in a definition is not supported before a name without a schema or an alias")
         error = self._describe_unknown(parts)
+        if permission != "DDL":
+            error.fault = Fault.UNKNOWN_RELATION
         is_hidden = any(self._find_exact(name) is not None for name in self.candidates(parts))
         raise error.as_refusal() if is_hidden else error
 

@@ -20,6 +20,7 @@ from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.catalog.stored_compatibility import (
     LATEST_REVISION,
     allows_unknown_keys,
@@ -30,7 +31,15 @@ from cratepy.model.catalog.stored_compatibility import (
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
-from cratepy.model.settings.session_settings import DUMP_MODE, HAD_TRANSACTIONS, RESTORE, TRANSACTIONS, UNENFORCED
+from cratepy.model.settings.session_settings import (
+    DUMP_MODE,
+    HAD_TRANSACTIONS,
+    POSTGRES,
+    PROFILE,
+    RESTORE,
+    TRANSACTIONS,
+    UNENFORCED,
+)
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyzed_statements import AnalyzedLocking
 from cratepy.sql.parse.grammar.unenforced import UNSUPPORTED_UNIQUE_INDEX
@@ -182,6 +191,8 @@ class Context:
         #: See ``CompiledStatement.lossy_parameters`` and ``CompiledStatement.may_overflow``.
         self.lossy_parameters: dict[int, DataType] = {}
         self.may_overflow = False
+        #: The sequence behind each column id that stands for ``nextval`` in an assignment.
+        self.drawn_columns: dict[int, SequenceDefinition] = {}
         #: The query whose rows go to the client.
         self.final_query: Query | None = None
         #: By the identity of a call's syntax, the only key that is read from its result.
@@ -355,6 +366,11 @@ class Context:
             raise SQLParseError(
                 f"Views and WITH queries expand to more than {QUERY_EXPANSIONS_MAX} queries in this statement"
             )
+
+    @property
+    def has_postgres_profile(self) -> bool:
+        """True if the session wants PostgreSQL's errors, even where earlier releases have only given a notice."""
+        return self.session.settings.get(PROFILE) == POSTGRES
 
     @property
     def enforces_row_locks(self) -> bool:

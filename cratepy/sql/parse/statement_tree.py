@@ -712,6 +712,8 @@ class RoutineNode(msgspec.Struct, frozen=True, kw_only=True):
     parameters: tuple[tuple[str, TypeName], ...] = ()
     or_replace: bool = False
     source_chars: int = 0
+    #: The error of the first step whose SQL is not supported, if there is one.
+    refusal: str = ""
 
 
 class ScriptNode(msgspec.Struct, frozen=True):

@@ -68,7 +68,7 @@ _CONSTRUCTS: Final = (
     ),
     (rf"^alter table .*§({_TABLE_ACTIONS}) ", "ALTER TABLE with {}"),
     (
-        r"^alter table .*(set §without oids|set §access method|drop §expression|§restart|set §generated|§collate) ",
+        r"^alter table .*(set §without oids|set §access method|drop §expression|§restart|set §generated) ",
         "ALTER TABLE with {}",
     ),
     (r"^(?:grant|revoke) .*§with (\w+) option ", "WITH {} OPTION"),

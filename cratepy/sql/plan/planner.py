@@ -466,6 +466,7 @@ def _plan_update(statement: AnalyzedUpdate, context: PlannerContext) -> UpdatePl
         returning=statement.returning,
         expects_version=statement.expects_version,
         moves_rows=statement.moves_rows,
+        drawn=statement.drawn,
         returns_old_ids=statement.returns_old_ids,
     )
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, assert_never
 
 import trio
 
-from cratepy.errors import CrateError, Fault, SQLParseError, TooManyRequests, TypeMismatch, UnsupportedFeature
+from cratepy.errors import CrateError, SQLParseError, TooManyRequests, TypeMismatch, UnsupportedFeature
 from cratepy.execution.bound_statement import bind_statement
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
@@ -26,7 +26,8 @@ from cratepy.model.plan.routines import (
     SqlStep,
     Step,
 )
-from cratepy.model.settings.session_settings import ROLLBACK_AFTER_WRITES
+from cratepy.model.settings.session_settings import POSTGRES, PROFILE, ROLLBACK_AFTER_WRITES
+from cratepy.statements.session.postgres_states import find_postgres_state
 from cratepy.statements.session.transaction_block import TransactionBlock
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import TEXT, DataType
@@ -38,10 +39,9 @@ if TYPE_CHECKING:
 #: The temporary functions of one session.
 SESSION_ROUTINES_MAX: Final = 64
 #: The classes of SQLSTATEs that a handler can catch: errors in the data or in the statement. WHEN OTHERS must not hide
-#: a cancellation, a failure of the cluster, or that a statement which PostgreSQL would run is not supported.
+#: a cancellation or a failure of the cluster. Under the profile postgres it also catches what is not supported, as
+#: migrations expect of an optional extension, and warns of that.
 _CATCHABLE: Final = ("21", "22", "23", "2B", "3F", "42")
-#: PostgreSQL's SQLSTATEs for errors that clients get as 42601. Handlers go by these.
-_FAULT_STATES: Final[dict[Fault | None, str]] = {Fault.DUPLICATE_COLUMN: "42701", Fault.DUPLICATE_CONSTRAINT: "42710"}
 
 
 async def run_routine(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
@@ -107,7 +107,7 @@ class _Call:
                 case DiagnosticsStep():
                     if caught is None:
                         raise SQLParseError("GET STACKED DIAGNOSTICS cannot be used outside an exception handler")
-                    items = _FAULT_STATES.get(caught.fault, caught.sqlstate), caught.message, caught.detail or ""
+                    items = find_postgres_state(caught), caught.message, caught.detail or ""
                     self._assign(step.into, [items[DIAGNOSTICS.index(step.item)]], [TEXT])
                 case IfStep():
                     await self.run_steps(await self._choose_branch(step), caught)
@@ -129,10 +129,13 @@ class _Call:
         try:
             await self.run_steps(block.steps, caught)
         except CrateError as error:
-            sqlstate = _FAULT_STATES.get(error.fault, error.sqlstate)
+            sqlstate = find_postgres_state(error)
             handler = next((known for known in block.handlers if sqlstate.startswith(known.prefixes)), None)
-            if handler is None or not sqlstate.startswith(_CATCHABLE):
+            is_refused = isinstance(error, UnsupportedFeature) and self._session.settings.show(PROFILE) == POSTGRES
+            if handler is None or not (is_refused or error.sqlstate.startswith(_CATCHABLE)):
                 raise
+            if is_refused:
+                self.warnings.append(f"A handler has caught a statement that is not supported: {error.message}")
             left = await transaction.undo(savepoint)
             if staying := changes.describe_changes(since, left):
                 if self._session.settings.show(ROLLBACK_AFTER_WRITES) == "error":

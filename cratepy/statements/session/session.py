@@ -186,6 +186,7 @@ _PLANNING_SETTINGS: Final = frozenset(
         FORCE_OPTIMIZATIONS,
         TRANSACTIONS,
         HAD_TRANSACTIONS,
+        PROFILE,
         UNENFORCED,
         VIEW_READS,
         DUMP_MODE,

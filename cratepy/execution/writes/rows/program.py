@@ -122,6 +122,8 @@ class Changes:
     parameters: tuple[tuple[int, pa.Array], ...] = ()
     #: If True, the new rows may have other primary keys and routing values, and the caller moves them.
     moves_rows: bool = False
+    #: As in UpdatePlan.
+    drawn: tuple[tuple[int, SequenceDefinition], ...] = ()
 
     def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
         """Return an error if a column that the changes use has been dropped or renamed, and None otherwise."""
@@ -163,6 +165,7 @@ def update_changes(plan: UpdatePlan) -> Changes:
         returning=plan.returning,
         defaults=plan.defaults,
         moves_rows=plan.moves_rows,
+        drawn=plan.drawn,
     )
 
 
@@ -277,6 +280,7 @@ def insert_program(
             conflict.query_inputs,
             plan.defaults,
             moves_rows=conflict.moves_rows,
+            drawn=conflict.drawn,
         ),
         overwrites=overwrites,
         arbiters=() if conflict is None else conflict.arbiters,

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from cratepy.errors import BadRequest
+from cratepy.errors import BadRequest, NumericOverflow
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.types.memory_checks import reserve
 
 
 def check_index(index: int, count: int) -> int:
@@ -30,6 +31,20 @@ def _set_bit(bits: str, index: int, bit: int) -> str:
     return f"{bits[: check_index(index, len(bits))]}{check_bit(bit)}{bits[index + 1 :]}"
 
 
+def _to_integer(bits: str, width: int) -> int:
+    """Return the signed integer of this width whose lowest bits these are."""
+    if width not in (32, 64) or len(bits) > width:
+        raise NumericOverflow("integer out of range")
+    number = int(bits or "0", 2)
+    return number - (1 << width) if number >> (width - 1) else number
+
+
+def _from_integer(number: int, length: int) -> str:
+    """Return the lowest bits of an integer, and repeat its sign if there are more than it has."""
+    reserve("bit", length)
+    return f"{number % 2**64:064b}"[-length:].rjust(length, "1" if number < 0 else "0")
+
+
 def _declare(name: str, types: str, row: Callable[..., Any], *, can_raise: bool = False) -> Declaration:
     declared = signatures(types, protocol_level=13)
     return Declaration(name=f"_bit_{name}", signatures=declared, row=row, can_raise=can_raise)
@@ -45,4 +60,10 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         "get_bit", "bit,integer -> integer", lambda bits, at: int(bits[check_index(at, len(bits))]), can_raise=True
     ),
     _declare("set_bit", "bit,integer,integer -> bit", _set_bit, can_raise=True),
+    Declaration(
+        name="_bits_to_integer", signatures=signatures("bit,integer -> bigint", protocol_level=31), row=_to_integer
+    ),
+    Declaration(
+        name="_integer_to_bits", signatures=signatures("bigint,integer -> bit", protocol_level=31), row=_from_integer
+    ),
 )

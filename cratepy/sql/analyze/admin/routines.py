@@ -27,6 +27,8 @@ _ONLY_RESULTS: Final = "A query of a function in PL/pgSQL can only list its OUT 
 def analyze_routine(context: Context, node: statement_tree.RoutineNode) -> AnalyzedDirect:
     """Analyze DO or CREATE FUNCTION."""
     context.is_cacheable = False
+    if node.refusal and not context.has_postgres_profile:  # With the profile, the step fails, and a handler may run.
+        raise UnsupportedFeature(node.refusal)
     if not node.name:
         return AnalyzedDirect(plan=RoutinePlan(routine=Routine(node.body)), columns=None, tag="DO")
     if node.name in context.session.routines and not node.or_replace:

@@ -91,7 +91,7 @@ def change_table(
         case "drop_not_null":
             column = column_at(table, node.paths[0])
             if column.name in table.primary_key:
-                raise SQLParseError(f'column "{column.name}" is in a primary key')
+                raise SQLParseError(f'column "{column.name}" is in a primary key', fault=Fault.INVALID_DEFINITION)
             changed = with_column(table, replace(column, is_nullable=True))
         case "add_identity":
             changed = with_column(table, with_identity(context, table, column_at(table, node.paths[0]), *node.columns))
@@ -99,7 +99,7 @@ def change_table(
             column = column_at(table, node.paths[0])
             is_identity = column.identity is not None and column.identity.kind != "serial"
             if not is_identity and not node.if_exists:
-                raise SQLParseError(f'Column "{column.name}" is not an identity column')
+                raise SQLParseError(f'Column "{column.name}" is not an identity column', fault=Fault.NO_IDENTITY)
             changed = with_column(table, replace(column, identity=None)) if is_identity else table
         case "set_default" | "drop_default":
             changed = _with_default(context, node, table)
@@ -126,7 +126,7 @@ def _drop_columns(node: statement_tree.AlterTableNode, table: TableDefinition) -
         if len(path) > 1:
             continue
         if path[0] in names:
-            raise SQLParseError(f'Column "{path[0]}" specified more than once')
+            raise SQLParseError(f'Column "{path[0]}" specified more than once', fault=Fault.DUPLICATE_COLUMN)
         names.append(path[0])
     for name in names:
         _check_droppable(table, name, names)
@@ -205,13 +205,13 @@ def _check_rename(table: TableDefinition, old: tuple[str, ...], new: tuple[str, 
             f"Cannot rename a column to a name that has different column level: {shown_old}, {shown_new}"
         )
     if _path_exists(table, new):
-        raise SQLParseError("Cannot rename column to a name that is in use")
+        raise SQLParseError("Cannot rename column to a name that is in use", fault=Fault.DUPLICATE_COLUMN)
     if len(old) > 1:
         check_key_name(new[-1])
         return
     check_new_column_name(new[0])
     if any(index.name == new[0] for index in table.indexes):
-        raise SQLParseError("Cannot rename column to a name that is in use")
+        raise SQLParseError("Cannot rename column to a name that is in use", fault=Fault.DUPLICATE_COLUMN)
 
 
 def _rename_column(table: TableDefinition, old: str, new: str) -> TableDefinition:

@@ -253,7 +253,10 @@ def _rename_relation(context: Context, node: statement_tree.AlterTableNode) -> C
         check_blocks(found, "ALTER RENAME")
         check_replication(found, "ALTER RENAME")
     if context.catalog.find((target.schema, target.name)) is not None:
-        raise SQLParseError(f"Cannot rename table {found.name} to {target}, table {target} already exists")
+        raise SQLParseError(
+            f"Cannot rename table {found.name} to {target}, table {target} already exists",
+            fault=Fault.DUPLICATE_RELATION,
+        )
     if isinstance(found, ViewDefinition):
         refuse_view_cycle(context, msgspec.structs.replace(found, name=target), replaces=found.name)
     return RenameTable(name=found.name, new_name=node.names[0])

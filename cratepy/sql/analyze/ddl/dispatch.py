@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import (
     DependentObjects,
+    Fault,
     OperationOnInaccessibleRelation,
     RelationAlreadyExists,
     RelationUnknown,
@@ -208,7 +209,10 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
     names = [column.name for column in result.columns]
     if repeated := [column for column in names if names.count(column) > 1]:
         if is_postgres_sql(view.sql) or (text := name_calls(node.text)) == node.text:
-            raise SQLParseError(f'Query in CREATE VIEW must not have duplicate column names: "{repeated[0]}"')
+            raise SQLParseError(
+                f'Query in CREATE VIEW must not have duplicate column names: "{repeated[0]}"',
+                fault=Fault.DUPLICATE_COLUMN,
+            )
         (named,) = parse(text)
         assert isinstance(named.tree, tree.Query)
         return _create_view(context, replace(node, query=named.tree, text=text))  # Each round leaves fewer unnamed.
@@ -274,7 +278,7 @@ def _drop_table(context: Context, node: statement_tree.DropNode) -> tuple[Analyz
                 # A hidden table may have this name. The reply is the one for a table that does not exist.
                 return wrap_plan(NoOperationPlan(), "DROP 0")
             return _wrap_command(DropTable(name=name, if_exists=True), "DROP")
-        catalog.relation(node.names[0])
+        catalog.relation(node.names[0], permission="DDL")
         raise AssertionError("looking up an unknown relation must raise")
     table = catalog.table(node.names[0], "DROP")
     if table.materialized is not None:

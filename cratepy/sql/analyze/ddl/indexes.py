@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.errors import Fault, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, has_log_words
 from cratepy.functions.analysis.query_analyzers import describe_missing_search_analyzer
 from cratepy.functions.analysis.versions import has_first_version
@@ -103,7 +103,7 @@ def named_indexes(
     found: list[IndexDefinition] = []
     for index in written:
         if index.name in taken:
-            raise SQLParseError(f'column "{index.name}" specified more than once')
+            raise SQLParseError(f'column "{index.name}" specified more than once', fault=Fault.DUPLICATE_COLUMN)
         taken.add(index.name)
         method = index.method.lower()
         if method not in ("fulltext", "plain"):

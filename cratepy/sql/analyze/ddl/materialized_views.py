@@ -28,6 +28,7 @@ from cratepy.model.settings.session_settings import (
     CRATEDB,
     POSTGRES,
     POSTGRES_DEFAULTS,
+    PROFILE,
     RESTORE,
     TIME_ZONE,
     TRANSACTIONS,
@@ -130,7 +131,7 @@ def _settings_of_query(context: Context) -> dict[str, SettingValue]:
     settings = {
         name: value
         for name, value in context.session.settings.items()
-        if not name.startswith(_TUNING_SETTINGS) and name != TRANSACTIONS
+        if not name.startswith(_TUNING_SETTINGS) and name not in (PROFILE, TRANSACTIONS)
     }
     if context.is_postgres == context.session.is_postgres:
         return settings

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cratepy.errors import CrateError, SQLParseError
+from cratepy.errors import CrateError, Fault, SQLParseError
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.key_rules import list_generated
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
@@ -75,7 +75,7 @@ def plan_new_keys(context: Context, table: TableDefinition, target: TableDefinit
     values: list[Item] = []
     for column in new:
         if any(earlier.name == column.name for earlier in values):
-            raise SQLParseError(f'column "{column.name}" specified more than once')
+            raise SQLParseError(f'column "{column.name}" specified more than once', fault=Fault.DUPLICATE_COLUMN)
         if has_sequence_default(column) and column.is_nullable:
             context.notices.append(_warn_of_nulls(column))
         default = column_default(context, target, column) or Literal(None, column.type)

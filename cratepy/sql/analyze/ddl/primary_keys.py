@@ -8,7 +8,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cratepy.errors import CrateError, DependentObjects, InvalidTableDefinition, SQLParseError, UnsupportedFeature
+from cratepy.errors import (
+    CrateError,
+    DependentObjects,
+    Fault,
+    InvalidTableDefinition,
+    SQLParseError,
+    UnsupportedFeature,
+)
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition, primary_key_name
@@ -101,7 +108,9 @@ def _with_written_key(context: Context, node: AlterTableNode, table: TableDefini
     else:
         key = analyze_key_columns(table, node.key)
     if any(check.name == name for check in table.checks):
-        raise SQLParseError(f"a check constraint of the same name is already declared [{name}]")
+        raise SQLParseError(
+            f"a check constraint of the same name is already declared [{name}]", fault=Fault.DUPLICATE_CONSTRAINT
+        )
     return _with_key(replace(table, primary_key_name=name), key)
 
 

@@ -193,6 +193,15 @@ def _default_sequence(context: Context, table: TableDefinition, column: ColumnDe
     raise RelationUnknown(f"The sequence in the default of {column.name} is unknown: {column.default_sql}")
 
 
+def find_assigned_sequence(
+    context: Context, table: TableDefinition, column: ColumnDefinition, value: tree.Node
+) -> SequenceDefinition | None:
+    """Return the sequence from which ``SET column = value`` draws, by ``nextval`` or by DEFAULT, or None."""
+    if isinstance(value, tree.DefaultKeyword) and has_sequence_default(column):
+        return _default_sequence(context, table, column)
+    return nextval_sequence(context, value)
+
+
 def omitted_sequence_columns(context: Context, table: TableDefinition, targets: Container[str]) -> SequencesByColumn:
     """Return the sequence of each column that has one as its default and is not in ``targets``."""
     return {

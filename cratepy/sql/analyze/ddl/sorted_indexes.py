@@ -6,9 +6,19 @@ therefore gives a notice instead of an error, unless it is about a unique index.
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
-from cratepy.errors import CrateError, DependentObjects, UnsupportedFeature
+from cratepy.errors import (
+    ColumnUnknown,
+    CrateError,
+    DependentObjects,
+    RelationAlreadyExists,
+    RelationUnknown,
+    SchemaUnknown,
+    UnsupportedFeature,
+)
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.index_names import list_taken_names
@@ -22,6 +32,9 @@ from cratepy.sql.analyze.ddl.vector_indexes import explain_vector_index
 from cratepy.sql.parse.statement_tree import ChangeIndexNode, CreateIndexNode
 from cratepy.types.vector_measures import VECTOR_INDEX_METHODS
 
+#: The errors that fail a statement under the profile postgres. Other sessions get a notice, as they always did.
+_WRONG_NAMES: Final = (ColumnUnknown, RelationAlreadyExists, RelationUnknown, SchemaUnknown)
+
 
 def analyze_index_ddl(context: Context, node: CreateIndexNode | ChangeIndexNode) -> tuple[Plan, str]:
     """Return the plan of a statement about an index, and its command tag."""
@@ -34,6 +47,8 @@ def analyze_index_ddl(context: Context, node: CreateIndexNode | ChangeIndexNode)
         return _create(context, node) if isinstance(node, CreateIndexNode) else _change(context, node), tag
     except CrateError as error:
         if isinstance(node, ChangeIndexNode) and not context.accepts_unenforced_unique and _drops_unique(context, node):
+            raise
+        if context.has_postgres_profile and isinstance(error, _WRONG_NAMES):
             raise
         context.catalog.note_tolerated(error)
         return NoOperationPlan(notice=f"{tag} does nothing: {error.message}"), tag
@@ -54,7 +69,7 @@ def _create(context: Context, node: CreateIndexNode) -> Plan:
         raise UnsupportedFeature(explain_vector_index(node, table))
     context.require("An index")
     if node.name in list_taken_names(state, table.name.schema):
-        return _skip_taken_name(node.name)
+        return _skip_taken_name(node.name, is_error=context.has_postgres_profile and not node.if_not_exists)
     return _plan_change(with_index(table, define_index(context, table, node)))
 
 
@@ -73,7 +88,7 @@ def _change(context: Context, node: ChangeIndexNode) -> Plan:
         case "REINDEX":
             return reindex(context, table, (index,), ())
         case "ALTER INDEX" if node.text in list_taken_names(context.catalog.state, table.name.schema):
-            return _skip_taken_name(node.text)
+            return _skip_taken_name(node.text, is_error=context.has_postgres_profile)
         # A dump has some constraints as indexes.
         case "DROP INDEX" if index.is_constraint and context.dump_mode != RESTORE:
             raise DependentObjects(
@@ -89,7 +104,9 @@ def _change(context: Context, node: ChangeIndexNode) -> Plan:
     return _plan_change(replace(table, sorted_indexes=indexes))
 
 
-def _skip_taken_name(name: str) -> Plan:
+def _skip_taken_name(name: str, *, is_error: bool) -> Plan:
+    if is_error:
+        raise RelationAlreadyExists(f'relation "{name}" already exists')
     return NoOperationPlan(notice=f'relation "{name}" already exists, skipping')
 
 

@@ -15,6 +15,7 @@ import msgspec
 
 from cratepy.errors import (
     ConversionError,
+    Fault,
     FunctionUnknown,
     InvalidColumnName,
     RelationAlreadyExists,
@@ -105,7 +106,7 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
     seen: set[str] = set()
     for written in node.columns:
         if written.name in seen:
-            raise SQLParseError(f'column "{written.name}" specified more than once')
+            raise SQLParseError(f'column "{written.name}" specified more than once', fault=Fault.DUPLICATE_COLUMN)
         seen.add(written.name)
     untyped = find_untyped_arrays(node)
     columns = tuple(
@@ -270,7 +271,9 @@ def analyze_check_constraints(
     names = [check.name for check in found]
     for name in names:
         if names.count(name) > 1:
-            raise SQLParseError(f"a check constraint of the same name is already declared [{name}]")
+            raise SQLParseError(
+                f"a check constraint of the same name is already declared [{name}]", fault=Fault.DUPLICATE_CONSTRAINT
+            )
     return tuple(found)
 
 
@@ -553,7 +556,7 @@ def define_query_table(
     columns: list[ColumnDefinition] = []
     for oid, column in enumerate(outputs, 1):
         if any(known.name == column.name for known in columns):
-            raise SQLParseError(f'column "{column.name}" specified more than once')
+            raise SQLParseError(f'column "{column.name}" specified more than once', fault=Fault.DUPLICATE_COLUMN)
         check_new_column_name(column.name)
         kind = omit_copied_keys(context, column.type)
         if kind == ANY_JSON and context.ordered_keys:

@@ -39,12 +39,14 @@ from cratepy.sql.analyze.dml.targets import (
     highest_oid,
     is_time_for_text,
     keep_raw_value,
+    list_drawn_columns,
     needs_zone,
     returned_columns,
     returning_items,
     target_names,
 )
 from cratepy.sql.analyze.expression import stored_expressions
+from cratepy.sql.analyze.expression.assignment_casts import apply_assignment_cast
 from cratepy.sql.analyze.expression.coercion import NUMERIC_DIGITS_MAX, cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.key_types import remove_key_types
@@ -146,7 +148,9 @@ def analyze_insert(
         arbiters = find_arbiters(context, table, node.conflict, node.alias)
         conflict, conflict_query = _analyze_on_conflict(context, table, added, node.conflict, node.alias)
         moves_rows = context.session.settings.get(TRANSACTIONS) == "on" and may_move_rows(table, conflict.assignments)
-        conflict = msgspec.structs.replace(conflict, arbiters=arbiters, moves_rows=moves_rows)
+        conflict = msgspec.structs.replace(
+            conflict, arbiters=arbiters, moves_rows=moves_rows, drawn=list_drawn_columns(context, conflict.assignments)
+        )
     plan = InsertPlan(
         table_uuid=table.uuid,
         table=table.name,
@@ -442,7 +446,8 @@ def _analyze_value(
         if (isinstance(expression, Literal) and expression.type.kind == TypeKind.ARRAY) or error.fault is Fault.NO_CAST:
             raise SQLParseError(
                 f"Cannot convert VALUES element in row {number} of type `{expression.type.name}` to `{kind.name}` for "
-                f"`{name}`"
+                f"`{name}`",
+                fault=Fault.NO_ASSIGNMENT,
             ) from error
         raise
 
@@ -498,11 +503,16 @@ def _cast_source_query(
             continue
         needs_cast = True
         try:
-            cast = cast_output(context, result.relation, plain, wanted)
+            assigned = apply_assignment_cast(context, plain, wanted)
+            is_plain = assigned is plain
+            cast = (
+                cast_output(context, result.relation, plain, wanted) if is_plain else cast_to(context, assigned, wanted)
+            )
         except SQLParseError as error:
             raise SQLParseError(
                 f"The type '{column.type.name}' of the insert source '{column.name}' is not convertible to the type "
-                f"'{wanted.name}' of target column '{name}'"
+                f"'{wanted.name}' of target column '{name}'",
+                fault=Fault.NO_ASSIGNMENT,
             ) from error
         items.append(Item(context.next_id(), name, cast))
     relation: Relation = Project(result.relation, tuple(items)) if needs_cast else result.relation

@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from cratepy.errors import ColumnUnknown, RelationUnknown, SQLParseError, UnsupportedFeature
+from cratepy.errors import ColumnUnknown, Fault, RelationUnknown, SQLParseError, UnsupportedFeature
 from cratepy.model.plan.expressions import Parameter
 from cratepy.model.settings.session_settings import TRANSACTIONS
 from cratepy.resources.work_budget import count_steps_apart
@@ -43,7 +43,7 @@ def analyze_multi_step(context: Context, node: WithNode | MergeNode, parameters:
     readers = WithReaders(node, has_several_steps=has_changing_item or isinstance(node.statement, MergeNode))
     for item in node.items:
         if item.name in context.with_names:
-            raise SQLParseError(f"WITH query name '{item.name}' specified more than once")
+            raise SQLParseError(f"WITH query name '{item.name}' specified more than once", fault=Fault.DUPLICATE_ALIAS)
         if isinstance(item, tree.WithItem):
             clause = tree.Query(_NO_QUERY, (item,), node.is_recursive)
             context.with_names = bind_with(clause, context.with_names, None, readers)

@@ -10,6 +10,8 @@ In the expressions of a write, the id of a table column is its oid. The ids of s
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from cratepy.errors import (
     ColumnUnknown,
     ColumnValidation,
@@ -27,12 +29,15 @@ from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.catalog.key_rules import is_made_by_keys
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, Keys, TableDefinition
-from cratepy.model.plan.expressions import Expression, Literal, Parameter, strip_casts
+from cratepy.model.catalog.sequences import SequenceDefinition
+from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, strip_casts
 from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.model.plan.walk import column_ids, referenced_columns
 from cratepy.model.settings.session_settings import TRANSACTIONS
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl.sequences import find_assigned_sequence
 from cratepy.sql.analyze.expression import stored_expressions
+from cratepy.sql.analyze.expression.assignment_casts import apply_assignment_cast
 from cratepy.sql.analyze.expression.coercion import (
     cast_to,
     default_to_any_json,
@@ -99,7 +104,7 @@ def target_names(table: TableDefinition, columns: tuple[tree.Node, ...]) -> tupl
         if name in SYSTEM_COLUMNS:
             raise InvalidColumnName(f'"{name}" Cannot write to system column')
         if name in targets:
-            raise SQLParseError(f'column "{name}" specified more than once')
+            raise SQLParseError(f'column "{name}" specified more than once', fault=Fault.DUPLICATE_COLUMN)
         if table.column(name) is None:
             check_new_column(table, name)
         targets.append(name)
@@ -205,6 +210,7 @@ def cast_declared(
     """
     if expression.type == kind and not isinstance(expression, Parameter | Literal):
         return expression
+    expression = apply_assignment_cast(context, expression, kind)
     declared = declared_type(column, kind, keys)
     if innermost(kind).kind == TypeKind.OBJECT and isinstance(expression, Literal):
         _warn_of_rounding(context, expression.value if expression.type == TEXT else expression.written, declared)
@@ -285,10 +291,13 @@ def analyze_assignment(
             if not (may_change_key and name == column.name and name in table.primary_key):
                 _check_stays_on_shard(table, column.name, name)
             _check_stays_in_partition(table, column.name, name, _keys_of(target))
-        if column.identity is not None and column.identity.kind == "always":
-            raise GeneratedAlways(f'Column "{name}" is GENERATED ALWAYS, and cannot be updated')
-        if column.identity is not None and isinstance(node, tree.DefaultKeyword):
-            raise UnsupportedFeature(f'Column "{name}" takes a value from its sequence only when a row is inserted')
+        is_always = column.identity is not None and column.identity.kind == "always"
+        if is_always and not isinstance(node, tree.DefaultKeyword):
+            raise GeneratedAlways(f'Column "{name}" is GENERATED ALWAYS, and can only be updated to DEFAULT')
+        if name == column.name and (sequence := find_assigned_sequence(context, table, column, node)) is not None:
+            number = Column(context.next_id(), "nextval", BIGINT)
+            context.drawn_columns[number.id] = sequence
+            return Item(context.next_id(), name, cast_to(context, number, kind))
     if isinstance(node, tree.DefaultKeyword):
         return Item(context.next_id(), name, _analyze_assigned_default(context, table, name, kind))
     expression = a.analyze(node)
@@ -318,9 +327,16 @@ def analyze_assignment(
             raise
         raise ColumnValidation(
             f"Validation failed for {name}: Cannot cast expression `{format_syntax_node(node)}` of type "
-            f"`{expression.type.name}` to `{kind.name}`"
+            f"`{expression.type.name}` to `{kind.name}`",
+            fault=Fault.INVALID_VALUE if isinstance(error, ConversionError) else Fault.NO_ASSIGNMENT,
         ) from error
     return Item(context.next_id(), name, cast)
+
+
+def list_drawn_columns(context: Context, assignments: Iterable[Item]) -> tuple[tuple[int, SequenceDefinition], ...]:
+    """Return the ids of the columns that stand for ``nextval`` in these assignments, each with its sequence."""
+    read = column_ids(*(item.expression for item in assignments)) if context.drawn_columns else ()
+    return tuple((key, sequence) for key, sequence in context.drawn_columns.items() if key in read)
 
 
 def _analyze_assigned_default(context: Context, table: TableDefinition, path: str, kind: DataType) -> Expression:

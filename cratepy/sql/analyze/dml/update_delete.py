@@ -26,7 +26,13 @@ from cratepy.sql.analyze.dml.rechecks import (
     list_comparable_inputs,
     list_matched_columns,
 )
-from cratepy.sql.analyze.dml.targets import analyze_assignment, highest_oid, returned_columns, returning_items
+from cratepy.sql.analyze.dml.targets import (
+    analyze_assignment,
+    highest_oid,
+    list_drawn_columns,
+    returned_columns,
+    returning_items,
+)
 from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
 from cratepy.sql.analyze.query.applies import filter_with_applies, with_applies
@@ -87,6 +93,7 @@ def analyze_update(
         recheck=recheck,
         recheck_query=build_recheck_query(table, source, find, recheck) if has_query else None,
         assignments=tuple(assignments),
+        drawn=list_drawn_columns(context, assignments),
         defaults=stored_expressions.analyze_key_defaults(context, table),
         generated=generated,
         checks=checks,

@@ -198,7 +198,7 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
     if bare_name in SIZE_FUNCTIONS:
         return a.analyze(rewrite_size_call(node))
     if is_session_call(a.context, bare_name) and bare_name != "set_config":
-        others = ", as a value of an INSERT and as a DEFAULT" if bare_name == "nextval" else ""
+        others = ", as a value of an INSERT or UPDATE, and as a DEFAULT" if bare_name == "nextval" else ""
         raise UnsupportedFeature(f"{bare_name} is supported only as a whole item of the outermost select list{others}")
     if bare_name in ADVISORY_CALLS and bare_name != "pg_advisory_unlock_all":
         a.context.report_unenforced(f"{bare_name} is not enforced: there are no locks without SET transactions = on")

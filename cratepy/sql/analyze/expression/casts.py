@@ -32,7 +32,7 @@ from cratepy.model.plan.expressions import (
     is_null_literal,
 )
 from cratepy.model.plan.walk import has_columns
-from cratepy.sql.analyze.context import Stored
+from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import (
     NUMERIC_DIGITS_MAX,
     cast_to,
@@ -179,6 +179,8 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
         function = _BY_CATALOG[operand.type.kind, target.kind]
         value = a.call(function, [operand], node)
         return value if target.length is None else Cast(value, target)
+    if not node.is_try and (bits := _cast_bits(a, node, operand, target)) is not None:
+        return bits
     if not registry.can_cast(operand.type, target, explicit=True):
         if node.is_try:
             return Literal(None, target)
@@ -195,6 +197,18 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
     return build_cast(a.context, operand, _merge_object_fields(operand.type, target), is_try=node.is_try)
 
 
+def _cast_bits(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression, target: DataType) -> Expression | None:
+    """Return a cast between a bit string and an integer, as two's complement, or None for other types."""
+    if operand.type.kind == TypeKind.BIT and target.kind in _INTEGER_BITS:
+        number = a.call("_bits_to_integer", [operand, Literal(_INTEGER_BITS[target.kind], INTEGER)], node)
+        return cast_to(a.context, number, target)
+    if operand.type.kind in _INTEGER_BITS and target.kind == TypeKind.BIT:
+        return Cast(a.call("_integer_to_bits", [operand, Literal(target.length or 1, INTEGER)], node), target)
+    return None
+
+
+#: The widths of the integers that PostgreSQL casts to and from bit strings.
+_INTEGER_BITS: Final = {TypeKind.INTEGER: 32, TypeKind.BIGINT: 64}
 _NOW: Final = Literal("now", TEXT)
 #: The kinds whose values are cast from arrays, so that a deeper array is not one of more dimensions.
 _LISTS: Final = (TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR)
@@ -238,13 +252,7 @@ def _rewrite_cast(
     if source == GEO_POINT and target.element is not None and target.element.is_numeric:
         return build_cast(a.context, share_operands([operand], _point_to_array, uses=3), target, is_try=node.is_try)
     if source.element is not None and target.kind in CHARACTER_KINDS:
-        a.context.require("A cast from an array to text")
-        operand = write_objects_as_json(a.context, operand)
-        if (written := as_output(a.context, operand)) is not operand:
-            return Cast(written, target)
-        if innermost(source).is_timestamp:  # Their text depends on the session's time zone.
-            operand = build_cast(a.context, operand, deepen_array(TEXT, array_depth(source)))
-        return Cast(Call("_array_text", (operand,), TEXT), target)
+        return cast_array_to_text(a.context, operand, target)
     is_computed = source.kind == TypeKind.NUMERIC and source.precision is None
     if is_computed and target.kind in CHARACTER_KINDS and not writes_as_postgres(a.context):
         scale = _find_written_scale(operand)
@@ -252,6 +260,17 @@ def _rewrite_cast(
         if scale and whole + scale <= NUMERIC_DIGITS_MAX:
             return Cast(Cast(operand, numeric(whole + scale, scale)), target)
     return None
+
+
+def cast_array_to_text(context: Context, array: Expression, target: DataType) -> Expression:
+    """Return the cast of an array to a string, such as ``{1,2}``."""
+    context.require("A cast from an array to text")
+    operand = write_objects_as_json(context, array)
+    if (written := as_output(context, operand)) is not operand:
+        return Cast(written, target)
+    if innermost(array.type).is_timestamp:  # Their text depends on the session's time zone.
+        operand = build_cast(context, operand, deepen_array(TEXT, array_depth(array.type)))
+    return Cast(Call("_array_text", (operand,), TEXT), target)
 
 
 def boolean_to_integer(truth: Expression) -> Expression:

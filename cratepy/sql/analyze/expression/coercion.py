@@ -98,7 +98,7 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
     if known is None and written.name in _POSTGRES_ONLY_TYPES:
         raise UnsupportedFeature(f"Cannot find data type: {written.name}. This type of PostgreSQL is not supported")
     if known is None or written.name == "undefined":
-        raise SQLParseError(f"Cannot find data type: {written.name}")
+        raise SQLParseError(f"Cannot find data type: {written.name}", fault=Fault.UNKNOWN_TYPE)
     arguments = written.arguments
     if known.kind == TypeKind.OBJECT:
         fields = tuple(Field(column.name, _subcolumn_type(context, column)) for column in written.columns or ())

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import (
     ColumnUnknown,
+    Fault,
     InvalidRecursion,
     SQLParseError,
     UnsupportedFeature,
@@ -205,7 +206,7 @@ def _check_alias(scope: Scope, added: Source) -> None:
         return
     if any((source.schema, source.alias) == (added.schema, added.alias) for source in scope.sources):
         shown = f"{added.schema}.{added.alias}" if added.schema else added.alias
-        raise SQLParseError(f'"{shown}" specified more than once in the FROM clause')
+        raise SQLParseError(f'"{shown}" specified more than once in the FROM clause', fault=Fault.DUPLICATE_ALIAS)
 
 
 def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> RelationBuilder:

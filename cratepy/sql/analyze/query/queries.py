@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import msgspec
 
-from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
+from cratepy.errors import ColumnUnknown, Fault, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.model.plan.expressions import (
     Call,
@@ -112,7 +112,7 @@ def bind_with(
     seen: set[str] = set()
     for item in query.with_items:
         if item.name in seen:
-            raise SQLParseError(f"WITH query name '{item.name}' specified more than once")
+            raise SQLParseError(f"WITH query name '{item.name}' specified more than once", fault=Fault.DUPLICATE_ALIAS)
         seen.add(item.name)
         is_recursive = query.is_recursive and isinstance(item.query.body, tree.SetNode)
         names[item.name] = WithBinding(item, dict(names), parent, is_recursive=is_recursive, readers=readers)
@@ -232,7 +232,10 @@ def build_set_operation(context: Context, kind: str, results: list[QueryRelation
     """
     width = len(results[0].columns)
     if any(len(result.columns) != width for result in results):
-        raise UnsupportedFeature(f"Number of output columns must be the same for all parts of a {shown.upper()}")
+        raise UnsupportedFeature(
+            f"Number of output columns must be the same for all parts of a {shown.upper()}",
+            fault=Fault.WRONG_COLUMN_COUNT,
+        )
     types = [
         choose_operand_type(context, [projected_value(result.relation, result.columns[index]) for result in results])
         for index in range(width)
@@ -318,7 +321,7 @@ def apply_order_by(context: Context, result: QueryRelation, order_by: tuple[tree
         position = ordinal(item.expression)
         if position is not None:
             if not 1 <= position <= len(result.columns):
-                raise SQLParseError(f"ORDER BY position {position} is not in select list")
+                raise SQLParseError(f"ORDER BY position {position} is not in select list", fault=Fault.MISSING_OUTPUT)
             keys.append(sort_key(context, pairs[position - 1][1], item))
             continue
         a = ExpressionAnalyzer(context, scope, clause="ORDER BY")

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from cratepy.errors import InvalidRecursion, RelationUnknown, TypeMismatch, UnsupportedFeature
+from cratepy.errors import Fault, InvalidRecursion, RelationUnknown, TypeMismatch, UnsupportedFeature
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression
 from cratepy.model.plan.relations import OutputColumn, RecursiveQuery
 from cratepy.sql.analyze.context import Context
@@ -77,7 +77,9 @@ def _analyze_step(
         previous = WithBinding(item, binding.names, binding.parent, reference=tuple(zip(names, types, strict=True)))
         step = analyze_body(context, body, parent=binding.parent, with_names={**binding.names, item.name: previous})
         if len(step.columns) != len(types):
-            raise UnsupportedFeature("Number of output columns must be the same for all parts of a UNION")
+            raise UnsupportedFeature(
+                "Number of output columns must be the same for all parts of a UNION", fault=Fault.WRONG_COLUMN_COUNT
+            )
         values = [projected_value(step.relation, column) for column in step.columns]
         wider = [_widen(context, kind, value) for kind, value in zip(types, values, strict=True)]
         if wider == types:

@@ -29,7 +29,7 @@ from functools import partial
 
 import msgspec
 
-from cratepy.errors import ColumnUnknown, GroupingError, SQLParseError, TypeMismatch, UnsupportedFeature
+from cratepy.errors import ColumnUnknown, Fault, GroupingError, SQLParseError, TypeMismatch, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.functions.aggregate.aggregates import ORDERED_SETS
 from cratepy.model.catalog.schema import TableDefinition
@@ -312,7 +312,7 @@ def _resolve_group_key(clauses: Clauses, node: tree.Node) -> tuple[Expression, s
     position = ordinal(node)
     if position is not None:
         if not 1 <= position <= len(clauses.outputs):
-            raise SQLParseError(f"GROUP BY position {position} is not in select list")
+            raise SQLParseError(f"GROUP BY position {position} is not in select list", fault=Fault.MISSING_OUTPUT)
         output = clauses.outputs[position - 1]
         return output.expression, output.name
     if (alias := _find_alias(clauses, node)) is not None and find_whole_row(node, clauses.source.scope):
@@ -358,7 +358,7 @@ def _analyze_order_by(
         position = ordinal(item.expression)
         if position is not None:
             if not 1 <= position <= len(clauses.outputs):
-                raise SQLParseError(f"ORDER BY position {position} is not in select list")
+                raise SQLParseError(f"ORDER BY position {position} is not in select list", fault=Fault.MISSING_OUTPUT)
             clauses.sort.append((clauses.outputs[position - 1].expression, item))
             continue
         output = _named_output(clauses, item.expression)
@@ -757,7 +757,9 @@ def _add_distinct(
             found = _read_from_outputs(by_key, expression)
         if found is None or not column_ids(found) <= output_ids(result):
             raise SQLParseError(
-                f"ORDER BY '{format_syntax_node(written.expression)}' must appear in the select list of SELECT DISTINCT"
+                f"ORDER BY '{format_syntax_node(written.expression)}' must appear in the select list of SELECT "
+                "DISTINCT",
+                fault=Fault.MISSING_OUTPUT,
             )
         keys.append(sort_key(clauses.context, found, written))
     return QueryRelation(Sort(result, tuple(keys)) if keys else result, columns)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.errors import Fault, SQLParseError, UnsupportedFeature
 from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Column, Expression, Literal
 from cratepy.model.plan.relations import Aggregation, Item, OutputColumn, Project, Relation, output_columns
 from cratepy.model.plan.walk import outer_references, reference
@@ -172,7 +172,9 @@ def _single_column(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, 
 def _only_column(columns: tuple[OutputColumn, ...]) -> OutputColumn:
     """Return the column of a subquery. Raise UnsupportedFeature unless it has exactly one."""
     if len(columns) != 1:
-        raise UnsupportedFeature("Subqueries with more than 1 column are not supported.")
+        raise UnsupportedFeature(
+            "Subqueries with more than 1 column are not supported.", fault=Fault.WRONG_COLUMN_COUNT
+        )
     return columns[0]
 
 

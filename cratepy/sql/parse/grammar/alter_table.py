@@ -280,6 +280,8 @@ def _parse_alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode
             return AlterTableNode(name=name, action=f"{verb}_not_null", paths=(path,))
     if cursor.take("type") or cursor.take_words("set", "data", "type"):
         written = parse_type(cursor)
+        if cursor.take("collate"):
+            cursor.collations.append(parse_qualified_name(cursor)[-1])
         using = parse_with_text(cursor)[0] if cursor.take("using") else None
         return AlterTableNode(name=name, action="set_type", paths=(path,), type=written, using=using)
     if cursor.take_words("set", "index"):

@@ -32,6 +32,7 @@ ROUTINE_NESTING_MAX: Final = 16
 #: The start of the SQLSTATEs that each of PostgreSQL's conditions stands for.
 _CONDITIONS: Final = {
     "others": "",
+    "feature_not_supported": "0A000",
     "data_exception": "22",
     "division_by_zero": "22012",
     "integrity_constraint_violation": "23",
@@ -65,7 +66,8 @@ def parse_routine(cursor: Cursor, parse_sql: ParseSql) -> RoutineNode | None:
     start = cursor.index
     if cursor.take("do"):
         source = _parse_source(cursor)
-        return RoutineNode(body=_BodyParser(source, (), parse_sql).parse())
+        parser = _BodyParser(source, (), parse_sql)
+        return RoutineNode(body=parser.parse(), refusal=parser.refusal)
     or_replace = cursor.take_words("create", "or", "replace")
     is_temporary = (or_replace or cursor.take("create")) and cursor.take_words("function", PG_TEMP, ".")
     if not is_temporary or cursor.peek(2) != "out" or not cursor.find_word("plpgsql"):
@@ -78,8 +80,15 @@ def parse_routine(cursor: Cursor, parse_sql: ParseSql) -> RoutineNode | None:
     if cursor.take("returns"):
         parse_type(cursor)  # The parameters determine it.
     source = _parse_source(cursor)
-    body = _BodyParser(source, dict(parameters), parse_sql).parse()
-    return RoutineNode(body=body, name=name, parameters=parameters, or_replace=or_replace, source_chars=len(source))
+    parser = _BodyParser(source, dict(parameters), parse_sql)
+    return RoutineNode(
+        body=parser.parse(),
+        refusal=parser.refusal,
+        name=name,
+        parameters=parameters,
+        or_replace=or_replace,
+        source_chars=len(source),
+    )
 
 
 def _parse_parameter(cursor: Cursor) -> tuple[str, tree.TypeName]:
@@ -109,6 +118,7 @@ class _BodyParser:
         self._pieces = iter(tokenize_statements(source))
         self._parameters = parameters
         self._parse_sql = parse_sql
+        self.refusal = ""
         self._cursor = self._take_piece()
 
     def parse(self) -> Block:
@@ -207,7 +217,10 @@ class _BodyParser:
         (statement,) = tokenize_statements(text)
         if statement.key == "create" and statement.find_word("plpgsql") and statement.find_word("function"):
             raise UnsupportedFeature("Creating a function in PL/pgSQL is not supported within PL/pgSQL")
-        self._parse_sql(statement)
+        try:
+            self._parse_sql(statement)
+        except UnsupportedFeature as error:
+            self.refusal = self.refusal or error.message
         if statement.parameters:
             raise SQLParseError("A statement in PL/pgSQL cannot have placeholders")
         return SqlStep(text, into)

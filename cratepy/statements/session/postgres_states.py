@@ -1,0 +1,67 @@
+"""Gives an error the SQLSTATE that PostgreSQL has for it, where that differs from the one of its class.
+
+Drivers and migration tools branch on these codes. A table in a missing schema is 3F000 in CrateDB, for example, but a
+program for PostgreSQL expects 42P01. Clients get them with ``profile = 'postgres'``, and the handlers of DO always.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from cratepy.errors import CrateError, Fault, SQLParseError
+
+_STATE_OF_FAULT: Final[dict[Fault | None, str]] = {
+    Fault.DUPLICATE_ALIAS: "42712",
+    Fault.DUPLICATE_COLUMN: "42701",
+    Fault.DUPLICATE_CONSTRAINT: "42710",
+    Fault.DUPLICATE_RELATION: "42P07",
+    Fault.INVALID_DEFINITION: "42P16",
+    Fault.INVALID_SETTING: "22023",
+    Fault.MISSING_OUTPUT: "42P10",
+    Fault.NO_ASSIGNMENT: "42804",
+    Fault.NO_CAST: "42846",
+    Fault.NO_IDENTITY: "55000",
+    Fault.UNKNOWN_RELATION: "42P01",
+    Fault.UNKNOWN_TYPE: "42704",
+    Fault.WRONG_COLUMN_COUNT: "42601",
+}
+#: The errors of single values may come from other nodes, which send only their class and their message.
+_FAILED_CAST: Final = re.compile(
+    r"Cannot cast (?:value |expression )?`'?(?P<value>[^`']*?)'?(?:::\w+)?`.* `(?P<type>[^`]+)`"
+)
+#: A message can quote a value of any length.
+_SEARCHED_CHARS_MAX: Final = 1_000
+_TOO_LONG: Final = re.compile(r"' is too long for the \w+ type of length: \d+$")
+_NUMBER: Final = re.compile(r"\s*[-+]?\d+\s*")
+_DATE: Final = re.compile(r"\s*\d{4}-\d\d?-\d\d?([ T][\d:.]+)?\s*")
+_STATE_OF_WORDING: Final = {
+    "Invalid regular expression ": "2201B",
+    "cannot take square root ": "2201F",
+    "Given value ": "428C9",
+}
+
+
+def find_postgres_state(error: CrateError) -> str:
+    """Return PostgreSQL's SQLSTATE for an error."""
+    if (state := _STATE_OF_FAULT.get(error.fault)) is not None:
+        return state
+    if error.sqlstate == "22P02" or error.fault is Fault.INVALID_VALUE:
+        if _TOO_LONG.search(error.message[-_SEARCHED_CHARS_MAX:]):
+            return "22001"
+        cast = _FAILED_CAST.search(error.message[:_SEARCHED_CHARS_MAX])
+        return "22P02" if cast is None else _find_cast_state(cast["value"], cast["type"])
+    if type(error) is SQLParseError:
+        states = (state for start, state in _STATE_OF_WORDING.items() if error.message.startswith(start))
+        return next(states, error.sqlstate)
+    return error.sqlstate
+
+
+def _find_cast_state(value: str, type_name: str) -> str:
+    """Tell a value that is out of a type's range from one that is malformed."""
+    if type_name.startswith(("date", "time", "interval")):
+        return "22008" if _DATE.fullmatch(value) else "22007"
+    if type_name.startswith(("smallint", "integer", "bigint", "numeric")):
+        digits = value.replace(".", "", 1) if type_name.startswith("numeric") else value
+        return "22003" if _NUMBER.fullmatch(digits) else "22P02"
+    return "42704" if type_name == "regtype" else "22P02"
