@@ -20,6 +20,7 @@ from benchmarks import (
     expressions,
     fair_shares,
     files,
+    foreign_keys,
     growth,
     idle,
     join_order,
@@ -67,6 +68,7 @@ from benchmarks.traces import report as traces
 BENCHMARKS = {
     "shop": shop.run,
     "transactions": transactions.run,
+    "foreign_keys": foreign_keys.run,
     "machine_data": machine_data.run,
     "series": series.run,
     "requests": requests.run,

@@ -24,6 +24,7 @@ from cratepy.execution.distributed.phases import to_client_error
 from cratepy.execution.doubtful_reads import DoubtfulReads
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, PendingJob, Unanswered
+from cratepy.execution.references.service import ForeignKeys
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import Rows, rows_of_batch, try_run_in_python
 from cratepy.execution.scan.inline_searches import InlineSearches
@@ -70,6 +71,7 @@ class FastPath:
         writes: WriteService,
         admission: WriteAdmission,
         transactions: Transactions,
+        foreign_keys: ForeignKeys,
         run: RunStatement,
         name_of: Callable[[str], str],
     ) -> None:
@@ -83,6 +85,7 @@ class FastPath:
         self._writes = writes
         self._admission = admission
         self._transactions = transactions
+        self._foreign_keys = foreign_keys
         self._run = run
         self._name_of = name_of
         #: The nursery for pending statements that turn out to need a task. None while the node is not running.
@@ -208,7 +211,8 @@ class FastPath:
         waiting.job.record_writes((plan.table_uuid,), state_version=state_version)
 
         def done(outcome: Outcome, _error: BaseException | None) -> None:
-            if isinstance(outcome, int | list | CrateError):
+            needs_check = compiled.needs_transaction and self._foreign_keys.has_unchecked(context)
+            if isinstance(outcome, CrateError) or (isinstance(outcome, int | list) and not needs_check):
                 waiting.complete(outcome)
             elif self.nursery is None:
                 waiting.complete(_shutdown_error())
@@ -232,7 +236,7 @@ class FastPath:
     async def _finish_write(
         self, waiting: PendingJob, outcome: Outcome, compiled: CompiledStatement, context: StatementContext
     ) -> None:
-        """Finish in a task a pending write that could not complete inline.
+        """Finish in a task a pending write that could not complete inline, or whose foreign keys have to be checked.
 
         An in-doubt write is resolved first. If nothing was written, the statement is run again on the general path.
         """
@@ -241,7 +245,12 @@ class FastPath:
         async def finish() -> Answer:
             with job.scope():
                 answer = await resolve_outcome(outcome)
-            return await self._run_for_answer(job, compiled, context) if answer is None else answer
+            if answer is None:
+                answer = await self._run_for_answer(job, compiled, context)
+            if self._foreign_keys.has_unchecked(context):
+                with job.scope():
+                    await self._foreign_keys.finish_statement(context)
+            return answer
 
         await self._answer_in_task(waiting, finish, _shutdown_error())
 

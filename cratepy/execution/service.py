@@ -67,6 +67,7 @@ from cratepy.execution.locking.table_rows import LockServices
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
 from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor, RollupHistory
+from cratepy.execution.references.inline_inserts import InlineInserts
 from cratepy.execution.references.service import ForeignKeys
 from cratepy.execution.references.skipped_rows import write_valid_items
 from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
@@ -242,6 +243,7 @@ class ExecutionService:
         self.foreign_keys = ForeignKeys(
             cluster=cluster, clock=clock, transactions=transactions, reader=reader, run=self._run_unlogged
         )
+        self._writes.check_inline_inserts(InlineInserts(cluster, self._writes.router).has_its_parents)
         self._doubts = DoubtfulReads(cluster)
         self._fast_path = FastPath(
             cluster=cluster,
@@ -254,6 +256,7 @@ class ExecutionService:
             writes=self._writes,
             admission=self._admission,
             transactions=transactions,
+            foreign_keys=self.foreign_keys,
             run=self._resume_in_task,
             name_of=self._node_name,
         )

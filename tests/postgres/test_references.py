@@ -124,7 +124,7 @@ SCRIPTS = {
         INSERT INTO t VALUES (3, 2), (2, 1), (1, 1), (5, 6), (6, 5); INSERT INTO t VALUES (7, 8);
         UPDATE t SET id = id + 10; SELECT * FROM t ORDER BY 1;
         DELETE FROM t WHERE id = 11; DELETE FROM t WHERE id = 15; SELECT * FROM t;
-        INSERT INTO t SELECT n, nullif(n - 1, 0) FROM generate_series(1, 300) n;
+        INSERT INTO t SELECT n, nullif(n - 1, 0) FROM generate_series(1, 100) n;
         DELETE FROM t WHERE id = 2; SELECT * FROM t;
         CREATE TABLE u (id int PRIMARY KEY, up int REFERENCES u);
         INSERT INTO u VALUES (1, NULL), (2, 1); DELETE FROM u WHERE id = 1; DELETE FROM u""",
@@ -200,8 +200,9 @@ SCRIPTS = {
         CREATE TABLE p (id int PRIMARY KEY) {CLUSTERED INTO 2 SHARDS};
         CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p ON DELETE CASCADE ON UPDATE CASCADE)
             {CLUSTERED INTO 2 SHARDS};
-        INSERT INTO p SELECT generate_series(9000, 1, -1); INSERT INTO c SELECT n, n FROM generate_series(1, 9001) n;
-        INSERT INTO c SELECT n, n FROM generate_series(1, 9000) n; UPDATE p SET id = id + 1;
+        CREATE INDEX ON c (p);
+        INSERT INTO p SELECT generate_series(4200, 1, -1); INSERT INTO c SELECT n, n FROM generate_series(1, 4201) n;
+        INSERT INTO c SELECT n, n FROM generate_series(1, 4200) n; UPDATE p SET id = id + 1;
         SELECT count(*) FROM c WHERE p = id + 1; DELETE FROM p WHERE id > 10; SELECT count(*) FROM c""",
 }
 

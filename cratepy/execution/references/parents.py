@@ -6,6 +6,7 @@ A primary key tells the parent's id and shard, so one request to each shard is e
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from itertools import compress
 from typing import NamedTuple
 
@@ -24,7 +25,7 @@ from cratepy.model.cluster.routing import (
     composite_id,
     key_text,
     routing_column,
-    shard_of,
+    shard_router,
     shards_of,
 )
 from cratepy.model.cluster.state import ClusterState
@@ -41,6 +42,35 @@ class ParentPlaces(NamedTuple):
     shard_keys: Sequence[int]
 
 
+class ParentLocator:
+    """Computes where the parents of keys would be. Use :func:`make_locator`."""
+
+    def __init__(self, parent: KeySide) -> None:
+        self.table = table = parent.table
+        #: The column that chooses the shard, unless the id does.
+        self.routing = None if routing_column(table) is None else table.clustered_by
+        self._writers = {
+            column.name: str if column.type.is_integer else partial(key_text, data_type=column.type)
+            for column in parent.columns
+        }
+        self._shard_of = shard_router(table)
+
+    def locate(self, state: ClusterState, keys: Sequence[Key]) -> ParentPlaces:
+        table, columns = self.table, zip(self._writers.items(), zip(*keys, strict=True), strict=True)
+        texts = {name: list(map(write, values)) for (name, write), values in columns}
+        ids = texts[table.primary_key[0]]
+        if len(texts) > 1:
+            position, rows = clustered_position(table), zip(*map(texts.__getitem__, table.primary_key), strict=True)
+            ids = [composite_id(row, position) for row in rows]
+        routings = ids if self.routing is None else texts[self.routing]
+        if table.partitioned_by:
+            pairs = zip(zip(*map(texts.__getitem__, table.partitioned_by), strict=True), routings, strict=True)
+            return ParentPlaces(ids, [shard_key_of_row(state, table, values, text) for values, text in pairs])
+        if len(ids) == 1:
+            return ParentPlaces(ids, [self._shard_of(routings[0])])
+        return ParentPlaces(ids, shards_of(routings, table).tolist())
+
+
 class ParentLocks:
     """Locks parents for the transaction of the running statement."""
 
@@ -52,9 +82,9 @@ class ParentLocks:
 
     async def lock(self, parent: KeySide, keys: Sequence[Key], context: StatementContext) -> list[bool]:
         """Return for each of a few thousand keys whether it has a parent, which is then locked. Raises CrateError."""
-        if (places := locate_parents(self._cluster.state, parent, keys)) is not None:
+        if (locator := make_locator(parent)) is not None:
             try:
-                return await self._lock_by_id(parent, places)
+                return await self._lock_by_id(parent, locator.locate(self._cluster.state, keys))
             except StaleRouting:
                 pass  # A query follows a table whose shards are being replaced.
         found: list[Key] = []
@@ -88,25 +118,10 @@ class ParentLocks:
         return list(compress(ids, rows))
 
 
-def locate_parents(state: ClusterState, parent: KeySide, keys: Sequence[Key]) -> ParentPlaces | None:
-    """Return where the parents of some keys would be, or None unless the keys alone tell that."""
+def make_locator(parent: KeySide) -> ParentLocator | None:
+    """Return the locator for a key, or None unless its values alone tell the ids and shards of parents."""
     table, names = parent.table, [column.name for column in parent.columns]
     if not is_primary_key(table, names) or not all(has_one_text(table, name) for name in names):
         return None
-    routing = None if routing_column(table) is None else table.clustered_by
-    if not {*table.partitioned_by, routing} <= {*names, None}:
-        return None
-    texts = {
-        column.name: list(map(str, values)) if column.type.is_integer else [key_text(v, column.type) for v in values]
-        for column, values in zip(parent.columns, zip(*keys, strict=True), strict=True)
-    }
-    ids = texts[names[0]]
-    if len(names) > 1:
-        position = clustered_position(table)
-        ids = [composite_id(row, position) for row in zip(*map(texts.__getitem__, table.primary_key), strict=True)]
-    routings = ids if routing is None else texts[routing]
-    if table.partitioned_by:
-        partitions = zip(*map(texts.__getitem__, table.partitioned_by), strict=True)
-        pairs = zip(partitions, routings, strict=True)
-        return ParentPlaces(ids, [shard_key_of_row(state, table, values, text) for values, text in pairs])
-    return ParentPlaces(ids, [shard_of(routings[0], table)] if len(ids) == 1 else shards_of(routings, table).tolist())
+    locator = ParentLocator(parent)
+    return locator if {*table.partitioned_by, locator.routing} <= {*names, None} else None

@@ -27,7 +27,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.write_delays import get_write_delay_ms
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.key_checks import needs_transaction
-from cratepy.model.plan.plans import CompiledStatement, CopyFromPlan, DeletePlan
+from cratepy.model.plan.plans import CompiledStatement, CopyFromPlan, DeletePlan, InsertPlan, Plan
 from cratepy.shards.primary.primary_routing import wait_for_routing
 from cratepy.shards.primary.write_barrier import EARLIER_WRITES, EarlierWrites, WritesEnded
 from cratepy.shards.transactions.handler import get_transaction
@@ -65,9 +65,12 @@ class WriteAdmission:
         state = self._cluster.state
         if not (self._cluster.has_master and self._jobs.has_capacity) or _is_held(state, table_uuid):
             return False
-        if get_write_delay_ms(state, table_uuid) or compiled.needs_transaction or must_announce(state, compiled.plan):
+        if get_write_delay_ms(state, table_uuid) or must_announce(state, compiled.plan):
             return False
-        if state.version > compiled.state_version and needs_transaction(compiled.plan, state):
+        if compiled.needs_transaction:
+            if get_transaction() is None and not _inserts_one_row(compiled.plan):
+                return False
+        elif state.version > compiled.state_version and needs_transaction(compiled.plan, state):
             return False
         try:
             _check_plan(compiled, user, state)
@@ -166,6 +169,13 @@ class WriteAdmission:
                     if request.is_overdue:
                         self._transactions.fail(transaction, "a change of one of its tables has waited too long for it")
         return WritesEnded(state.version >= request.state_version and wanted not in map(state.current_uuid, running))
+
+
+def _inserts_one_row(plan: Plan) -> bool:
+    """Return True for a write whose parents can be checked inline (``execution.references.inline_inserts``)."""
+    if not isinstance(plan, InsertPlan) or len(plan.rows or ()) != 1:
+        return False
+    return plan.conflict is None or not plan.conflict.assignments
 
 
 def _is_in_transaction(table_uuid: str) -> bool:

@@ -94,6 +94,7 @@ from cratepy.shards.primary.write_requests import (
 )
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.shards.transactions.handler import ActiveStatement
+from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
@@ -161,6 +162,7 @@ class WriteService:
         )
         self._receiver = ChangeReceiver(services, store, self._remote)
         updater = Updater(services, RowMover(cluster=cluster, router=services.router, clock=clock), sequences)
+        self.router = services.router
         #: COPY FROM and Arrow batches write their rows through this.
         self.blocks = BlockWriter(services, updater, clock, sequences)
         self._singles = SingleRowChanges(services)
@@ -171,6 +173,10 @@ class WriteService:
         self._update_delete = UpdateDeleteExecutor(services, updater, self._singles, counts, run_query)
         self.find_shards = self._update_delete.find_shards
         self.follow_rows = self._update_delete.follow_rows
+
+    def check_inline_inserts(self, has_its_parents: Callable[[Shard, TupleRow], bool]) -> None:
+        """Set the test by which a child's row may be inserted without a transaction."""
+        self._primary.has_its_parents = has_its_parents
 
     def register(self) -> None:
         """Register the handlers for other nodes' write, refresh and optimize requests.

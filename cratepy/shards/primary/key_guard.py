@@ -35,8 +35,8 @@ class KeyGuard:
             self._keyless = state
         return find_references(state, table_uuid)
 
-    def has_parents(self, copy: Shard) -> bool:
-        return bool(self.find(copy.table_uuid).to_parents)
+    def has_parents(self, table_uuid: str) -> bool:
+        return bool(self.find(table_uuid).to_parents)
 
     def admit(self, copy: Shard, batch: WriteBatch) -> WriteBatch:
         """Return the batch to write. Raises VersionConflict if it lacks a transaction that it needs.
@@ -50,6 +50,8 @@ class KeyGuard:
             # A row that gets another primary key is deleted and inserted, so a parent's new rows are reported too.
             is_reported = batch.kind != "delete" or references.from_children
             return replace(batch, key_columns=self._get_columns(copy.table_uuid)) if is_reported else batch
+        if batch.operation and copy.replication.find_result(batch.operation) is not None:
+            return batch  # A retry only learns its outcome.
         for reference in list_concerned(references, batch.kind):
             if reference.key.is_validated:
                 raise VersionConflict(

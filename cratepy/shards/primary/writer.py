@@ -71,7 +71,9 @@ class PrimaryWriter:
         self.open_draft: Callable[[Shard, TransactionStamp], object] = lambda _copy, _stamp: None
         #: Is set in the writer for statements. See :meth:`KeyGuard.admit`.
         self.admit: Callable[[Shard, WriteBatch], WriteBatch] = lambda _copy, batch: batch
-        self.has_parents: Callable[[Shard], bool] = lambda _copy: False
+        self.has_parents: Callable[[str], bool] = lambda _table_uuid: False
+        #: Returns True if a row of such a table may be inserted without a transaction, in this turn of the event loop.
+        self.has_its_parents: Callable[[Shard, TupleRow], bool] = lambda _copy, _row: False
 
     def local_shard(self, table_uuid: str, shard: int, allocation_id: str) -> Shard:
         """Return the open shard copy with this allocation id. Raises StaleRouting if it is not on this node."""
@@ -119,7 +121,7 @@ class PrimaryWriter:
         if copy.is_over_quota or copy.is_idle or self._looks_full(is_small=True):
             return None
         self._check_blocks(copy.definition, "insert")
-        if self.has_parents(copy):
+        if self.has_parents(copy.table_uuid) and not self.has_its_parents(copy, row):
             return None
         before = copy.position
         written = run_if_warm(
@@ -144,7 +146,7 @@ class PrimaryWriter:
         before, are_new = copy.position, None
         with contextlib.suppress(CrateError, StaleRouting):  # The caller's next attempt gets the error again.
             self._check_blocks(copy.definition, "insert")
-            if self.has_parents(copy):
+            if self.has_parents(copy.table_uuid):
                 return None
             are_new = run_if_warm(copy.write_rows, rows, primary_term=primary_term, is_awaited=copy.is_synchronous)
         self._unchecked_bytes += copy.position - before

@@ -113,7 +113,7 @@ class Bank:
         self._tellers += 1
         name = f"teller {self._tellers}"
         chance = self.world.chance.stream(name)
-        return Teller(self.ledger, _Connection(self.world, name, chance, node), chance)
+        return Teller(self.ledger, Connection(self.world, name, chance, node), chance)
 
     async def touch_accounts(self) -> None:
         await self.make_teller().touch_accounts()
@@ -190,7 +190,7 @@ class Bank:
         return [f"the part {key}" for key in ids if key != "fence"]
 
 
-class _Connection:
+class Connection:
     """A teller's two sessions, which speak PostgreSQL's protocol."""
 
     def __init__(self, world: World, name: str, chance: Random, node: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -30,7 +31,8 @@ _OPERATOR_PATIENCE_S: Final = 20.0
 class Saboteur:
     """Delays and loses requests, and starts a larger fault when the request comes that it waits for."""
 
-    def __init__(self, bank: Bank, nursery: trio.Nursery) -> None:
+    def __init__(self, bank: Bank, nursery: trio.Nursery, tables: Sequence[str] = TABLES) -> None:
+        self._tables = tables
         self.counts = Counter[str]()
         #: The moment in the ledger at which each snapshot was asked for.
         self.snapshots: dict[str, int] = {}
@@ -165,7 +167,7 @@ class Saboteur:
             for table in state.tables.values()
             for routing in table.routing
             for node in state.nodes.values()
-            if table.definition.name.name in TABLES and routing.primary and routing.primary.node_id in state.nodes
+            if table.definition.name.name in self._tables and routing.primary and routing.primary.node_id in state.nodes
             if all(copy.node_id != node.id for copy in routing.copies)
         ]
         if moves:
@@ -173,7 +175,7 @@ class Saboteur:
             await self._operate(f"ALTER TABLE {table} REROUTE MOVE SHARD {shard} FROM '{source}' TO '{target}'")
 
     async def _resize(self, _victim: str) -> None:
-        table, shards = self._chance.choice(TABLES), self._chance.choice((1, 2, 3))
+        table, shards = self._chance.choice(self._tables), self._chance.choice((1, 2, 3))
         await self._operate(f"ALTER TABLE {table} SET (number_of_shards = {shards}) WITH (timeout = '10s')")
 
     async def _take_snapshot(self, _victim: str) -> None:

@@ -10,17 +10,19 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 from unittest import mock
 
+from cratepy.model.plan.transactions import LockMode
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.transactions import pins
+from cratepy.shards.transactions.commit import Committer
 from cratepy.shards.transactions.commit_table import CommitTable, _Epoch
 from cratepy.shards.transactions.messages import Ticket
 from cratepy.shards.transactions.pins import LocalPins
 from cratepy.shards.transactions.recovery import TransactionRecovery
-from cratepy.storage.drafts.draft import DraftBudget
+from cratepy.storage.drafts.draft import Draft, DraftBudget
 from cratepy.storage.drafts.locks import ShardDrafts
 from cratepy.storage.shard import Shard
 from cratepy.storage.write import draft_writes
-from tests.simulation.transactions import scenes
+from tests.simulation.transactions import references, scenes
 from tests.simulation.transactions.stage import Stage
 
 #: An object, the name of one of its functions, and a replacement that gets the real function as its first argument.
@@ -85,6 +87,15 @@ def _include_if(rule: Callable[[Any, list[str]], bool]) -> list[_Patch]:
     return [(pins, "_has_committed", lambda _real, local, decided: rule(local, decided.ids if decided else []))]
 
 
+def _take_no_shared_lock(real: Any, self: Draft, step: int, ids: Any, mode: LockMode, *others: Any) -> None:
+    if mode is not LockMode.KEY_SHARE:
+        real(self, step, ids, mode, *others)
+
+
+def _forget_locked_shards(real: Any, self: Committer, parts: Any, _locked: Any, *others: Any) -> Any:
+    return real(self, parts, [], *others)
+
+
 _HALF: Final = "half a commit"
 _LOST: Final = "lost write"
 MUTANTS: Final = {
@@ -114,6 +125,10 @@ MUTANTS: Final = {
         scenes.commit_before_views_open,
         _HALF,
         _include_if(lambda local, ids: local.id in ids or local.order is not None),
+    ),
+    "no_shared_lock": Mutant(references.parent_deleted_before_commit, "orphan", [(Draft, "add", _take_no_shared_lock)]),
+    "lost_lock_commits": Mutant(
+        references.lock_lost_before_decision, "orphan", [(Committer, "_decide", _forget_locked_shards)]
     ),
     "pin_stays": Mutant(scenes.reads_between_applies, "leftovers.*pins", _return(LocalPins, "unpin", None)),
     "part_stays": Mutant(scenes.reads_between_applies, "leftovers.*part", _skip(TransactionRecovery, "_send_forget")),

@@ -374,6 +374,8 @@ class WriteRouter:
         shard_batch = _single_row_batch(definition, shard, kind, id, row, None)
         if get_transaction() is not None:
             return leave_to_task(InDoubt(partial(self._resolve_in_doubt, shard_batch, "", None, outcome_of)))
+        if kind == "insert" and self._primary.has_parents(definition.uuid):
+            return None
         op_id, sent_at = self._clock.new_id(), self._clock.monotonic()
         reply = self._cluster.transport.request_nowait(
             target.node_id, WRITE, self._requests.make(shard_batch, target, op_id), reply_type=ShardWritten
