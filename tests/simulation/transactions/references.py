@@ -25,7 +25,7 @@ _CLIENTS: Final = 3
 _WRITES: Final = 6
 #: So few parents that the clients keep meeting.
 _PARENTS: Final = 2
-_ORPHANS: Final = "SELECT id, parent FROM children WHERE parent NOT IN (SELECT id FROM parents)"
+_ORPHANS: Final = "SELECT id, parent FROM children WHERE parent IS NOT NULL AND parent NOT IN (SELECT id FROM parents)"
 #: A client may be told of a violation, a conflict, a limit or an outage, but of nothing else.
 _EXPECTED_STATES: Final = ("23503", "40", "5")
 
