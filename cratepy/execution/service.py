@@ -63,8 +63,8 @@ from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry
 from cratepy.execution.lock_reports import LockReports
+from cratepy.execution.locking.queries import read_rows
 from cratepy.execution.locking.table_rows import LockServices
-from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
 from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor, RollupHistory
 from cratepy.execution.references.inline_inserts import InlineInserts
@@ -424,7 +424,7 @@ class ExecutionService:
 
         try:
             with self.transactions.enter(context):
-                return await collect_rows(await self.rerouting.run_with_retries(job, compiled, context, run))
+                return await read_rows(await self.rerouting.run_with_retries(job, compiled, context, run))
         except Exception as raised:
             raise to_client_error(raised, job_id=context.job_id, name_of=self._node_name) from None
         finally:

@@ -80,8 +80,6 @@ class KeyColumns(NamedTuple):
     """The stored names of the columns that matter to a table's foreign keys, in one version of the cluster state."""
 
     sources: tuple[str, ...]
-    #: Those that a child could refer to. Only a change of these has to wait for the locks of children.
-    unique: tuple[str, ...]
     state_version: int
 
 

@@ -7,6 +7,7 @@ import uuid
 import psycopg
 import pytest
 
+from tests import effort
 from tests.postgres.session_steps import play
 
 ACTIONS = ("NO ACTION", "RESTRICT", "CASCADE", "SET NULL", "SET DEFAULT")
@@ -79,8 +80,12 @@ SHAPES = {
 }
 
 
-@pytest.mark.parametrize("shape", SHAPES)
-@pytest.mark.parametrize("action", ACTIONS)
+FEW_PAIRS = [*zip(ACTIONS, itertools.cycle(SHAPES)), ("CASCADE", "primary key")]
+
+
+@pytest.mark.parametrize(
+    ("action", "shape"), effort.choose(short=FEW_PAIRS, long=list(itertools.product(ACTIONS, SHAPES)))
+)
 def test_an_action_changes_the_same_rows(databases, action, shape):
     parent, child = SHAPES[shape]
     changes = (
@@ -193,6 +198,12 @@ SCRIPTS = {
             INSERT INTO p VALUES (2); COMMIT;
         BEGIN; INSERT INTO c VALUES (4, 4); SAVEPOINT s; DELETE FROM c WHERE id = 4; ROLLBACK TO s; COMMIT;
         SELECT * FROM c ORDER BY 1""",
+    "a migration": """
+        BEGIN; CREATE TABLE p (id int PRIMARY KEY);
+        CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED); COMMIT;
+        BEGIN; INSERT INTO p VALUES (1); ALTER TABLE p ALTER id TYPE bigint; INSERT INTO c VALUES (1, 1); COMMIT;
+        BEGIN; INSERT INTO c VALUES (2, 2); ALTER TABLE p RENAME TO q; ALTER TABLE q RENAME id TO n; COMMIT;
+        BEGIN; ALTER TABLE p RENAME TO q; ALTER TABLE c RENAME p TO q; DELETE FROM q; COMMIT; SELECT * FROM c""",
     "temporary tables": """
         CREATE TEMP TABLE p (id int PRIMARY KEY); CREATE TEMP TABLE c (p int REFERENCES p ON DELETE CASCADE);
         INSERT INTO p VALUES (1), (2); INSERT INTO c VALUES (1), (2); DELETE FROM p WHERE id = 1; SELECT * FROM c""",
@@ -243,6 +254,18 @@ WAITS = [
     ),
     ("a: SAVEPOINT s", "a: INSERT INTO c VALUES (2, 2)", "b waits: DELETE FROM p WHERE id = 2", "a: ROLLBACK TO s"),
 ]
+
+
+def test_a_key_that_a_block_adds_protects_the_earlier_rows_of_the_block(databases):
+    reset = "CREATE TABLE p (id int PRIMARY KEY); CREATE TABLE c (p int); INSERT INTO p VALUES (1)"
+    steps = (
+        "a: INSERT INTO c VALUES (1)",
+        "a: ALTER TABLE c ADD FOREIGN KEY (p) REFERENCES p",
+        "b waits: DELETE FROM p",
+        "a: COMMIT",
+    )
+    outcomes, expected = (play(connect, steps, reset) for connect in databases)
+    assert outcomes == expected == [1, 0, "23503", 0]
 
 
 def test_sessions_wait_for_the_same_rows(databases):

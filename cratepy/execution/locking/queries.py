@@ -86,7 +86,7 @@ class LockingQuery:
     async def _evaluate_bounds(self) -> tuple[int, int]:
         bounds = self._locking.bounds
         if isinstance(bounds, QueryPlan):
-            ((count, offset),) = await _read_rows(await self._run(bounds, self._context, {}))
+            ((count, offset),) = await read_rows(await self._run(bounds, self._context, {}))
         else:
             count, offset = evaluate_constants(bounds, self._context) if bounds else (None, None)
         for word, value in (("LIMIT", count), ("OFFSET", offset)):
@@ -98,7 +98,7 @@ class LockingQuery:
         context = self._context
         types = (*context.parameter_types, CANDIDATE_COUNT.type)
         context = replace(context, parameters=(*context.parameters, size), parameter_types=types)
-        return await _read_rows(await self._run(self._search, context, {}))
+        return await read_rows(await self._run(self._search, context, {}))
 
     async def _locate(self, found: list[Row], *, takes_all: bool) -> deque[_Candidate]:
         candidates: list[_Candidate] = []
@@ -190,7 +190,7 @@ class LockingQuery:
         for given in self._locking.inputs:
             row = newest.get(given.slot) or values[given.start : given.end]
             inputs[given.slot] = MaterializedRows.from_rows(given.columns, [] if row[0] is None else [row])
-        return (await _read_rows(await self._run(self._locking.recheck, self._context, inputs)))[:1]
+        return (await read_rows(await self._run(self._locking.recheck, self._context, inputs)))[:1]
 
 
 def _pop_first(pending: deque[_Candidate], count: int) -> list[_Candidate]:
@@ -213,7 +213,7 @@ def _list_untried(found: Sequence[Row], tried: Sequence[Row], width: int) -> lis
     return new
 
 
-async def _read_rows(result: Result) -> list[Row]:
+async def read_rows(result: Result) -> list[Row]:
     """Read a whole result. Raises CircuitBreaking if the node lacks the memory."""
     if result.rows is not None:
         return result.rows

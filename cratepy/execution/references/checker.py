@@ -108,6 +108,13 @@ class KeyChecker:
         if is_final:
             self._pending.deferred = []
 
+    async def check_earlier_rows(self, reference: Reference) -> None:
+        """Lock the parents of the rows that the transaction has written before it added a key."""
+        child = get_child_side(reference)
+        keys = await self._run(KeySearch(child, child.types).list_uncommitted(), self._context)
+        if violating := await self._list_violating(reference, keys):
+            raise make_orphan_error(reference, violating[0], self._make_access())
+
     async def _wait_for_keys(self, state_version: int) -> None:
         """Wait until this node knows every key that the primaries knew."""
         try:
@@ -217,10 +224,7 @@ class KeyChecker:
         for entry in entries:
             await self._take_turn(entry)
             distinct.update(child.index_keys(_list_new_keys(child, entry.changes)[1]))
-        keys, violating = list(distinct.values()), list[Key]()
-        for start in range(0, len(keys), STATEMENT_KEYS_MAX):
-            violating += await self._list_violating(reference, keys[start : start + STATEMENT_KEYS_MAX])
-        if not violating:
+        if not (violating := await self._list_violating(reference, list(distinct.values()))):
             return
         identities = set(child.identify(violating))
         for entry in entries:
@@ -233,6 +237,12 @@ class KeyChecker:
 
     async def _list_violating(self, reference: Reference, keys: Sequence[Key]) -> list[Key]:
         """Lock the parents of some children's keys, and return the keys that are not allowed."""
+        violating: list[Key] = []
+        for start in range(0, len(keys), STATEMENT_KEYS_MAX):
+            violating += await self._check_part(reference, keys[start : start + STATEMENT_KEYS_MAX])
+        return violating
+
+    async def _check_part(self, reference: Reference, keys: Sequence[Key]) -> list[Key]:
         parent, child = get_parent_side(reference), get_child_side(reference)
         violating = [key for key in keys if 0 < key.count(None) < len(key)] if reference.key.is_full_match else []
         whole = [key for key in keys if None not in key]

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 from cratepy.execution.references.key_values import Key, KeySide, has_same_values
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.plan.plans import StatementContext
+from cratepy.storage.drafts.locks import FIRST_DRAFT_SEQ_NO
 from cratepy.types.data_types import TEXT, DataType, TypeKind, array_of
 from cratepy.types.values import INTEGER_RANGES
 
@@ -45,6 +46,11 @@ class KeySearch:
         """Yield the queries that lock the rows FOR KEY SHARE, and return their keys."""
         head = f"SELECT {', '.join(f't.{name}' for name in self._names)} FROM {self._table}"
         return self._filter(head, keys, tail=" LIMIT 1 FOR KEY SHARE" if is_one_enough else " FOR KEY SHARE")
+
+    def list_uncommitted(self) -> KeyStatement:
+        """Return the query for the keys of the rows that the transaction itself has written."""
+        names = ", ".join(self._names)
+        return KeyStatement(f"SELECT DISTINCT {names} FROM {self._table} WHERE _seq_no >= {FIRST_DRAFT_SEQ_NO}", (), ())
 
     def delete(self, keys: Sequence[Key]) -> Iterator[KeyStatement]:
         return self._filter(f"DELETE FROM {self._table}", keys)

@@ -23,6 +23,7 @@ from cratepy.execution.writes.routing.router import WriteReport
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.roles import find_role_id
+from cratepy.model.cluster.references import find_references
 from cratepy.model.plan.key_checks import with_transactions
 from cratepy.model.plan.plans import CompiledStatement, StatementContext
 from cratepy.model.settings.session_settings import TIME_ZONE
@@ -77,6 +78,16 @@ class ForeignKeys:
         """Run the deferred checks that are due, which are all of them before a commit. Raises CrateError."""
         with self._transactions.enter(context):
             await self._make_checker(context).check_deferred(is_final=is_final)
+
+    async def check_earlier_rows(self, context: StatementContext, *, table_uuid: str, name: str) -> None:
+        """Check the uncommitted rows of a transaction against a key that it has just added. Raises CrateError.
+
+        A session that deletes a parent cannot see those rows, so only a lock keeps it from leaving orphans.
+        """
+        for reference in find_references(self._cluster.state, table_uuid).to_parents:
+            if reference.key.name == name:
+                with self._transactions.enter(context):
+                    await self._make_checker(context).check_earlier_rows(reference)
 
     @contextlib.asynccontextmanager
     async def own_transaction(self, context: StatementContext) -> AsyncIterator[StatementContext]:

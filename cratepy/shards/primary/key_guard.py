@@ -10,7 +10,6 @@ from dataclasses import replace
 
 from cratepy.errors import VersionConflict
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.catalog.unique_placement import list_key_columns
 from cratepy.model.cluster.references import NO_REFERENCES, TableReferences, find_references, list_all_references
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.key_checks import list_concerned
@@ -48,7 +47,7 @@ class KeyGuard:
             return batch
         if batch.transaction is not None:
             # A row that gets another primary key is deleted and inserted, so a parent's new rows are reported too.
-            is_reported = batch.kind != "delete" or references.from_children
+            is_reported = batch.kind == "insert" or list_concerned(references, batch.kind)
             return replace(batch, key_columns=self._get_columns(copy.table_uuid)) if is_reported else batch
         if batch.operation and copy.replication.find_result(batch.operation) is not None:
             return batch  # A retry only learns its outcome.
@@ -70,17 +69,13 @@ class KeyGuard:
         return known[table_uuid]
 
 
-def list_sources(table: TableDefinition, names: tuple[str, ...]) -> list[str]:
+def _list_sources(table: TableDefinition, names: tuple[str, ...]) -> list[str]:
     """Return the names under which some columns of a table are stored."""
     return [f"c{column.oid}" for column in map(table.column, names) if column is not None]
 
 
 def _list_columns(references: TableReferences, state_version: int) -> KeyColumns:
-    sources = [source for one in references.to_parents for source in list_sources(one.child, one.key.columns)]
-    unique: list[str] = []
+    sources = [source for one in references.to_parents for source in _list_sources(one.child, one.key.columns)]
     for one in references.from_children:
-        sources += list_sources(one.parent, one.key.target_columns)
-        for index in one.parent.unique_indexes:
-            if index.condition is None:
-                unique += list_sources(one.parent, tuple(list_key_columns(one.parent, index)))
-    return KeyColumns(tuple(dict.fromkeys(sources + unique)), tuple(dict.fromkeys(unique)), state_version)
+        sources += _list_sources(one.parent, one.key.target_columns)
+    return KeyColumns(tuple(dict.fromkeys(sources)), state_version)

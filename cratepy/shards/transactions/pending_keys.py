@@ -77,9 +77,11 @@ class PendingKeys:
         return reference.key.is_deferred
 
     def take_tables(self, table_uuids: Collection[str]) -> PendingKeys:
-        """Remove the deferred writes to some tables and partitions, and return them with the same modes."""
+        """Remove the unchecked writes to some tables and partitions, and return them with the same modes."""
         taken = PendingKeys()
         taken.modes = list(self.modes)
+        taken.written = [written for written in self.written if written.shard[0] in table_uuids]
+        self.written = [written for written in self.written if written.shard[0] not in table_uuids]
         taken.deferred = [written for written in self.deferred if written.shard[0] in table_uuids]
         self.deferred = [written for written in self.deferred if written.shard[0] not in table_uuids]
         return taken

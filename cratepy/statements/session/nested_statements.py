@@ -197,6 +197,9 @@ async def _add_and_check(session: Session, compiled: CompiledStatement) -> Resul
         result = await session.execute(replace(compiled, plan=step, may_recompile=False))
         if verification is not None:
             verifications.note_published(verification)
+        if not plan.condition and (held := session.transaction.current) is not None and table.uuid in held.tables:
+            check = session.services.execution.foreign_keys.check_earlier_rows
+            await session.check_keys(compiled.text, partial(check, table_uuid=table.uuid, name=str(plan.constraint)))
         await _check_rows(session, plan)
     return result
 

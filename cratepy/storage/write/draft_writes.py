@@ -19,7 +19,7 @@ from cratepy.storage.drafts.changes import DraftChanges
 from cratepy.storage.drafts.draft import BaseVersion, Draft, DraftWrite
 from cratepy.storage.drafts.locks import Blocker, RowLocked
 from cratepy.storage.index.unique_keys import list_unique_keys
-from cratepy.storage.operations import KeyChanges, KeyRefusal, WriteBatch
+from cratepy.storage.operations import KeyRefusal, WriteBatch
 from cratepy.storage.read.lookup import RowLocation, RowLocations, row_version_info, seq_nos_of
 from cratepy.storage.rows.ids import ids_at
 from cratepy.storage.rows.versions import VersionArray
@@ -169,11 +169,7 @@ def decide_committed(
     return replace(decision, versions=[max(pair) for pair in zip(decision.versions, changes.versions, strict=True)])
 
 
-def choose_mode(batch: WriteBatch, unique: UniqueCheck | None, changes: KeyChanges | None = None) -> LockMode:
+def choose_mode(batch: WriteBatch, unique: UniqueCheck | None) -> LockMode:
     """Return the lock that a write takes. An UPDATE passes FOR KEY SHARE unless it changes the value of a key."""
-    if batch.kind == "index" and batch.key_columns is not None and batch.key_columns.unique:
-        # ORMs assign all columns of a parent. That must not wait for its children unless a key gets another value.
-        is_same = changes is None or all(changes.old[key] == changes.new[key] for key in batch.key_columns.unique)
-        return LockMode.NO_KEY_UPDATE if is_same else LockMode.UPDATE
     keeps_keys = batch.kind == "index" and (unique is None or not unique.changes_keys(batch.ids))
     return LockMode.NO_KEY_UPDATE if keeps_keys else LockMode.UPDATE

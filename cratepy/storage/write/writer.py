@@ -224,7 +224,7 @@ class ShardWriter:
                     if batch.key_columns is not None and not rule.is_trial:
                         keys_changed = read_key_changes(batch, decision.accepted, state, layout)
                 decision = refuse_reinserted(core, batch, decision)
-                mode = choose_mode(batch, unique, keys_changed)
+                mode = choose_mode(batch, unique)
                 check_locks(core, batch, decision, unique, draft, mode)
                 if not rule.is_trial:
                     add_to_draft(core, batch, decision, unique, locations, mode)

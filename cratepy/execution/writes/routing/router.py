@@ -484,7 +484,10 @@ class WriteRouter:
         self, shard_batch: ShardBatch, op_id: str, sent_at: float | None, outcome_of: OutcomeOf
     ) -> RowWriteResult:
         """Determine the result of an in-doubt single-row write by resending it with the same request id."""
-        done = await self._make_retrying_write(shard_batch, op_id, sent_at).run()
+        try:
+            done = await self._make_retrying_write(shard_batch, op_id, sent_at).run()
+        except (RelationUnknown, PartitionUnknown):
+            return None  # Nothing was written, and the general path follows a resize.
         return None if has_key_refusal(done.failures) else outcome_of(bool(done.failures))
 
     async def deliver_with_retries(self, shard_batch: ShardBatch, deliver: Deliver) -> ShardWritten:
