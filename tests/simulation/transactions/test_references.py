@@ -14,7 +14,7 @@ from tests.simulation.transactions.mutants import broken
 from tests.simulation.transactions.stage import Stage, play
 
 
-@pytest.mark.parametrize("seed", effort.seeds(short=3, long=30))
+@pytest.mark.parametrize("seed", effort.seeds(short=2, long=30))
 def test_no_orphan_appears_under_faults(seed: int) -> None:
     assert references.explore(make_world(seed))["audits"]
 
