@@ -1,4 +1,4 @@
-"""Tests that an enforced foreign key holds for every way of writing, and that each keeps its way of reporting errors."""
+"""Tests that an enforced foreign key holds for every way of writing, and that each reports errors as usual."""
 
 import contextlib
 import json
@@ -171,7 +171,7 @@ def test_uploads_and_agents_are_checked(cluster, sessions):
 
 def test_a_key_needs_no_privilege_on_the_other_table_and_shows_no_hidden_value(sessions, connect):
     sessions["on"].execute(
-        "CREATE USER blind WITH (password = 'secret'); GRANT DML ON TABLE c TO blind; GRANT DML, DQL ON TABLE p TO blind"
+        "CREATE USER blind WITH (password = 'secret'); GRANT DML ON TABLE c TO blind; GRANT ALL ON TABLE p TO blind"
     )
     try:
         user = connect(user="blind", password="secret", options="-c search_path=writers")

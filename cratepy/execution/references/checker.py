@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import trio
 
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, ShardUnavailable, StaleRouting, TransactionTooLarge
+from cratepy.errors import CrateError, ShardUnavailable, StaleRouting, StatementTooComplex
 from cratepy.execution.references.key_statements import STATEMENT_KEYS_MAX, KeySearch, KeyStatement, RunStatement
 from cratepy.execution.references.key_values import Key, KeySide, convert_keys, get_child_side, get_parent_side
 from cratepy.execution.references.parents import ParentLocks
@@ -91,7 +91,7 @@ class KeyChecker:
         """Move the writes of the statement that has just ended to the queue."""
         pending = self._pending
         if pending.written and self._depth >= CASCADE_DEPTH_MAX:
-            raise TransactionTooLarge(f"The actions of foreign keys follow a chain of at most {CASCADE_DEPTH_MAX} rows")
+            raise StatementTooComplex(f"The actions of foreign keys follow a chain of at most {CASCADE_DEPTH_MAX} rows")
         if pending.written:
             self._queue.append(_Statement(self._depth + 1, pending.written, pending.moves))
             pending.written, pending.moves = [], {}

@@ -11,7 +11,7 @@ import trio
 from msgspec.structs import replace
 
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CommitUnknown, CrateError, PartitionUnknown
+from cratepy.errors import CommitUnknown, CrateError, PartitionUnknown, TransactionTooLarge
 from cratepy.execution.references.checker import KeyChecker
 from cratepy.execution.references.key_statements import KeyStatement
 from cratepy.execution.references.key_values import Key
@@ -34,6 +34,8 @@ from cratepy.types.data_types import DataType
 
 #: The settings of the statements that look up parents and change children. No session can change their meaning.
 KEY_STATEMENT_SETTINGS: Final = with_transactions({})
+
+_SIZE_ADVICE: Final = "a foreign key needs a transaction even then, but COPY FROM gets one for each batch"
 
 #: Compiles a statement for the superuser with those settings, given its parameter types and the search path.
 CompileForSystem = Callable[[str, tuple[DataType, ...], tuple[str, ...]], Awaitable[CompiledStatement]]
@@ -103,6 +105,8 @@ class ForeignKeys:
             await self._transactions.roll_back(transaction)
             if error.sqlstate == CommitUnknown.sqlstate:
                 raise transaction.fail("a node did not confirm one of its writes") from error
+            if isinstance(error, TransactionTooLarge):
+                raise error.with_message(f"{error.message} ({_SIZE_ADVICE})") from error
             raise
         finally:
             self._transactions.abort(transaction)
