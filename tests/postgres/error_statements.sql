@@ -74,6 +74,7 @@ INSERT INTO t (id) VALUES (9, 'z')
 INSERT INTO t (id, name, twice) VALUES (9, 'z', 1)
 INSERT INTO t (id, name) VALUES (9, 'z') ON CONFLICT (n) DO NOTHING
 INSERT INTO t (id, name) VALUES (9, 'z') ON CONFLICT ON CONSTRAINT missing DO NOTHING
+INSERT INTO child (parent) VALUES (9)
 INSERT INTO child (id, parent) VALUES (9, 1)
 UPDATE t SET missing = 1
 UPDATE t SET n = 1, n = 2

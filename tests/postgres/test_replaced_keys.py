@@ -2,6 +2,7 @@
 
 import re
 
+import psycopg
 import pytest
 
 from tests.postgres.session_steps import run
@@ -57,6 +58,14 @@ MIGRATIONS = {
         ALTER TABLE t DROP CONSTRAINT pk; ALTER TABLE t DROP a;
         ALTER TABLE t DROP CONSTRAINT pk, ADD PRIMARY KEY (a, b);
         ALTER TABLE t DROP CONSTRAINT pk CASCADE, ADD PRIMARY KEY (a, b); INSERT INTO child VALUES (9)""",
+    "renaming a parent": """CREATE TABLE models (name text PRIMARY KEY);
+        CREATE TABLE t (name text REFERENCES models ON UPDATE CASCADE, version int, PRIMARY KEY (name, version));
+        CREATE TABLE tags (name text, version int, tag text, PRIMARY KEY (tag, name, version),
+            FOREIGN KEY (name, version) REFERENCES t ON UPDATE CASCADE);
+        INSERT INTO models VALUES ('a'), ('b'); INSERT INTO t VALUES ('a', 1), ('a', 2), ('b', 1);
+        INSERT INTO tags VALUES ('a', 1, 'x'), ('a', 2, 'x'), ('b', 1, 'y'); BEGIN;
+        UPDATE models SET name = name || '2'; ROLLBACK; UPDATE models SET name = 'c' WHERE name = 'a';
+        UPDATE t SET version = version - 1; SELECT * FROM tags ORDER BY 1, 2""",
     "under views": f"""{TABLE}; {ROWS}; CREATE VIEW plain AS SELECT a FROM t;
         CREATE VIEW grouped AS SELECT a, c FROM t GROUP BY a; ALTER TABLE t DROP CONSTRAINT pk; DROP VIEW grouped;
         ALTER TABLE t DROP CONSTRAINT pk; {ROWS}; SELECT count(*) FROM plain""",
@@ -92,6 +101,19 @@ def test_a_key_stays_if_its_table_could_not_enforce_a_constraint_without_it(conn
     assert run(session, "ALTER TABLE routed DROP CONSTRAINT routed_pkey") == "0A000"
     assert run(session, "INSERT INTO routed VALUES (1, 1), (1, 2)") == "23505"
     session.execute("DROP TABLE routed")
+
+
+def test_a_rollback_names_a_replaced_key_and_the_migration_can_be_repeated(connect):
+    session = connect(options="-c profile=postgres -c search_path=doc")
+    migration = "BEGIN; ALTER TABLE t DROP CONSTRAINT pk; ALTER TABLE t ADD CONSTRAINT pk PRIMARY KEY (a, b)"
+    session.execute(TABLE)
+    session.execute(ROWS)
+    assert run(session, f"{migration}; SELECT 1 / 0") == "22012"
+    with pytest.raises(psycopg.errors.FeatureNotSupported, match="DROP CONSTRAINT pk"):
+        session.execute("ROLLBACK")
+    session.execute(f"{migration}; INSERT INTO t VALUES (1, 2); COMMIT")
+    assert run(session, "SELECT count(*) FROM t") == [(4,)]
+    session.execute("DROP TABLE t")
 
 
 def test_a_rollup_follows_a_new_key_and_a_moved_row(connect):

@@ -9,6 +9,7 @@ from typing import Final
 
 import trio
 
+from cratepy.model.catalog.names import COMMIT_TABLE
 from tests.crash.disk import DIRECTORY, SimulatedDisk
 from tests.named_limits import limits
 from tests.simulation.database.cluster import Cluster
@@ -85,7 +86,9 @@ def _list_deleted_open_files(cluster: Cluster) -> list[str]:
 
 def _list_node_files(cluster: Cluster) -> list[str]:
     folders = [f"{HOME}/nodes/0/{name}" for name in ("indices", "cold-cache")]
-    return [path for process in cluster.processes for folder in folders for path in _list_files(process.disk, folder)]
+    paths = [path for process in cluster.processes for folder in folders for path in _list_files(process.disk, folder)]
+    commits = cluster.state.table(COMMIT_TABLE)  # It belongs to the cluster, and outlasts all other tables.
+    return [path for path in paths if commits is None or not path.startswith(commits.definition.uuid)]
 
 
 def _list_objects(cluster: Cluster) -> list[str]:
