@@ -56,7 +56,10 @@ def generate(random):
 
 
 def interleave(random, sessions, draw, *, commit_locks=frozenset()):
-    """Return a random merge of each session's blocks and single statements, which ``draw(session)`` provides."""
+    """Return a random merge of each session's blocks and single statements, which ``draw(session)`` provides.
+
+    ``commit_locks`` are those of the deferred checks.
+    """
     scripts = [_write_script(random, session, draw, commit_locks) for session in sessions]
     steps = []
     while scripts := [script for script in scripts if script]:
@@ -87,7 +90,8 @@ def _write_script(random, session, draw, commit_locks):
                 if command == "RELEASE":
                     savepoints.pop()
         (end,) = random.choices(("COMMIT", "ROLLBACK", DISCONNECT), (7, 2, 1))
-        script.append(Step(session, end, locks=commit_locks if end == "COMMIT" else frozenset()))
+        locks = commit_locks if end == "COMMIT" else frozenset()
+        script.append(Step(session, end, locks=locks, is_unordered=bool(locks)))
     return script
 
 
@@ -238,7 +242,7 @@ class _Statements:
         text = self._choose(
             f"UPDATE {table} SET n = 0 WHERE id = ({job}) RETURNING id",
             f"DELETE FROM {table} WHERE id = ({job}) RETURNING id",
-            f"WITH job AS ({job}) UPDATE {table} SET n = 0 FROM job WHERE {table}.id = job.id RETURNING {table}.id",
+            f"WITH job AS ({job}) UPDATE {table} SET n = 0 FROM job WHERE {table}.id = job.id RETURNING job.id",
         )
         return self._step(text, IDS)
 
@@ -294,7 +298,10 @@ class _Statements:
             f"DELETE FROM {table} WHERE {rows} AND {test}",
             f"DELETE FROM {table} USING {source} o WHERE {partner} AND {rows} AND o.n >= {table}.n",
         )
-        return self._step(text + self._draw_returning(), [key] if is_one_row else IDS, is_unordered=not is_one_row)
+        returning = self._draw_returning()
+        if returning and f"{source} o WHERE {partner} AND {rows}" in text:
+            returning += ", o.n"
+        return self._step(text + returning, [key] if is_one_row else IDS, is_unordered=not is_one_row)
 
     def _delete_row(self):
         condition, ids = self._draw_row_condition()

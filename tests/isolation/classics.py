@@ -12,6 +12,13 @@ _SETUP = (
     ("CREATE TABLE s (id int PRIMARY KEY, u text UNIQUE, n int)", ""),
     ("INSERT INTO s VALUES (1, 'x', 1), (2, 'y', 2)", ""),
 )
+_REFERRING_SETUP = (
+    ("CREATE TABLE c (id int PRIMARY KEY, t int REFERENCES t, n int)", "CLUSTERED INTO 2 SHARDS"),
+    ("CREATE TABLE d (id int PRIMARY KEY, u text REFERENCES s (u) ON DELETE CASCADE ON UPDATE CASCADE)", ""),
+    ("CREATE TABLE e (id int PRIMARY KEY, t int REFERENCES t DEFERRABLE INITIALLY DEFERRED)", ""),
+    ("INSERT INTO c VALUES (1, 1, 0)", ""),
+    ("INSERT INTO d VALUES (1, 'x')", ""),
+)
 _UPSERT = "INSERT INTO t VALUES (4, 1) ON CONFLICT (id) DO UPDATE SET n = t.n + excluded.n RETURNING *"
 _MERGE = (
     "MERGE INTO t USING (VALUES (1, 5)) v (id, n) ON t.id = v.id WHEN MATCHED AND t.n > 50 THEN DELETE "
@@ -172,14 +179,51 @@ CLASSICS = {
         a: DELETE FROM t WHERE id = 1; b waits: DELETE FROM t WHERE id = 1; b: (cancel); a: ROLLBACK
         z: SELECT id FROM t FOR UPDATE NOWAIT""",
 }
+#: Schedules that also have the tables c, d and e, which refer to the others.
+REFERRING_CLASSICS = {
+    "a child waits for the delete of its parent": """
+        a: DELETE FROM t WHERE id = 2; b waits: INSERT INTO c VALUES (2, 2, 0); a: ROLLBACK
+        c: DELETE FROM t WHERE id = 3; b waits: UPDATE c SET t = 3 WHERE id = 2; c: COMMIT""",
+    "a child does not wait for an uncommitted parent": """
+        a: INSERT INTO t VALUES (4, 40); b: INSERT INTO c VALUES (2, 4, 0)""",
+    "a child of a parent that is inserted again fails": """
+        a: DELETE FROM t WHERE id = 2; a: INSERT INTO t VALUES (2, 21); b waits: INSERT INTO c VALUES (2, 2, 0)
+        a: COMMIT""",
+    "children and updates of their parent do not deadlock": """
+        a: INSERT INTO c VALUES (2, 2, 0); b: INSERT INTO c VALUES (3, 2, 0); a: UPDATE t SET n = 1, id = 2 WHERE id = 2
+        b waits: UPDATE t SET n = n + 1 WHERE id = 2; a: COMMIT; b: COMMIT""",
+    "a parent waits for a new child": """
+        a: INSERT INTO c VALUES (2, 2, 0); b waits: DELETE FROM t WHERE id = 2; a: COMMIT
+        c: INSERT INTO c VALUES (3, 3, 0); z waits: UPDATE t SET id = 4 WHERE id = 3; c: ROLLBACK""",
+    "a parent waits for the delete of its last child": """
+        a: DELETE FROM c WHERE id = 1; b waits: DELETE FROM t WHERE id = 1; a: ROLLBACK
+        c: UPDATE c SET t = 2 WHERE id = 1; z: DELETE FROM t WHERE id = 1; c: COMMIT""",
+    "an update of a child leaves its parent alone": """
+        a: SELECT * FROM t FOR UPDATE; b: UPDATE c SET n = 1, t = 1 WHERE id = 1; b: COMMIT""",
+    "a cascade reaches the child that it has waited for": """
+        a: INSERT INTO d VALUES (2, 'x'); b waits: UPDATE s SET u = 'w' WHERE id = 1; a: COMMIT; b: SELECT * FROM d
+        c waits: DELETE FROM s WHERE id = 1; b: COMMIT; c: COMMIT""",
+    "a cascade spares a child that has got another parent": """
+        a: UPDATE d SET u = 'y' WHERE id = 1; b waits: DELETE FROM s WHERE id = 1; a: COMMIT; b: COMMIT""",
+    "a deferred check locks only at the commit": """
+        a: INSERT INTO e VALUES (1, 2); b: DELETE FROM t WHERE id = 2; a waits: COMMIT; b: COMMIT""",
+    "a savepoint releases the lock on a parent": """
+        a: SAVEPOINT p; a: INSERT INTO c VALUES (2, 2, 0); b waits: DELETE FROM t WHERE id = 2; a: ROLLBACK TO p
+        b: COMMIT""",
+    "two deletes of each other's parents deadlock": """
+        a: INSERT INTO c VALUES (2, 2, 0); b: INSERT INTO c VALUES (3, 3, 0); a waits: DELETE FROM t WHERE id = 3
+        b: DELETE FROM t WHERE id = 2; a: COMMIT""",
+}
 
 
-def parse(text):
-    """Return the schedule of such a text, and the steps that have to wait."""
+def parse(name):
+    """Return the schedule with a name, and the steps that have to wait."""
+    text = (CLASSICS | REFERRING_CLASSICS)[name]
+    setup, tables = (_SETUP, "ts") if name in CLASSICS else (_SETUP + _REFERRING_SETUP, "tscde")
     steps, waiters = [], []
     for line in text.strip().replace("\n", ";").split(";"):
         head, statement = line.strip().split(": ", 1)
         steps.append(Step(head[0], statement))
         waiters += steps[-1:] if head.endswith("waits") else []
     begins = [Step(session, "BEGIN") for session in sorted({step.session for step in steps} - {"z"})]
-    return Schedule(_SETUP, (*begins, *steps), ("SELECT * FROM t", "SELECT * FROM s")), waiters
+    return Schedule(setup, (*begins, *steps), tuple(f"SELECT * FROM {table}" for table in tables)), waiters

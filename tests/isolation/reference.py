@@ -25,10 +25,27 @@ def record(postgres, schedule):
     steps = list(schedule.steps)
     while True:
         try:
-            with Sessions(postgres, schedule.setup) as sessions:
-                return _Recorder(sessions).play(steps, schedule.audit)
+            entries = _play(postgres, schedule.setup, steps, schedule.audit)
+            if schedule.reversed_setup:
+                _check_same(entries, _play(postgres, schedule.reversed_setup, steps, schedule.audit), steps)
+            return entries
         except _Ambiguous as ambiguous:
             steps.remove(ambiguous.step)
+
+
+def _play(postgres, setup, steps, audit):
+    with Sessions(postgres, setup) as sessions:
+        return _Recorder(sessions).play(steps, audit)
+
+
+def _check_same(entries, others, steps):
+    """Blame the first step that differs, or the last one that may have written different rows with the same count."""
+    suspect = None
+    for entry, other in zip(entries, others, strict=False):
+        if entry.step in steps and entry.step.locks:
+            suspect = entry.step
+        if (entry.step.text, entry.ended_at, entry.outcome) != (other.step.text, other.ended_at, other.outcome):
+            raise _Ambiguous(suspect)
 
 
 class _Recorder:
@@ -56,7 +73,8 @@ class _Recorder:
     def _can_send(self, step):
         if step.text == CANCEL:
             return list(self._waiting) == [step.session] and not self._waiting[step.session].step.is_unordered
-        if any(entry.step.is_unordered and entry.step.locks & step.locks for entry in self._waiting.values()):
+        unordered = [entry.step for entry in self._waiting.values() if entry.step.is_unordered]
+        if step.text != "COMMIT" and any(other.locks & step.locks for other in unordered):
             return False
         return self._is_worth_sending(step)
 
@@ -109,7 +127,8 @@ class _Recorder:
             if entry.has_waited and entry.is_unordered_failure:
                 # It may also fail without waiting, which must make no difference to the other steps.
                 has_company = self._waiting or any(other.has_waited for other in ended if other is not entry)
-                if has_company or entry.ended_at > entry.number + 1:
+                meanwhile = [later.step for later in self._entries[entry.number + 1 :]]
+                if has_company or any(step.locks and step.text != "COMMIT" for step in meanwhile):
                     raise _Ambiguous(entry.step)
         return blockers
 

@@ -37,6 +37,8 @@ class Schedule:
     steps: tuple[Step, ...]
     #: Queries that a new session runs after all others have disconnected.
     audit: tuple[str, ...]
+    #: The same tables with their rows and constraints in the opposite order. No outcome may depend on that.
+    reversed_setup: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True)

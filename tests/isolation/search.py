@@ -3,11 +3,11 @@
 import random
 from collections import Counter
 
-from tests.isolation import blocks
+from tests.isolation import blocks, migrations, references
 from tests.isolation.comparison import compare, shrink
 from tests.isolation.schedules import Failure
 
-GENERATORS = {"blocks": blocks.generate}
+GENERATORS = {"blocks": blocks.generate, "references": references.generate, "migrations": migrations.generate}
 
 
 class Search:

@@ -43,7 +43,7 @@ class Cratepy:
     """A cluster, whose nodes each serve some of the sessions."""
 
     BLOCKERS = "SELECT pid, blocked_by FROM sys.locks WHERE NOT granted"
-    HOLDERS = "SELECT pid FROM sys.locks"
+    HOLDERS = "SELECT pid FROM sys.locks UNION ALL SELECT pid FROM sys.transactions"
 
     def __init__(self, dsns):
         self._dsns = dsns

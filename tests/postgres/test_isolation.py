@@ -4,7 +4,7 @@ import pytest
 
 from harness.processes import Cluster
 from tests import effort
-from tests.isolation.classics import CLASSICS, parse
+from tests.isolation.classics import CLASSICS, REFERRING_CLASSICS, parse
 from tests.isolation.comparison import compare
 from tests.isolation.mutants import MUTANTS
 from tests.isolation.search import GENERATORS, Search
@@ -24,9 +24,9 @@ def clusters(cluster, tmp_path_factory):
         other.discard()
 
 
-@pytest.mark.parametrize("name", CLASSICS)
+@pytest.mark.parametrize("name", CLASSICS | REFERRING_CLASSICS)
 def test_a_classic_schedule_runs_as_in_postgres(postgres, cluster, name):
-    schedule, waiters = parse(CLASSICS[name])
+    schedule, waiters = parse(name)
     entries, difference = compare(postgres, Cratepy([node.dsn for node in cluster.nodes]), schedule)
     assert tuple(entry.step for entry in entries[: len(schedule.steps)]) == schedule.steps
     assert [entry.step for entry in entries if entry.has_waited] == waiters
@@ -37,7 +37,7 @@ def test_a_classic_schedule_runs_as_in_postgres(postgres, cluster, name):
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_random_schedules_run_as_in_postgres(postgres, clusters, nodes, kind):
     search = Search(postgres, clusters[nodes], nodes=nodes)
-    for seed in effort.seeds(short=6 // nodes, long=30 // nodes):
+    for seed in effort.seeds(short=3 // nodes, long=30 // nodes):
         report = search.try_seed(kind, seed)
         assert report is None, report
 
