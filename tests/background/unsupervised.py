@@ -34,6 +34,7 @@ STOPPING = {
 HOSTS = {
     "execution.service:ExecutionService.run",
     "shards.snapshots.sending:ShardSender.run",
+    "shards.transactions.service:Transactions.run",
 }
 
 #: These loops are a part of one connection, one statement or one round of a supervised task, and fail only that.
