@@ -21,7 +21,7 @@ from typing import Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from cratepy.functions.text_search.declarations import VECTOR_MATCH
+from cratepy.functions.text_search.declarations import VECTOR_CONCAT, VECTOR_MATCH
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, SortKey
 from cratepy.model.plan.relations import Aggregation, Item, Limit, Project, Relation, Scan, Sort
 from cratepy.plan_analysis.restrictions import (
@@ -188,9 +188,12 @@ class IndexMatcher:
     def _match_query(self, part: IndexPart, condition: Restriction) -> Expression | None:
         """Return the query of ``part @@ query``, if it is the same for all rows."""
         call = condition.condition if isinstance(condition, Term) else None
-        if isinstance(call, Call) and call.function == VECTOR_MATCH and self._computes(part, call.arguments[0]):
-            return call.arguments[1] if is_constant(call.arguments[1]) else None
-        return None
+        if not isinstance(call, Call) or call.function != VECTOR_MATCH:
+            return None
+        vector, query, *appended = call.arguments
+        for other in appended:
+            vector = Call(VECTOR_CONCAT, (vector, other), vector.type)
+        return query if self._computes(part, vector) and is_constant(query) else None
 
     def _match_elements(self, part: IndexPart, term: Term, bit: int) -> PartCondition | None:
         """Restate a test of an array's elements as an equality that one of them has to satisfy."""

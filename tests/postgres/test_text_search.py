@@ -16,6 +16,7 @@ from tests.postgres.search_texts import generate_query, generate_search, read_te
 #: The most that the words of each language may differ by their stems. The reference has the measured shares.
 OTHER_STEMS = {"simple": 0, "english": 0.01, "german": 0.07, "french": 0.005, "russian": 0.005}
 HEADLINE_OPTIONS = ("", "MaxWords=10, MinWords=4", "MaxFragments=2,MaxWords=8,MinWords=3", "HighlightAll=true")
+VECTORS = ("words", "to_tsvector('simple', body)", "strip(words) || 'w0x:1B' || words")
 ODD_TEXTS = (
     "foo-bar-1 a1-b2 foo-12 12-foo foo--bar é-a 1.2.3 -1.2.3 +5 1e-5 1.5e3x 2020-01-02 it's İI ΣΑΣ 中文 a_b",
     "a.b a.bc.d 1.bc a-b.cd:80 a.bc/x?y=1,z) a.bc1 a+b@x.com me@x http://a.bc/d ftp://1.2.3.4/x ../a/b ~/a U.S.A.",
@@ -201,11 +202,11 @@ def test_an_index_changes_no_answer_even_for_a_transaction_s_own_rows(session):
     def compare(count):
         queries = [generate_query(chance, words, 2) for _ in range(count)]
         for query in (*queries, words[-1], "'it''s' | 'a\\\\b'", "' ' | ':1 '", "!' '", "w3x <-> w4x", ""):
-            for vector in ("words", "to_tsvector('simple', body)")[: 1 + (query in queries[:3])]:
+            for vector in VECTORS if query in queries[:3] else VECTORS[:1]:
                 search = "SELECT id FROM docs WHERE {} ORDER BY id"
                 found = session.execute(search.format(f"{vector} @@ %s::tsquery"), [query]).fetchall()
                 # A query that depends on the row is served by neither an index nor a kernel.
-                each = f"{vector} @@ CASE WHEN id >= 0 THEN %s::tsquery END IS TRUE"
+                each = f"coalesce({vector}, NULL) @@ CASE WHEN id >= 0 THEN %s::tsquery END IS TRUE"
                 assert found == session.execute(search.format(each), [query]).fetchall(), query
 
     session.execute("CREATE TABLE docs (id bigint PRIMARY KEY, body text, words tsvector) CLUSTERED INTO 1 SHARDS")
@@ -215,7 +216,9 @@ def test_an_index_changes_no_answer_even_for_a_transaction_s_own_rows(session):
     session.execute("OPTIMIZE TABLE docs")
     session.execute("CREATE INDEX ON docs USING gin (words)")
     session.execute("CREATE INDEX ON docs USING gist (to_tsvector('simple', body))")
+    session.execute(f"CREATE INDEX ON docs USING gin (({VECTORS[2]}))")
     for rows in (
+        f"docs WHERE {VECTORS[2]} @@ 'w5x'",
         "docs WHERE words @@ plainto_tsquery('w1x w9x')",
         "docs WHERE to_tsvector('simple'::regconfig, body) @@ 'w5:* & !w1x'",
         "docs, to_tsquery('simple', 'w1x | w2x') AS query WHERE query @@ words",

@@ -37,8 +37,10 @@ from cratepy.types.text_queries import (
 )
 from cratepy.types.text_vectors import count_entries, read_vector
 
-#: ``tsvector @@ tsquery``, and ``text @@ text``.
+#: ``a || b @@ query`` has the arguments ``a, query, b``, so that most rows are tested without joining their vectors.
 VECTOR_MATCH: Final = "_tsvector_matches"
+VECTOR_CONCAT: Final = "_tsvector_op_||"
+#: ``text @@ text``.
 TEXT_MATCH: Final = "_text_matches"
 _LEVEL: Final = 31
 _QUERY_MAKERS: Final[dict[str, queries.MakeQuery]] = {
@@ -123,7 +125,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     _declare(
         VECTOR_MATCH,
-        "tsvector,tsquery -> boolean",
+        "tsvector,tsquery -> boolean; tsvector,tsquery,tsvector... -> boolean",
         is_match,
         arrow=lambda _types, _result: match_array,
         takes_constants_once=True,
@@ -138,7 +140,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         is_costly=True,
     ),
     # Vectors
-    _declare("_tsvector_op_||", "tsvector,tsvector -> tsvector", vectors.concatenate),
+    _declare(VECTOR_CONCAT, "tsvector,tsvector -> tsvector", vectors.concatenate),
     _declare("_tsvector_length", "tsvector -> integer", lambda vector: count_entries(vector)[0]),
     _declare("setweight", "tsvector,text -> tsvector; tsvector,text,text[] -> tsvector", vectors.set_weight),
     _declare("strip", "tsvector -> tsvector", vectors.strip_positions),

@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection
+from functools import reduce
 from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, null_mask, to_mask
+from cratepy.functions.kernel_utils import (
+    PartialResult,
+    as_large_string,
+    constant_value_of,
+    null_mask,
+    string_scalar,
+    to_mask,
+)
+from cratepy.functions.text_search.vectors import concatenate
 from cratepy.resources.work_budget import spend_work
 from cratepy.types import lazy_compute as pc
 from cratepy.types.text_queries import AND, OR, PHRASE, Chain, Lexeme, Not, Query, list_operands, read_query
@@ -40,10 +49,22 @@ class _Places(NamedTuple):
         return not (self.ends or self.is_negated)
 
 
-def is_match(vector: str, query: str) -> bool:
-    """Implement ``vector @@ query``."""
+def is_match(vector: str, query: str, *appended: str) -> bool:
+    """Implement ``vector @@ query``, or ``vector || appended @@ query``."""
     tree = read_query(query)
-    return tree is not None and is_satisfied(tree, lambda lexeme: _find_positions(vector, lexeme))
+    if tree is None:
+        return False
+    if appended and _reads_positions(tree):
+        vector = reduce(concatenate, appended, vector)
+    elif appended:
+        vector = " ".join((vector, *appended))  # Lexemes are found in any order, and joining them properly is slow.
+    return is_satisfied(tree, lambda lexeme: _find_positions(vector, lexeme))
+
+
+def _reads_positions(query: Query) -> bool:
+    if isinstance(query, Chain):
+        return query.operator == PHRASE or any(map(_reads_positions, query.operands))
+    return _reads_positions(query.operand) if isinstance(query, Not) else bool(query.weights)
 
 
 def _find_positions(vector: str, lexeme: Lexeme) -> Collection[int] | None:
@@ -109,7 +130,7 @@ def _intersect(left: _Places, right: _Places) -> _Places:
     return _Places(left.ends - right.ends if right.is_negated else left.ends & right.ends, False, left.width)
 
 
-def match_array(vectors: pa.Array, queries: pa.Array) -> PartialResult | None:
+def match_array(vectors: pa.Array, queries: pa.Array, *appended: pa.Array) -> PartialResult | None:
     """Match many vectors with one query. Only the rows that have its lexemes and need their positions are left."""
     if len(vectors) < _KERNEL_ROWS_MIN or (text := constant_value_of(queries)) is None:
         return None
@@ -117,6 +138,9 @@ def match_array(vectors: pa.Array, queries: pa.Array) -> PartialResult | None:
     if query is None or (count := len(list(list_operands(query)))) > KERNEL_LEXEMES_MAX:
         return None
     vectors = as_large_string(vectors)
+    if appended:
+        others = [as_large_string(array) if len(array) > 1 else string_scalar(array[0].as_py()) for array in appended]
+        vectors = pc.binary_join_element_wise(vectors, *others, string_scalar(" "))
     spend_work(count * vectors.nbytes)
     is_certain, is_possible = _bound_matches(query, vectors)
     is_null = null_mask(vectors)

@@ -14,11 +14,12 @@ from cratepy.errors import SQLParseError
 from cratepy.functions.text_search.declarations import (
     CONFIGURED_FUNCTIONS,
     TEXT_MATCH,
+    VECTOR_CONCAT,
     VECTOR_MATCH,
     find_configuration,
     is_json_path,
 )
-from cratepy.model.plan.expressions import Expression, Literal, Parameter
+from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Stored
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.parse import tree
@@ -68,7 +69,11 @@ def _analyze_match(a: ExpressionAnalyzer, left: Expression, right: Expression, n
     if left.type == TSQUERY or right.type == TSVECTOR:
         left, right = right, left
     if left.type == TSVECTOR:
-        return a.call(VECTOR_MATCH, [left, right], node)
+        appended: list[Expression] = []
+        while isinstance(left, Call) and left.function == VECTOR_CONCAT:
+            left, last = left.arguments
+            appended.insert(0, last)
+        return a.call(VECTOR_MATCH, [left, right, *appended], node)
     if right.type == TSQUERY:
         if left.type.kind in CHARACTER_KINDS:
             left = a.call("to_tsvector", [a.call("get_current_ts_config", [], node), left], node)
