@@ -109,6 +109,22 @@ SCRIPTS = {
         ALTER TABLE c ADD FOREIGN KEY (id) REFERENCES parent
         DROP TABLE IF EXISTS c, missing, parent
     """,
+    "blocks": """
+        CREATE TABLE a (id int PRIMARY KEY, u int UNIQUE); CREATE TABLE b (id int PRIMARY KEY, a int)
+        INSERT INTO b VALUES (1, 1); ALTER TABLE b ADD CONSTRAINT k FOREIGN KEY (a) REFERENCES a NOT VALID
+        BEGIN; INSERT INTO a VALUES (1, 1)
+        ALTER TABLE b VALIDATE CONSTRAINT k
+        CREATE TABLE c (id int REFERENCES a); ALTER TABLE b ADD other int DEFAULT 1 REFERENCES a (u)
+        ROLLBACK
+        BEGIN; ALTER TABLE b ADD other int DEFAULT 7 REFERENCES a; COMMIT
+        ROLLBACK
+        SELECT * FROM b
+        BEGIN; INSERT INTO a VALUES (2, 2); UPDATE b SET a = 2; ALTER TABLE b ADD FOREIGN KEY (a) REFERENCES a (u)
+        COMMIT
+        ALTER TABLE a DROP CONSTRAINT a_pkey
+        ALTER TABLE a DROP CONSTRAINT a_pkey CASCADE
+        DELETE FROM a
+    """,
     "truncation": """
         CREATE TABLE a (id serial PRIMARY KEY, up int REFERENCES a ON DELETE RESTRICT, c int)
         CREATE TABLE b (id int PRIMARY KEY, a int REFERENCES a ON DELETE SET NULL)
