@@ -251,6 +251,27 @@ def test_what_would_bypass_a_key_is_refused_in_either_order(session, plain):
     assert session.execute("SELECT id FROM a UNION ALL SELECT id FROM b").fetchall() == []
 
 
+def test_a_parent_has_neither_cold_partitions_nor_foreign_rows(session, cluster):
+    session.execute(f"{TIMED}; {ADD_TIMED_KEY}")
+    session.execute("CREATE REPOSITORY cold TYPE fs WITH (location = 'cold')")
+    assert run(session, "ALTER TABLE a PARTITION (day = '2100-01-01') MOVE TO REPOSITORY cold") == "0A000"
+    session.execute("DROP REPOSITORY cold")
+    address = f"host '127.0.0.1', port '{cluster.nodes[0].psql_port}'"
+    session.execute(f"CREATE SERVER itself FOREIGN DATA WRAPPER postgres_fdw OPTIONS ({address})")
+    session.execute("CREATE FOREIGN TABLE far (id int) SERVER itself")
+    assert run(session, "CREATE TABLE c (id int REFERENCES far (id))") == "42809"
+    session.execute("DROP SERVER itself CASCADE")
+
+
+def test_a_key_is_taken_away_if_its_statement_times_out_while_it_waits_for_a_writer(session, plain):
+    session.execute(PAIR)
+    session.execute("BEGIN; INSERT INTO a VALUES (2, 2)")
+    plain.execute("SET statement_timeout = '1s'")
+    assert run(plain, "ALTER TABLE b ADD FOREIGN KEY (id) REFERENCES a ENFORCED") == "57014"
+    session.execute("COMMIT")
+    assert list_states(session) == [("b_a_fkey", True, True)]
+
+
 def test_a_key_needs_ddl_on_its_parent_and_errors_name_no_hidden_table(session, connect):
     session.execute("CREATE TABLE a (id int PRIMARY KEY, u int UNIQUE); CREATE TABLE mine (id int)")
     session.execute("CREATE TABLE secret (u int REFERENCES a (u))")
