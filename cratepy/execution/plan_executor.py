@@ -123,7 +123,7 @@ from cratepy.shards.mirroring.mirror_service import MirrorService
 from cratepy.shards.primary.write_barrier import wait_for_earlier_writes
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 from cratepy.shards.transactions.barriers import wait_for_blocked_tables, wait_for_table_commits
-from cratepy.shards.transactions.handler import ACTIVE_STATEMENT
+from cratepy.shards.transactions.handler import ACTIVE_STATEMENT, truncating
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -247,7 +247,10 @@ class PlanExecutor:
             case DeletePlan():
                 if plan.drops_partitions and plan.find.tables_to_refresh:
                     await self._freshness.refresh((plan.table_uuid,))  # Only the row count depends on this.
-                return await (self._truncate if plan.refreshes else self._writes.delete)(plan, context)
+                if not plan.refreshes:
+                    return await self._writes.delete(plan, context)
+                with truncating():
+                    return await self._truncate(plan, context)
             case MultiStepPlan():
                 run_steps = partial(self._run_multi_step, plan, compiled, context)
                 if self.history is not None and (target := _find_copied_back_target(state, plan)) is not None:

@@ -111,6 +111,10 @@ class _Statements:
         self._random = random
         self._layouts = layouts
         self._fresh_ids = itertools.count(10)
+        self._has_inserting_merges = random.random() < 0.4
+        #: The sessions that insert no more. A waiting MERGE would take a deleted key's new row as matched, and so
+        #: would a waiter after a TRUNCATE, but not after the DELETE that PostgreSQL gets in its place.
+        self._deleters = set()
         #: Most statements of a schedule go to a few rows, so that they meet.
         self._weights = [*random.sample((1, 1, random.choice((1, 10)), 20), 4), random.choice((1, 10)), 1]
         kinds = {
@@ -145,7 +149,12 @@ class _Statements:
             step = self._choose(self._update_row, self._update_row, self._delete_row, self._insert, self._upsert)()
             return bind(self._random, replace(step, is_unordered=len(step.locks) > 1))
         (kind,) = self._random.choices(list(self._kinds), self._kinds.values())
-        return bind(self._random, kind())
+        step = kind()
+        if session in self._deleters and re.search("INSERT|COPY", step.text):
+            step = self._update_row()
+        if kind == self._truncate or (self._has_inserting_merges and "DELETE" in step.text):
+            self._deleters.add(session)
+        return bind(self._random, step)
 
     # --- parts ---
 
@@ -368,7 +377,7 @@ class _Statements:
             f"WHEN MATCHED AND {table}.n > o.n THEN DELETE WHEN MATCHED THEN UPDATE SET n = o.n + 1",
             f"WHEN MATCHED AND {table}.n % 10 = 0 THEN UPDATE SET n = {table}.n + 1",
         )
-        if self._layout.key and self._random.random() < 0.7:
+        if self._layout.key and self._has_inserting_merges:
             branches += " WHEN NOT MATCHED THEN INSERT VALUES (o.id, o.g, o.id, NULL, o.n)"
         text = f"MERGE INTO {table} USING {source} ON {self._match_key('o')} {branches}"
         return self._step(text, [key] if is_one_row else IDS, is_unordered=not is_one_row)

@@ -78,6 +78,9 @@ CLASSICS = {
             "SELECT * FROM t ORDER BY id FOR UPDATE",
         )
     },
+    "a waiter finds the row that was inserted after a TRUNCATE": """
+        a: TRUNCATE t; b waits: UPDATE t SET n = n + 1 WHERE id = 1; a: INSERT INTO t VALUES (1, 3); a: COMMIT
+        b: COMMIT""",
     "a waiter keeps the lock of a row that no longer matches": """
         a: UPDATE t SET n = 11 WHERE id = 1; b waits: UPDATE t SET n = 0 WHERE n = 10; a: COMMIT
         z: SELECT id FROM t FOR UPDATE SKIP LOCKED""",
@@ -172,6 +175,9 @@ CLASSICS = {
         a: DELETE FROM t WHERE id = 1; b: DELETE FROM s WHERE id = 1; c: SELECT pg_advisory_xact_lock(1)
         a waits: DELETE FROM s WHERE id = 1; b waits: SELECT pg_advisory_xact_lock(1); c: DELETE FROM t WHERE id = 1
         b: COMMIT; a: COMMIT""",
+    "the holder of an advisory lock passes a waiter, unless it only tries another mode": """
+        a: SELECT pg_advisory_lock_shared(1); b waits: SELECT pg_advisory_lock(1); a: SELECT pg_try_advisory_lock(1)
+        a: SELECT pg_try_advisory_lock_shared(1); a: SELECT pg_advisory_lock(1); a: SELECT pg_advisory_unlock_all()""",
     "a lost connection releases rows and advisory locks": """
         a: UPDATE t SET n = 0; a: SELECT pg_advisory_lock(1); b waits: SELECT * FROM t WHERE id = 1 FOR SHARE
         c waits: SELECT pg_advisory_lock(1); a: (disconnect)""",

@@ -42,3 +42,5 @@ class TransactionStamp(msgspec.Struct, frozen=True, array_like=True):
     nodes: tuple[str, ...]
     #: The wall time at which it began. Only the order of waiting depends on it.
     began_ms: int = 0
+    #: True during a TRUNCATE.
+    is_truncating: bool = False

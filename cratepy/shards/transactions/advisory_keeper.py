@@ -114,9 +114,11 @@ class AdvisoryKeeper:
         kept = self.claims[claim.id] = KeptClaim(claim, trio.current_time())
         self.used.set()
         queue = self._queues.setdefault(claim.key, [])
-        holders = [other.claim.session for other in queue if other.granted.is_set()]
-        # A holder goes before the waiters, which wait for it.
-        queue.insert(len(holders) if claim.session in holders else len(queue), kept)
+        granted = [other.claim for other in queue if other.granted.is_set()]
+        # A holder goes before the waiters, which wait for it. As in PostgreSQL, a mere try of the other mode does not.
+        own_modes = {other.is_shared for other in granted if other.session == claim.session}
+        goes_first = bool(own_modes) if claim.waits else claim.is_shared in own_modes
+        queue.insert(len(granted) if goes_first else len(queue), kept)
         _grant(queue)
         return kept
 

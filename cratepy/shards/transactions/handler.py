@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
@@ -60,6 +61,7 @@ class Transaction:
         self.updated_columns: dict[str, set[int]] = {}
         #: The error of all further statements, once the database has rolled it back.
         self.failure: CrateError | None = None
+        self.is_truncating = False
         self.is_committing = False
         #: True if it has been split from one that goes on, and keeps the advisory locks.
         self.is_part = False
@@ -73,7 +75,9 @@ class Transaction:
     def make_stamp(self) -> TransactionStamp:
         """Return the stamp for a read. Raises the error of :meth:`check`."""
         self.check()
-        return TransactionStamp(self.id, self._cluster.node_id, self.session_id, self.step, self.nodes, self._began_ms)
+        return TransactionStamp(
+            self.id, self._cluster.node_id, self.session_id, self.step, self.nodes, self._began_ms, self.is_truncating
+        )
 
     def contact(self, node_id: str) -> TransactionStamp:
         """Return the stamp for a write or a lock on a node, which will be told of the transaction's end."""
@@ -117,6 +121,18 @@ class Transaction:
         """Make all further statements and the commit fail, and return their error."""
         self.failure = self.failure or make_abort_error(reason)
         return self.failure.copy()
+
+
+@contextmanager
+def truncating() -> Iterator[None]:
+    """Mark the deletes of the current transaction, if there is one, as those of a TRUNCATE."""
+    if (transaction := get_transaction()) is not None:
+        transaction.is_truncating = True
+    try:
+        yield
+    finally:
+        if transaction is not None:
+            transaction.is_truncating = False
 
 
 class ActiveStatement:

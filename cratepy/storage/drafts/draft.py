@@ -85,6 +85,7 @@ class DraftWrite:
     #: The committed versions of the ids that the draft had not written before.
     bases: Mapping[str, BaseVersion]
     claims: Sequence[KeyClaim]
+    is_truncation: bool = False
     #: What the draft's ``checked_keys`` were before it.
     earlier_checked_keys: set[str] | None = None
 
@@ -272,8 +273,12 @@ class Draft:
             first += len(positions)
 
     def list_reinserted(self) -> list[str]:
-        """Return the ids of the committed rows that the draft has deleted, and that it has new rows for."""
-        deletes = [entry.ids for entry in self._entries if entry.write is not None and entry.write.rows is None]
+        """Return the ids of the committed rows that the draft has deleted, and that it has new rows for.
+
+        TRUNCATE does not count, because in PostgreSQL a statement that has waited for it sees the new rows.
+        """
+        writes = ((entry.ids, entry.write) for entry in self._entries if entry.write is not None)
+        deletes = [ids for ids, write in writes if write.rows is None and not write.is_truncation]
         rows_by_id = self.buffer.rows_by_id
         return [row_id for ids in deletes for row_id in ids if rows_by_id[row_id] >= 0 and self.bases[row_id]]
 

@@ -110,6 +110,7 @@ def add_to_draft(
         first_seq_no=core.drafts.next_seq_no,
         primary_term=batch.primary_term,
         versions=versions,
+        is_truncation=batch.transaction.is_truncating,
         bases={row_id: found.get(row_id) for row_id in ids if row_id not in draft.bases},
         claims=() if unique is None else unique.list_claims(decision.accepted),
         earlier_checked_keys=draft.checked_keys,
