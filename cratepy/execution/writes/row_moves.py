@@ -132,7 +132,7 @@ class RowMover:
 def _compare_places(before: RowBlock, after: RowBlock) -> np.ndarray:
     """Return for each row whether the text of a value has changed that decides its id or its shard."""
     table = after.layout.definition
-    is_moved = np.zeros(after.count, np.bool_)
+    is_moved: np.ndarray = np.zeros(after.count, np.bool_)
     for path in list_placing_paths(table):
         part = get_key_column(table, path)
         old, new = (key_array(key_column(block, part.oid, part.subcolumn), part.type) for block in (before, after))
