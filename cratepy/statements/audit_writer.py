@@ -73,6 +73,7 @@ class AuditWriter:
         self._was_enabled = trio.Event()
         cluster.add_applier(self._apply)
         cluster.on_inferred_change.append(self._on_inferred_change)
+        services.execution.transactions.undo_logs.on_undo = self._recorder.record_undo
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Take over the entries of the last stop, and then write entries until cancelled."""

@@ -2,11 +2,12 @@
 
 import itertools
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
 
-from tests.postgres.session_steps import run
+from tests.postgres.session_steps import is_any_waiting, run
 
 SETUP = """
 CREATE TYPE mood AS ENUM ('sad', 'glad');
@@ -147,6 +148,14 @@ MIGRATIONS = [
     "CREATE SCHEMA {0}_more; CREATE TABLE {0}_more.t (a int); CREATE VIEW {0}_more.v AS SELECT a FROM {0}_more.t",
     "INSERT INTO versions VALUES (1); CREATE TABLE t (id int PRIMARY KEY, a int); INSERT INTO t VALUES (1, 1);"
     "ALTER TABLE t ADD UNIQUE (a); INSERT INTO versions VALUES (2); INSERT INTO t VALUES (2, 2); DROP TABLE t",
+    "CREATE TABLE t (id int PRIMARY KEY); ALTER TABLE posts ADD a int, ADD FOREIGN KEY (a) REFERENCES t;"
+    "ALTER TABLE posts ADD CONSTRAINT k FOREIGN KEY (a) REFERENCES t; ALTER TABLE posts DROP CONSTRAINT k",
+    "ALTER TABLE users ADD a int CONSTRAINT c CHECK (a > 0); CREATE INDEX i ON users (a); DROP INDEX i;"
+    "ALTER TABLE users RENAME a TO b; ALTER TABLE users DROP CONSTRAINT c; ALTER TABLE users DROP b",
+    "ALTER TABLE users RENAME CONSTRAINT adult TO a; ALTER TABLE users DROP CONSTRAINT a; DROP INDEX by_title;"
+    "ALTER TABLE users ADD CONSTRAINT adult CHECK (age > 1); CREATE INDEX by_title ON posts (id, title)",
+    "CREATE TABLE t (id int PRIMARY KEY, a int REFERENCES users DEFERRABLE INITIALLY DEFERRED, b int REFERENCES posts);"
+    "INSERT INTO t VALUES (1, 1, 1); SET CONSTRAINTS ALL IMMEDIATE; ALTER TABLE t ADD UNIQUE (a); DROP TABLE t",
 ]
 #: Each of these fails only if the rules of SETUP hold.
 VIOLATIONS = """INSERT INTO users VALUES (9, 'a'); INSERT INTO users VALUES (9, NULL);
@@ -195,11 +204,15 @@ def test_an_error_undoes_an_implicit_transaction(shared):
     assert describe(session) == schema.original[0]
 
 
-def wait_until_original(schema):
+def wait_until(condition):
     deadline = time.monotonic() + 60
-    while run(schema.first, TABLES) != [(name,) for name in schema.original[0][1]]:
+    while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.05)
+
+
+def wait_until_original(schema):
+    wait_until(lambda: run(schema.first, TABLES) == [(name,) for name in schema.original[0][1]])
     assert schema.show() == schema.original
 
 
@@ -326,3 +339,43 @@ def test_privileges_and_functions_are_undone(schema):
     session.execute("ROLLBACK")
     assert (run(session, privileges), run(session, "SELECT f()")) == (before, "42883")
     session.execute(f"DROP USER {user}")
+
+
+def test_a_constraint_does_not_wait_for_a_writer_that_waits_for_its_transaction(schema):
+    session, other = schema.connect(), schema.connect(has_transactions=False)
+    run_all(session, "BEGIN; UPDATE users SET nick = 'n'")
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(run, other, "UPDATE users SET age = 31 WHERE id = 1")
+        wait_until(lambda: is_any_waiting(schema.first))
+        session.execute("ALTER TABLE users ALTER nick SET NOT NULL")
+        assert waiting.result() == 1
+    assert roll_back(session) == f"the earlier writes to {schema.name}.users"
+
+
+def test_what_stays_after_a_lost_connection_fails_a_check_and_undos_are_audited(schema):
+    session = schema.connect()
+    schema.first.execute("SET GLOBAL audit.enabled = true")
+    try:
+        run_all(session, "BEGIN; CREATE TABLE kept (a int); CREATE TABLE gone (a int)")
+        schema.first.execute("CREATE TABLE IF NOT EXISTS kept (a int)")
+        session.close()
+        audited = "SELECT stmt FROM sys.audit_log WHERE event = 'schema' AND stmt LIKE 'ROLLBACK%TABLE gone%'"
+        wait_until(lambda: schema.first.execute(audited).fetchall())
+    finally:
+        schema.first.execute("RESET GLOBAL audit.enabled")
+    ((description,),) = run(schema.first, "SELECT description FROM sys.checks WHERE id = 153 AND NOT passed")
+    assert "CREATE TABLE kept (a int) (another session" in description
+    assert describe(schema.first)[1].keys() - schema.original[0][1].keys() == {"kept"}
+
+
+def test_a_snapshot_promises_no_constraint_that_needs_uncommitted_rows(schema):
+    session, repository = schema.connect(), schema.name
+    schema.first.execute(f"CREATE REPOSITORY {repository} TYPE fs WITH (location = '{repository}')")
+    run_all(session, "BEGIN; UPDATE users SET nick = 'n'; ALTER TABLE users ALTER nick SET NOT NULL")
+    session.execute("ALTER TABLE users ADD CONSTRAINT is_n CHECK (nick = 'n')")
+    schema.first.execute(f"CREATE SNAPSHOT {repository}.s TABLE users WITH (wait_for_completion = true)")
+    run_all(session, "ROLLBACK; DROP TABLE users CASCADE")
+    session.execute(f"RESTORE SNAPSHOT {repository}.s TABLE users WITH (wait_for_completion = true)")
+    assert run(session, "SELECT convalidated FROM pg_constraint WHERE conname = 'is_n'") == [(False,)]
+    assert run(session, "INSERT INTO users (id, mail) VALUES (3, 'c')") == 1
+    session.execute(f"DROP REPOSITORY {repository}")

@@ -121,9 +121,9 @@ from cratepy.model.cluster.commands import (
     PutObjects,
     PutRepository,
     RecordColdFiles,
-    RecordCommit,
     RecordDataAge,
     RecordedCommand,
+    RecordIntent,
     RecordRetention,
     RecordUpkeep,
     RenameTable,
@@ -240,7 +240,7 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return include_marked_partitions(replace(state, transactional_tables=marked))
         case RecordedCommand():
             return undo_logs.run_recorded(state, command, partial(_apply, avoided=avoided))
-        case RecordCommit():
+        case RecordIntent():
             return state
         case RollBackSteps():
             return undo_logs.roll_back_steps(state, command, partial(_apply, avoided=avoided))

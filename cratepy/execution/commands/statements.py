@@ -113,9 +113,9 @@ from cratepy.model.cluster.commands import (
     PutObjects,
     PutRepository,
     RecordColdFiles,
-    RecordCommit,
     RecordDataAge,
     RecordedCommand,
+    RecordIntent,
     RecordRetention,
     RecordUpkeep,
     RenameTable,
@@ -403,7 +403,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | KeepTable()
             | MarkTransactional()
             | RecordedCommand()
-            | RecordCommit()
+            | RecordIntent()
             | RollBackSteps()
             | ChangeUndoLog()
             | AnnounceWrite()

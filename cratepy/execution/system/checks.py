@@ -436,6 +436,17 @@ def _check_foreign_keys(view: SystemView) -> Iterator[Check]:
         yield _report(152, LOW, rule, names)
 
 
+def _check_undo_logs(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if a rollback has left DDL, and its client was gone. Without AL, users see their own."""
+    state, user = view.whole_state, view.context.user
+    logs = (log for log in state.undo_logs.values() if log.phase == "reported")
+    if statements := [
+        text for log in logs if log.user == user or Access(state.roles, user).may("AL") for text in log.staying
+    ]:
+        rule = "The DDL of a transaction that was rolled back should be gone. Finish or undo its migration by hand."
+        yield _report(153, LOW, rule, statements)
+
+
 def _check_segment_builds(view: SystemView) -> Iterator[Check]:
     """Yield a failed check if a shard copy of a table that the user may see cannot build segments.
 
@@ -566,6 +577,7 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     others += tuple(_check_index_limits(view))
     others += tuple(_check_commit_table(view))
     others += tuple(_check_foreign_keys(view))
+    others += tuple(_check_undo_logs(view))
     for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *others, *_check_clocks(view)):
         yield {
             "id": check.id,

@@ -64,14 +64,19 @@ def has_guards(state: ClusterState, table_uuid: str) -> bool:
 
 async def announce_statement(cluster: ClusterService, plan: Plan) -> None:
     """Announce the writes of a statement that begins. Raises RelationUnknown if an undo has come first."""
-    _RUNNING_WRITES.set(list_written_columns(plan))
+    _RUNNING_WRITES.set(writes := list_written_columns(plan))
     if cluster.state.undo_steps:
-        await announce_running_writes(cluster)
+        await _announce(cluster, writes)
 
 
-async def announce_running_writes(cluster: ClusterService) -> None:
-    """Announce the writes of the current task's statement to the guards that do not know of them."""
-    for write in _RUNNING_WRITES.get():
+async def announce_running_writes(cluster: ClusterService, table: RelationName) -> None:
+    """Announce what the current task's statement writes to a table, if a guard has appeared since it began."""
+    entries = ((write, cluster.state.current(write.table_uuid)) for write in _RUNNING_WRITES.get())
+    await _announce(cluster, [write for write, entry in entries if entry and entry.definition.name == table])
+
+
+async def _announce(cluster: ClusterService, writes: Iterable[WrittenColumns]) -> None:
+    for write in writes:
         if (command := _plan_announcement(cluster.state, write)) is not None:
             await cluster.submit(command)
 

@@ -893,10 +893,13 @@ class RecordedCommand(msgspec.Struct, frozen=True, tag_field="$", tag="recorded"
     command: Command
 
 
-class RecordCommit(msgspec.Struct, frozen=True, tag_field="$", tag="record_commit"):
-    """As a recorded command, says that the transaction is about to commit its writes to these tables and columns."""
+class RecordIntent(msgspec.Struct, frozen=True, tag_field="$", tag="record_intent", kw_only=True):
+    """As a recorded command, tells the undo log what its transaction is about to do."""
 
-    subjects: tuple[Subject, ...]
+    #: The tables and columns whose writes it commits early.
+    committed: tuple[Subject, ...] = ()
+    #: The tables that lose a key, and have to be guarded before that.
+    guarded: tuple[Subject, ...] = ()
 
 
 class RollBackSteps(msgspec.Struct, frozen=True, tag_field="$", tag="roll_back_steps", kw_only=True):
@@ -922,7 +925,7 @@ class AnnounceWrite(msgspec.Struct, frozen=True, tag_field="$", tag="announce_wr
 
 
 UndoAction = Literal["prepare", "commit", "close", "undo", "forget"]
-UndoCommand = RecordedCommand | RecordCommit | RollBackSteps | ChangeUndoLog | AnnounceWrite
+UndoCommand = RecordedCommand | RecordIntent | RollBackSteps | ChangeUndoLog | AnnounceWrite
 SequenceCommand = CreateSequence | DropSequences | ReserveNumbers | SetCounter
 PublicationCommand = CreatePublication | AlterPublication | DropPublication
 SubscriptionCommand = CreateSubscription | EnableSubscription | SyncSubscription | DropSubscription

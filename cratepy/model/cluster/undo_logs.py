@@ -6,14 +6,16 @@ A log has one *step* for each command. :mod:`cratepy.cluster.metadata.undo` deri
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Final, Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from cratepy.model.catalog.catalog_objects import CatalogObject
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Privilege
-from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition, ViewDefinition
+from cratepy.model.catalog.schema import ColumnDefinition, ForeignKey, TableDefinition, ViewDefinition
 from cratepy.model.catalog.sequences import Counter, SequenceDefinition
 
 #: The oid of a relation, sequence or type, and the oid of one of its columns or WHOLE.
@@ -171,6 +173,36 @@ def list_steps(steps: Mapping[str, UndoStep], log_id: str, first_statement: int 
 def is_within(subject: Subject, subjects: Iterable[Subject]) -> bool:
     """Return True if a subject is one of some others, or a column of one."""
     return subject in subjects or (subject[0], WHOLE) in subjects
+
+
+def doubt_open_constraints(table: TableDefinition, steps: Iterable[UndoStep]) -> TableDefinition:
+    """Return a definition without the promises of open transactions, which may hold only with their uncommitted rows.
+
+    Their checks and foreign keys count as not validated, and their columns may be NULL.
+    """
+    inverses = (inverse for step in steps for inverse in step.inverses)
+    for change in (i for i in inverses if isinstance(i, ChangedTable) and i.after.oid == table.oid):
+        names = _list_validated(change.after) - _list_validated(change.before)
+        nullable = {column.oid for column in change.before.columns if column.is_nullable}
+        checks = (replace(check, is_validated=False) if check.name in names else check for check in table.checks)
+        columns = (
+            replace(column, is_nullable=True)
+            if column.oid in nullable and column.name not in table.primary_key
+            else column
+            for column in table.columns
+        )
+        table = replace(table, checks=tuple(checks), columns=tuple(columns))
+        table = table.change_foreign_keys(partial(_doubt_key, names))
+    return table
+
+
+def _list_validated(table: TableDefinition) -> set[str]:
+    keys = (key for column in table.columns for key in column.foreign_keys)
+    return {check.name for check in table.checks if check.is_validated} | {key.name for key in keys if key.is_validated}
+
+
+def _doubt_key(names: set[str], key: ForeignKey) -> ForeignKey:
+    return replace(key, is_validated=False) if key.name in names else key
 
 
 #: For each oid, the guards that no other session has used, as the ids of their logs and their columns.

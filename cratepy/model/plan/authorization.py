@@ -267,7 +267,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.KeepTable()
             | commands.MarkTransactional()
             | commands.RecordedCommand()
-            | commands.RecordCommit()
+            | commands.RecordIntent()
             | commands.RollBackSteps()
             | commands.ChangeUndoLog()
             | commands.AnnounceWrite()

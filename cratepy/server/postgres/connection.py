@@ -348,8 +348,6 @@ class PostgresConnection:
         if not pieces:
             self._client.write(encoder.EMPTY_QUERY_RESPONSE)
         session.is_in_script = len(pieces) > 1
-        if session.is_in_script:
-            await session.transaction.wait_for_abandoned_ddl()
         for number, (offset, text) in enumerate(pieces, 1):
             compiled = await session.compile(text, origin=(message.text, offset))
             check_parameter_count(0, len(compiled.parameter_types))

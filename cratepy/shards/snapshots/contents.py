@@ -24,6 +24,7 @@ from cratepy.model.cluster.partitions import ident_of
 from cratepy.model.cluster.references import list_all_references
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.undo_logs import doubt_open_constraints
 from cratepy.shards.snapshots.omissions import list_omissions
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.repository.layout import SnapshotContents
@@ -107,7 +108,8 @@ class SnapshotHistory:
                 newest = newest.without_constraint(index.constraint_id)
         doubted = {index.number for index in first.definition.unique_indexes if index.may_have_duplicates}
         saved = newest.mark_duplicates(doubted, are_possible=True).make_standalone()
-        return self._limit_constraints(saved, first.definition)
+        steps = (*self.first.undo_steps.values(), *state.undo_steps.values())
+        return doubt_open_constraints(self._limit_constraints(saved, first.definition), steps)
 
     def _limit_constraints(self, saved: TableDefinition, first: TableDefinition) -> TableDefinition:
         """Return a definition whose foreign keys and checks promise only what held during the whole snapshot."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
@@ -28,7 +28,7 @@ from cratepy.model.cluster.commands import (
     UndoAction,
 )
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.undo_logs import UndoLog, UndoStamp
+from cratepy.model.cluster.undo_logs import UndoLog, UndoStamp, UndoStep, list_steps
 from cratepy.runtime.background import Pause, Task
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_concurrently
@@ -67,6 +67,10 @@ class UndoLogs:
         self._open: set[str] = set()
         #: Until when new transactions wait for each abandoned log.
         self._deadlines: dict[str, float] = {}
+        #: Is called with the user and the statements of each undo that this node has had the master make.
+        self.on_undo: Callable[[str, Sequence[str]], None] = lambda _user, _statements: None
+        #: The logs that this node is ending. Of several tasks that do so, the first calls ``on_undo``.
+        self._ending: set[str] = set()
         self._changed = trio.Event()
         cluster.add_applier(self._apply_state)
 
@@ -128,7 +132,9 @@ class UndoLogs:
         if log.last_statement is None or log.last_statement < first_statement:
             return ()
         stamp = self._make_stamp(log, log.last_statement, "")
+        steps = list_steps(self._cluster.state.undo_steps, log.id, first_statement)
         state = await self._cluster.submit(RollBackSteps(stamp=stamp, first_statement=first_statement))
+        self._report_undo(log.user, steps)
         log.is_known = True
         await self._wait_for_regrowth(log)
         return state.undo_logs[log.id].staying if log.id in state.undo_logs else ()
@@ -181,13 +187,28 @@ class UndoLogs:
 
     async def _resolve(self, log_id: str) -> UndoLog | None:
         """Undo a log unless the commit table has its transaction. Return its report, if there is one."""
-        log = await self._change(log_id, "close")
-        if log is None or log.phase != "closed":
-            return log
+        before, has_committed = self._cluster.state, False
+        self._ending.add(log_id)
+        try:
+            log = await self._change(log_id, "close")
+            if log is not None and log.phase == "closed":
+                has_committed = await self._has_committed(log_id)
+                log = await self._change(log_id, "forget" if has_committed else "undo")
+            if log_id in self._ending and log_id in before.undo_logs and not has_committed:
+                self._report_undo(before.undo_logs[log_id].user, list_steps(before.undo_steps, log_id))
+        finally:
+            self._ending.discard(log_id)
+        return log
+
+    async def _has_committed(self, log_id: str) -> bool:
         question = AskForParts([get_log_shard(log_id)])
         ask = partial(send_to_commit_table, self._cluster, messages.PARTS, question, Parts)
         reply: Parts = await retry_through_failover(ask, self._cluster)
-        return await self._change(log_id, "forget" if reply.parts else "undo")
+        return bool(reply.parts)
+
+    def _report_undo(self, user: str, steps: Sequence[UndoStep]) -> None:
+        if statements := list(dict.fromkeys(step.text for step in steps if step.inverses)):
+            self.on_undo(user, statements)
 
     # --- abandoned logs ---
 

@@ -132,6 +132,12 @@ class AuditRecorder:
             shown = _shorten(mask_tokens(text), limits.STATEMENT_CHARS_MAX)
             self._add(AuditEvent.SCHEMA, actor, statement=shown, error=None if change.is_confirmed else _INTERRUPTED)
 
+    def record_undo(self, user: str, statements: Sequence[str]) -> None:
+        """Record that some statements of DDL, whose own entries show no error, have been rolled back."""
+        if self.is_enabled:
+            shown = _shorten(mask_tokens(f"ROLLBACK -- of {'; '.join(statements)}"), limits.STATEMENT_CHARS_MAX)
+            self._add(AuditEvent.SCHEMA, Actor(username=user), statement=shown)
+
     def record_retention(self, text: str) -> None:
         """Record that retention has dropped a partition, or has begun to move one."""
         if self.is_enabled:

@@ -11,6 +11,8 @@ from collections.abc import AsyncIterator, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import trio
+
 from cratepy.cluster.metadata.undo.rollback import describe_staying, predict_staying
 from cratepy.errors import (
     ActiveTransaction,
@@ -135,7 +137,7 @@ class OpenTransaction:
         try:
             return await self._session.services.execution.transactions.undo_logs.finish(log)
         except CrateError as error:
-            return (f"for now, the DDL of the transaction, which the master will undo ({error.message})",)
+            return (f"the DDL of the transaction, until the master has ended it ({error.message})",)
         finally:
             self._ended_log = None
             self._follow_undo()
@@ -291,8 +293,8 @@ class OpenTransaction:
             part.undo_log, rest.undo_log = rest.undo_log, None
         try:
             await self.commit()
-        except CrateError as error:
-            if isinstance(error, CommitUnknown) and description:
+        except BaseException as error:
+            if isinstance(error, CommitUnknown | trio.Cancelled) and description:
                 self._session.transaction_block.add_lasting(f"perhaps {description}")
             self._session.transaction_block.savepoints.clear()  # The writes before them may be gone.
             raise

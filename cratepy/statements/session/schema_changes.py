@@ -8,8 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import trio
+
+from cratepy import limits
+from cratepy.cluster.command_recorder import RECORDER
+from cratepy.cluster.metadata.undo.definitions import has_lost_key, list_loosened_keys, list_renamed_columns
+from cratepy.cluster.service import ClusterService
 from cratepy.execution.results import Result
 from cratepy.execution.writes.guarded_objects import list_held_tables, list_own_writes
 from cratepy.model.catalog.cut_keys import WarningText
@@ -20,9 +27,12 @@ from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster import commands
 from cratepy.model.cluster.references import find_references
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.undo_logs import is_within, list_steps
+from cratepy.model.cluster.undo_logs import WHOLE, is_within, list_steps
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan import plans
+from cratepy.runtime.tasks import run_concurrently
+from cratepy.shards.primary.write_barrier import wait_for_earlier_writes
+from cratepy.shards.transactions.lock_waits import collect_waits
 from cratepy.statements.session.transaction_block import find_altered_relation
 
 if TYPE_CHECKING:
@@ -30,6 +40,8 @@ if TYPE_CHECKING:
 
 #: The characters of a statement by which a ROLLBACK names it.
 NAMED_STATEMENT_CHARS_MAX: Final = 80
+#: How often a new constraint that waits for earlier writes looks whether those wait for its own transaction.
+OWN_LOCKS_CHECK_S: Final = 1.0
 
 #: The plans whose whole effect lies in the commands that they submit. Any other stays, and needs no undo log.
 _RECORDED_PLANS: Final = (
@@ -77,13 +89,81 @@ def _may_be_rolled_back(session: Session, plan: plans.Plan) -> bool:
     return has_more or transaction.has_drafts or isinstance(plan, plans.CreateTableAsPlan)
 
 
-async def commit_hidden_writes(session: Session, plan: plans.Plan) -> None:
-    """Commit those of the transaction's writes beside which a statement of DDL, or one of its steps, cannot run."""
+async def prepare_step(session: Session, plan: plans.Plan) -> None:
+    """Do what has to come before a statement of DDL, or before one of its steps."""
+    await _commit_tables(session, plan, partial(_list_needed_tables, plan))
+    if isinstance(plan, plans.CommandPlan) and isinstance(plan.command, commands.ChangeTable) and RECORDER.get():
+        await _guard_keys(session.services.execution.cluster, plan.command.definition)
+
+
+async def _guard_keys(cluster: ClusterService, table: TableDefinition) -> None:
+    """Before a table loses a key, make sure that each write which the key does not check will be announced.
+
+    A write that began without the guard could otherwise reach a primary after the change, and the undo would restore
+    the key over a duplicate or an orphan.
+    """
+    state = cluster.state
+    if (entry := state.current(table.uuid)) is None or not has_lost_key(entry.definition, table):
+        return
+    if list_renamed_columns(entry.definition, table):
+        return
+    parents = filter(None, (state.table(key.target) for key in list_loosened_keys(entry.definition, table)))
+    tables = [found.definition for found in (entry, *parents)]
+    await cluster.submit(commands.RecordIntent(guarded=tuple((known.oid, WHOLE) for known in tables)))
+    for known in tables:
+        with trio.move_on_after(limits.OPEN_TRANSACTION_WAIT_S) as scope:
+            await wait_for_earlier_writes(cluster, known.uuid, spares_transactions=True)
+        if scope.cancelled_caught:
+            await cluster.submit(commands.AnnounceWrite(table=known.name, subjects=((known.oid, WHOLE),)))
+
+
+async def run_step(session: Session, plan: plans.Plan, run: Callable[[], Awaitable[Result]]) -> Result:
+    """Run a statement of DDL, or one of its steps, that goes to the execution service.
+
+    A new constraint waits for the writes that began before it. If those wait for the transaction's locks, neither would
+    ever go on, so the transaction then commits its rows in these tables.
+    """
+    if not isinstance(plan, plans.CommandPlan) or not plan.awaits_writes_to:
+        return await run()
+    cluster, results = session.services.execution.cluster, list[Result]()
+    has_ended = trio.Event()
+
+    async def run_plan() -> None:
+        results.append(await run())
+        has_ended.set()
+
+    async def release_locks() -> None:
+        while not has_ended.is_set():
+            with trio.move_on_after(OWN_LOCKS_CHECK_S):
+                await has_ended.wait()
+                return
+            waits = [wait for wait in await collect_waits(cluster) if (cluster.node_id, session.id) in wait.holders]
+            blocked = {wait.shard[0] for wait in waits if wait.shard is not None}
+            if not has_ended.is_set():
+                await _commit_tables(session, plan, partial(_list_awaited_tables, plan.awaits_writes_to, blocked))
+
+    await run_concurrently((run_plan, release_locks), lambda work: work())
+    return results[0]
+
+
+def _list_awaited_tables(
+    table_uuid: str, blocked: Collection[str], held: set[RelationName], state: ClusterState
+) -> set[RelationName]:
+    """Return the tables in which others wait for the transaction, among a table and the parents of its keys."""
+    names = {entry.definition.name for entry in map(state.current, blocked) if entry is not None}
+    table, keys = state.current(table_uuid), find_references(state, table_uuid).to_parents
+    return set() if table is None else held & names & {table.definition.name, *(key.parent.name for key in keys)}
+
+
+async def _commit_tables(
+    session: Session, plan: plans.Plan, choose: Callable[[set[RelationName], ClusterState], set[RelationName]]
+) -> None:
+    """Commit the transaction's writes to the tables that ``choose`` returns among those that it holds."""
     transaction, state = session.transaction, session.services.cluster.state
     if (current := transaction.current) is None:
         return
     held = {uuid: table.name for uuid, table in list_held_tables(current, state).items()}
-    if not (needed := _list_needed_tables(plan, set(held.values()), state)):
+    if not (needed := choose(set(held.values()), state)):
         return
     needed = _add_related_tables(needed, held, state)
     uuids = {uuid for uuid, name in held.items() if name in needed}
@@ -101,7 +181,7 @@ async def commit_hidden_writes(session: Session, plan: plans.Plan) -> None:
     else:
         logs = session.services.execution.transactions.undo_logs
         with logs.record(transaction.get_log, transaction.statement_count - 1, description):
-            await session.services.execution.cluster.submit(commands.RecordCommit(tuple(written)))
+            await session.services.execution.cluster.submit(commands.RecordIntent(committed=tuple(written)))
         await transaction.commit_early(uuids, "")
     if lasting or not steps:
         transaction.schema_warnings.append(f"This statement has committed {description}, and released their locks")

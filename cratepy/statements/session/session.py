@@ -152,7 +152,7 @@ from cratepy.statements.session.open_transaction import (
     is_transactional,
 )
 from cratepy.statements.session.registry import SessionRegistry
-from cratepy.statements.session.schema_changes import commit_hidden_writes, run_schema_change
+from cratepy.statements.session.schema_changes import prepare_step, run_schema_change, run_step
 from cratepy.statements.session.search_parameters import bind_searches
 from cratepy.statements.session.session_plans import SESSION_PLANS, show_columns
 from cratepy.statements.session.session_roles import SessionRoles
@@ -607,6 +607,8 @@ class Session:
         If it reads files, they are inspected and the statement is compiled again. ``files`` holds those inspected so
         far. Only an ingest endpoint may set ``is_ingest``, for text that it has written itself: see :class:`Access`.
         """
+        if self.services.cluster.state.undo_logs and not self.transaction.started_ms:
+            await self.transaction.wait_for_abandoned_ddl()
         self.check_temporary_relations()
         self._update_view()
         view = replace(self._view, files=files) if files else self._view
@@ -847,7 +849,7 @@ class Session:
                 )
                 return await run_schema_change(self, compiled, run)
             if self.transaction.is_in_schema_change and is_schema_change(compiled.plan, bound):
-                await commit_hidden_writes(self, compiled.plan)
+                await prepare_step(self, compiled.plan)
         warning = None if prepare is None else await prepare()
         handler, is_restoring = SESSION_PLANS.get(plan_type), self.settings.dump_mode == RESTORE
         if handler is not None:
@@ -856,7 +858,11 @@ class Session:
             context, timeout_s = context or self.make_context(compiled, parameters), self.settings.statement_timeout_s
             dumps = self.get_dump_holds()
             try:
-                result = await self.services.execution.execute(compiled, context, timeout_s=timeout_s)
+                if self.transaction.is_in_schema_change and self.transaction.has_drafts:
+                    run = partial(self.services.execution.execute, compiled, context, timeout_s=timeout_s)
+                    result = await run_step(self, compiled.plan, run)
+                else:
+                    result = await self.services.execution.execute(compiled, context, timeout_s=timeout_s)
             except BaseException as error:
                 settle(self, compiled, bound, context, error)
                 raise

@@ -31,8 +31,12 @@ _OPERATOR_PATIENCE_S: Final = 20.0
 class Saboteur:
     """Delays and loses requests, and starts a larger fault when the request comes that it waits for."""
 
-    def __init__(self, bank: Bank, nursery: trio.Nursery, tables: Sequence[str] = TABLES) -> None:
+    def __init__(
+        self, bank: Bank, nursery: trio.Nursery, tables: Sequence[str] = TABLES, *, skip_share: float = 0.4
+    ) -> None:
         self._tables = tables
+        #: How often it lets an awaited request pass, and waits for the next such one.
+        self._skip_share = skip_share
         self.counts = Counter[str]()
         #: The moment in the ledger at which each snapshot was asked for.
         self.snapshots: dict[str, int] = {}
@@ -52,13 +56,17 @@ class Saboteur:
         first, second = chance.choices([*_MOMENTS], [*_MOMENTS.values()], k=2)
         self._awaited = [first, *chance.choice(([], [], [], [second], [messages.PARTS]))]
 
+    def aim_at(self, actions: list[str]) -> None:
+        """Start a fault at each of these requests in turn."""
+        self._awaited = actions
+
     def stop(self) -> None:
         """Start no more faults, not even for the requests that are under way."""
         self._is_stopped = True
 
     async def deliver(self, call: Call) -> Any:
         chance = self._chance
-        if self._awaited[:1] != [call.action] or chance.random() < 0.4:
+        if self._awaited[:1] != [call.action] or chance.random() < self._skip_share:
             return await self._send(call, self._mishap_share)
         del self._awaited[0]
         if chance.random() < 0.3:

@@ -34,6 +34,9 @@ _LISTS: Final[Mapping[str, Callable[[Any], object]]] = {
     "part_defaults": lambda part: part.path,
     "required_parts": lambda path: path,
 }
+_KEYS: Final = "foreign_keys"
+#: The name of one of these lists, and what identifies an entry in it.
+Entry = tuple[str, object]
 _PLAIN_FIELDS: Final = ("comment", "primary_key_name")
 #: The fields that may differ only because they name a column that has been renamed.
 _NAMING_FIELDS: Final = ("primary_key", "clustered_by", "partitioned_by", "sort_key")
@@ -66,7 +69,7 @@ def _is_restorable(before: ColumnDefinition, after: ColumnDefinition) -> bool:
     is_same_text = before.type.kind == TypeKind.TEXT and replace(before.type, length=after.type.length) == after.type
     if before.type != after.type and not is_same_text:
         return False
-    return list_differences(before, after) <= {"foreign_keys", *_COLUMN_LABELS, *_COLUMN_RULES}
+    return list_differences(before, after) <= {_KEYS, *_COLUMN_LABELS, *_COLUMN_RULES}
 
 
 def list_renamed_columns(before: TableDefinition, after: TableDefinition) -> list[int]:
@@ -86,13 +89,19 @@ def is_loosened(before: TableDefinition, after: TableDefinition) -> bool:
         changed = list_differences(old, new[old.oid]) & _COLUMN_RULES if old.oid in new else set()
         if changed - {"is_nullable"} or (changed and not old.is_nullable):
             return True
-    numbers = {index.number for index in after.unique_indexes}
     return (
-        any(index.number not in numbers for index in before.unique_indexes)
+        has_lost_key(before, after)
         or not {check.sql for check in before.checks} <= {check.sql for check in after.checks}
         or not set(before.required_parts) <= set(after.required_parts)
         or not set(before.part_defaults) <= set(after.part_defaults)
-        or bool(list_loosened_keys(before, after))
+    )
+
+
+def has_lost_key(before: TableDefinition, after: TableDefinition) -> bool:
+    """Return True if a change has removed a unique or foreign key. Primaries, and not statements, check those."""
+    numbers = {index.number for index in after.unique_indexes}
+    return any(index.number not in numbers for index in before.unique_indexes) or bool(
+        list_loosened_keys(before, after)
     )
 
 
@@ -138,6 +147,30 @@ def list_texts(table: TableDefinition) -> Iterator[str]:
     yield from table.required_parts
 
 
+def omit_own_entries(change: ChangedTable, own: set[Entry], new_columns: Collection[int]) -> ChangedTable:
+    """Return an inverse that does not restore the constraints and indexes which the undo of earlier steps removes.
+
+    Those are in ``own``, which is updated for the next change of the table. They may need what is gone by now.
+    """
+    before, old, new = change.before, _list_entries(change.before), _list_entries(change.after)
+    lists = {
+        name: tuple(entry for entry in getattr(before, name) if (name, identify(entry)) not in own)
+        for name, identify in _LISTS.items()
+    }
+    before = replace(before, **lists).change_foreign_keys(lambda key: None if (_KEYS, key.name) in own else key)
+    is_rename = bool(old - new - own)  # The new entries then stand for older ones.
+    own -= old - new
+    if not is_rename:
+        own |= new - old
+    needed = (column for column in change.needed_columns if column.oid not in new_columns)
+    return replace(change, before=before, needed_columns=tuple(needed))
+
+
+def _list_entries(table: TableDefinition) -> set[Entry]:
+    entries = {(name, identify(entry)) for name, identify in _LISTS.items() for entry in getattr(table, name)}
+    return entries | {(_KEYS, key.name) for key in list_foreign_keys(table)}
+
+
 def restore_definition(current: TableDefinition, change: ChangedTable) -> TableDefinition:
     """Return a table's definition without an earlier change, but with all later ones.
 
@@ -181,6 +214,8 @@ def _restore_list(
         elif key in entries:
             raise VersionConflict("a later statement has changed the same index")
     for key, entry in old.items():
+        if key in new and key not in entries:
+            continue  # It has been dropped since.
         if (restored := _restore_value(entries.get(key), entry, new.get(key))) is not None:
             entries[key] = restored
     return tuple(entries.values())
@@ -195,7 +230,7 @@ def _restore_columns(
             yield column
         elif column.oid in old:
             versions = column, old[column.oid], new[column.oid]
-            names = sorted(list_differences(*versions[1:]) - {"foreign_keys"})
+            names = sorted(list_differences(*versions[1:]) - {_KEYS})
             fields = {name: _restore_value(*(getattr(version, name) for version in versions)) for name in names}
             now, former, later = (version.foreign_keys for version in versions)
             yield replace(column, foreign_keys=_restore_list(now, former, later, lambda key: key.name), **fields)

@@ -109,6 +109,10 @@ def announce_write(state: ClusterState, command: AnnounceWrite) -> ClusterState:
 
 def note_uses(before: ClusterState, after: ClusterState, command: Command, *, log_id: str = "") -> ClusterState:
     """Return the state after a command, in which other logs no longer remove what the command has altered."""
+    if after.undo_steps and isinstance(command, commands.CreateTable) and command.if_not_exists:
+        # Its session has been told that the table exists.
+        existing = before.table(command.definition.name)
+        return after if existing is None else _mark_used(after, {(existing.definition.oid, WHOLE)}, log_id=log_id)
     if not after.undo_steps or not isinstance(command, _USES_OF_TABLES):
         return after
     if isinstance(command, commands.AddColumns) and command.is_inferred:

@@ -61,8 +61,9 @@ def derive_step(before: ClusterState, after: ClusterState, command: Command, bla
             effect.inverses.append(
                 RenamedType(oid=command.oid, before=name, after=replace(name, name=command.new_name))
             )
-        case commands.RecordCommit():
-            effect.destroyed += command.subjects
+        case commands.RecordIntent():
+            effect.destroyed += command.committed
+            effect.guarded += command.guarded
         case commands.BeginRewrite():
             effect.compare_rewrite(command)
             blank = replace(blank, mirror_uuid=command.mirror_uuid)
@@ -73,7 +74,7 @@ def derive_step(before: ClusterState, after: ClusterState, command: Command, bla
             effect.destroyed.append((int(owner), int(column or WHOLE)))
         case _:
             effect.compare_states()
-    if not (effect.inverses or effect.destroyed):
+    if not (effect.inverses or effect.destroyed or effect.guarded):
         return None
     return replace(
         blank,

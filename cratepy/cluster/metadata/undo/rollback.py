@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from cratepy.cluster.metadata.resizes import advance_resize
 from cratepy.cluster.metadata.table_commands import drop_tables, relation_exists, with_definitions
-from cratepy.cluster.metadata.undo.definitions import restore_definition
+from cratepy.cluster.metadata.undo.definitions import Entry, omit_own_entries, restore_definition
 from cratepy.cluster.metadata.undo.recording import list_readers, pair_tables
 from cratepy.cluster.metadata.verifications import grow_back
 from cratepy.errors import CrateError, VersionConflict
@@ -21,6 +21,7 @@ from cratepy.model.catalog.catalog_objects import UserType
 from cratepy.model.catalog.foreign_keys import list_foreign_keys
 from cratepy.model.catalog.inferred_types import may_reference
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.roles import has_owner
 from cratepy.model.catalog.schema import ForeignKey, TableDefinition, ViewDefinition
 from cratepy.model.cluster import commands
 from cratepy.model.cluster.commands import Command
@@ -105,13 +106,37 @@ def _list_vanishing(steps: Iterable[UndoStep], staying: Collection[int]) -> set[
 
 
 def _add_destructive(steps: Sequence[UndoStep], staying: Reasons) -> Reasons:
-    """Return the steps that stay if these do: the rest of a new table's statement, and what has destroyed something."""
-    creations = [step for step in steps if any(isinstance(inverse, CreatedTable) for inverse in step.inverses)]
-    statements = {step.statement: staying[step.number] for step in creations if step.number in staying}
+    """Return the steps that stay if these do, including those that have destroyed something."""
+    statements = {
+        step.statement: staying[step.number] for step in steps if step.number in staying and _decides_statement(step)
+    }
     staying = {step.number: statements[step.statement] for step in steps if step.statement in statements} | staying
     vanishing = _list_vanishing(steps, staying)
     destructive = (step for step in steps if not all(is_within(subject, vanishing) for subject in step.destroyed))
     return {step.number: "" for step in destructive} | staying
+
+
+def _decides_statement(step: UndoStep) -> bool:
+    """Return True if the rest of a statement stays with this step, which creates a table or only guards some."""
+    is_guard = bool(step.guarded) and not step.inverses
+    return is_guard or any(isinstance(inverse, CreatedTable) for inverse in step.inverses)
+
+
+def _simplify(steps: Sequence[UndoStep], staying: Collection[int]) -> Iterator[UndoStep]:
+    """Yield the steps, without the restoration of what the undo of earlier ones removes again."""
+    own: dict[int, set[Entry]] = {}
+    new_columns: dict[int, set[int]] = {}
+    for oid, column in _list_vanishing(steps, staying):
+        new_columns.setdefault(oid, set()).add(column)
+
+    def simplify(inverse: Inverse) -> Inverse:
+        if not isinstance(inverse, ChangedTable):
+            return inverse
+        oid = inverse.after.oid
+        return omit_own_entries(inverse, own.setdefault(oid, set()), new_columns.get(oid, ()))
+
+    for step in steps:
+        yield step if step.number in staying else replace(step, inverses=tuple(map(simplify, step.inverses)))
 
 
 def _index_tables(state: ClusterState) -> dict[int, TableDefinition]:
@@ -125,7 +150,7 @@ class _Attempt:
     def __init__(self, state: ClusterState, steps: Sequence[UndoStep], staying: Reasons, apply: Apply) -> None:
         self.state = self._start = state
         self.staying = _add_destructive(steps, staying)
-        self._steps = steps
+        self._steps = list(_simplify(steps, self.staying))
         self._apply = apply
         self._tables = _index_tables(state)
 
@@ -260,6 +285,8 @@ class _Attempt:
             return
         if change.after is None and relation_exists(self.state, view.name):
             raise VersionConflict("another relation has its name")
+        if not has_owner(self.state.roles, view.owner):  # The next user of that name would own it.
+            raise VersionConflict("its owner has been dropped since")
         for source in view.sources:
             table = self.state.table(source.name)
             lacks_columns = table is not None and not all(map(table.definition.column, source.columns))

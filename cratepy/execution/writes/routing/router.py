@@ -212,7 +212,7 @@ class WriteRouter:
         if may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             await self._cluster.submit(KeepTable(writes.definition.uuid))
         if self._cluster.state.undo_steps:
-            await announce_running_writes(self._cluster)
+            await announce_running_writes(self._cluster, writes.definition.name)
         if started is None and has_scattered_keys(writes, self._cluster.state):
             if get_transaction() is not None:  # It could wait for a lock while it holds the table's turn.
                 raise UnsupportedFeature(
