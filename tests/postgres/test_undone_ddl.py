@@ -180,7 +180,9 @@ def test_a_commit_keeps_what_no_savepoint_has_undone(schema, shared_postgres):
         ALTER TABLE a ADD COLUMN x text; INSERT INTO users VALUES (3, 'c'); SAVEPOINT t;
         ALTER TABLE users DROP CONSTRAINT one_mail; INSERT INTO users VALUES (4, 'c'); ROLLBACK TO t;
         INSERT INTO users VALUES (5, 'c'); ROLLBACK TO t; INSERT INTO versions VALUES (1); COMMIT; DESCRIBE;
-        BEGIN; CREATE TABLE c (id int); COMMIT; BEGIN; ROLLBACK; DESCRIBE"""
+        BEGIN; CREATE TABLE c (id int); INSERT INTO c VALUES (1), (1); SAVEPOINT s; ALTER TABLE c ADD UNIQUE (id);
+        ROLLBACK TO s; UPDATE users SET age = 1 WHERE nick = ''; SAVEPOINT t; ALTER TABLE users ADD UNIQUE (nick);
+        ROLLBACK TO s; COMMIT; BEGIN; ROLLBACK; DESCRIBE"""
     with psycopg.connect(shared_postgres.dsn, autocommit=True, options=f"-c search_path={schema.name}") as postgres:
         postgres.execute(f"CREATE SCHEMA {schema.name}; {SETUP}")
         assert play(schema.connect(), script) == play(postgres, script)

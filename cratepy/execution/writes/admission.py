@@ -186,8 +186,7 @@ def _is_in_transaction(table_uuid: str) -> bool:
 
 def _record_in_transaction(compiled: CompiledStatement, uuids: tuple[str, ...], state: ClusterState) -> None:
     if (transaction := get_transaction()) is not None:
-        if transaction.undo_log is not None:
-            note_own_writes(transaction, compiled.plan, state)
+        note_own_writes(transaction, compiled.plan, state)
         for uuid in uuids:
             transaction.tables.setdefault(uuid, state.version)
 

@@ -107,15 +107,14 @@ def _find_oids(table: TableDefinition, paths: Iterable[str] | None) -> list[int]
 
 
 def note_own_writes(transaction: Transaction, plan: Plan, state: ClusterState) -> None:
-    """Remember the columns that a transaction with DDL updates. Call this before its tables are recorded."""
+    """Remember what a statement of a transaction writes. Single columns matter only if it has added any."""
     for write in bind_statement(plan).writes:
-        uuid, entry = write.table_uuid, state.current(write.table_uuid)
-        is_only_updated = uuid not in transaction.tables or uuid in transaction.updated_columns
-        if isinstance(write, UpdatePlan) and is_only_updated and entry is not None:
-            oids = _find_oids(full_definition(state, entry), _list_paths(write))
-            transaction.updated_columns.setdefault(uuid, set()).update(oids)
-        else:
-            transaction.updated_columns.pop(uuid, None)
+        columns = [WHOLE]
+        if transaction.undo_log is not None and isinstance(write, UpdatePlan):
+            if (entry := state.current(write.table_uuid)) is not None:
+                columns = _find_oids(full_definition(state, entry), _list_paths(write))
+        for column in columns:
+            transaction.written[write.table_uuid, column] = transaction.last_savepoint
 
 
 def list_held_tables(transaction: Transaction, state: ClusterState) -> dict[str, TableDefinition]:
@@ -124,13 +123,20 @@ def list_held_tables(transaction: Transaction, state: ClusterState) -> dict[str,
     return {uuid: _get_table(state, entry.definition) for uuid in uuids if (entry := state.current(uuid)) is not None}
 
 
-def list_own_writes(transaction: Transaction, state: ClusterState) -> dict[Subject, RelationName]:
-    """Return what a transaction may have written, each with the name of its table."""
-    written = {}
-    for uuid in transaction.tables:
-        if (entry := state.current(uuid)) is not None:
-            table = _get_table(state, entry.definition)
-            written |= {
-                (table.oid, column): table.name for column in sorted(transaction.updated_columns.get(uuid, [WHOLE]))
-            }
-    return written
+class OwnWrite(NamedTuple):
+    """A table or column that a transaction has written, and its last savepoint before the last such write."""
+
+    table: RelationName
+    subject: Subject
+    last_savepoint: int
+
+
+def list_own_writes(transaction: Transaction, state: ClusterState) -> list[OwnWrite]:
+    """Return what a transaction may have written. A statement that has found no rows has left no draft."""
+    held = list_held_tables(transaction, state)
+    drafted = {held[uuid].oid for uuid, _ in transaction.primaries if uuid in held}
+    return [
+        OwnWrite(held[uuid].name, (held[uuid].oid, column), savepoint)
+        for (uuid, column), savepoint in transaction.written.items()
+        if uuid in held and held[uuid].oid in drafted
+    ]

@@ -898,6 +898,8 @@ class RecordIntent(msgspec.Struct, frozen=True, tag_field="$", tag="record_inten
 
     #: The tables and columns whose writes it commits early.
     committed: tuple[Subject, ...] = ()
+    #: The number of the last savepoint before those writes. A rollback to a later one would keep them anyway.
+    savepoint: int = 0
     #: The tables that lose a key, and have to be guarded before that.
     guarded: tuple[Subject, ...] = ()
 

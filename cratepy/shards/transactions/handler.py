@@ -57,8 +57,10 @@ class Transaction:
         self.moves: list[MovedIds] = []
         #: The log that commits or is undone with it, if it has run DDL.
         self.undo_log: OpenLog | None = None
-        #: For the tables that it has only updated, and only since it has a log, the oids of the assigned columns.
-        self.updated_columns: dict[str, set[int]] = {}
+        #: The number that its latest savepoint has among the statements of its log.
+        self.last_savepoint = 0
+        #: The uuids of the tables that it has written, with a column's oid or WHOLE, and that number at the last write.
+        self.written: dict[tuple[str, int], int] = {}
         #: The error of all further statements, once the database has rolled it back.
         self.failure: CrateError | None = None
         self.is_truncating = False
@@ -103,8 +105,7 @@ class Transaction:
         part.moves = [moved for moved in self.moves if moved.table_uuid in table_uuids]
         self.moves = [moved for moved in self.moves if moved.table_uuid not in table_uuids]
         part.keys = self.keys.take_tables(table_uuids)
-        for uuid in table_uuids:
-            self.updated_columns.pop(uuid, None)
+        self.written = {key: savepoint for key, savepoint in self.written.items() if key[0] not in table_uuids}
         for transaction in (self, part):
             transaction.nodes = tuple(dict.fromkeys(target.node_id for target in transaction.primaries.values()))
 

@@ -65,7 +65,7 @@ class OpenTransaction:
         self.is_in_schema_change = False
         #: The warnings for the running statement of DDL.
         self.schema_warnings: list[str] = []
-        #: The number of statements of DDL so far, by which their steps in the undo log are found.
+        #: Counts the savepoints and the statements of DDL, by which their steps in the undo log are found.
         self.statement_count = 0
         #: False if the transaction is known to end with the running statement, unless that is in a block.
         self.expects_statements = False
@@ -111,6 +111,7 @@ class OpenTransaction:
         if self.current is None:
             self.check_cluster()
             self.current = self._session.services.execution.transactions.begin(self._session.id)
+            self.current.last_savepoint = self.statement_count
         return self.current.id
 
     def get_log(self) -> OpenLog:
@@ -199,9 +200,11 @@ class OpenTransaction:
     def make_savepoint(self) -> Savepoint:
         """Return a point to which :meth:`undo` can return."""
         self.epoch += 1
+        self.statement_count += 1
         if self.current is None:
             return Savepoint(0, self.epoch, self.statement_count)
         self.current.step += 1
+        self.current.last_savepoint = self.statement_count
         return Savepoint(self.current.step, self.epoch, self.statement_count)
 
     async def undo(self, savepoint: Savepoint) -> tuple[str, ...]:

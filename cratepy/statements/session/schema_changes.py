@@ -169,21 +169,23 @@ async def _commit_tables(
     uuids = {uuid for uuid, name in held.items() if name in needed}
     steps = [] if current.undo_log is None else list_steps(state.undo_steps, current.undo_log.id)
     created = {subject for step in steps for subject in step.created}
-    written = {subject: name for subject, name in list_own_writes(current, state).items() if name in needed}
-    lasting = {name for subject, name in written.items() if not is_within(subject, created)}
+    written = [write for write in list_own_writes(current, state) if write.table in needed]
+    lasting = {write.table for write in written if not is_within(write.subject, created)}
     description = f"the earlier writes to {', '.join(sorted(map(str, lasting or needed)))}"
-    if not steps:
-        await transaction.commit_early(uuids, description)
+    if not steps or not written:
+        await transaction.commit_early(uuids, description if written else "")
     elif lasting and isinstance(plan, _PLANS_FOR_ANY_TABLE):
         # One of the tables may have a migration tool's record of the earlier DDL, which must then stay too.
         description = f"the earlier DDL, and {description}"
         await transaction.commit_early(uuids, description, commits_ddl=True)
     else:
+        subjects, savepoint = tuple(write.subject for write in written), max(write.last_savepoint for write in written)
+        intent = commands.RecordIntent(committed=subjects, savepoint=savepoint)
         logs = session.services.execution.transactions.undo_logs
         with logs.record(transaction.get_log, transaction.statement_count - 1, description):
-            await session.services.execution.cluster.submit(commands.RecordIntent(committed=tuple(written)))
+            await session.services.execution.cluster.submit(intent)
         await transaction.commit_early(uuids, "")
-    if lasting or not steps:
+    if lasting:
         transaction.schema_warnings.append(f"This statement has committed {description}, and released their locks")
 
 

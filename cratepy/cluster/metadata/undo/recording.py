@@ -64,6 +64,7 @@ def derive_step(before: ClusterState, after: ClusterState, command: Command, bla
         case commands.RecordIntent():
             effect.destroyed += command.committed
             effect.guarded += command.guarded
+            blank = replace(blank, statement=command.savepoint) if command.committed else blank
         case commands.BeginRewrite():
             effect.compare_rewrite(command)
             blank = replace(blank, mirror_uuid=command.mirror_uuid)
