@@ -78,7 +78,7 @@ class Migrations:
         self.outcomes[n] = False
         statements = (
             "BEGIN",
-            f"CREATE TABLE m{n} (id int PRIMARY KEY) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 1)",
+            f"CREATE TABLE m{n} (id int PRIMARY KEY) CLUSTERED INTO 1 SHARDS",
             f"ALTER TABLE base ADD COLUMN c{n} int",
             f"INSERT INTO m{n} VALUES (0)" if self.fills_tables else "SELECT 1",
             f"INSERT INTO versions VALUES ({n})",
