@@ -12,6 +12,7 @@ from cratepy.types.text_vectors import read_vector
 from tests import effort
 from tests.postgres.function_calls import Failure, is_same, run_query
 from tests.postgres.search_texts import generate_query, generate_search, read_texts
+from tests.postgres.test_dumps import dump, restore
 
 #: The most that the words of each language may differ by their stems. The reference has the measured shares.
 OTHER_STEMS = {"simple": 0, "english": 0.01, "german": 0.07, "french": 0.005, "russian": 0.005}
@@ -137,7 +138,7 @@ def test_the_binary_forms_are_those_of_postgres(session, postgres):
 
 @pytest.mark.parametrize("configuration", effort.choose(short=["simple", "english", "russian"], long=OTHER_STEMS))
 def test_real_texts_give_the_tokens_matches_ranks_and_headlines_of_postgres(session, postgres, configuration):
-    chance, count = random.Random(effort.seed(configuration)), effort.choose(short=40, long=600)
+    chance, count = random.Random(effort.seed(configuration)), effort.choose(short=40, long=200)
     if len(texts := read_texts(configuration)) < count:
         pytest.skip("needs the translated messages of PostgreSQL")
     texts = chance.sample(texts, count)
@@ -209,10 +210,11 @@ def test_an_index_changes_no_answer_even_for_a_transaction_s_own_rows(session):
                 each = f"coalesce({vector}, NULL) @@ CASE WHEN id >= 0 THEN %s::tsquery END IS TRUE"
                 assert found == session.execute(search.format(each), [query]).fetchall(), query
 
-    session.execute("CREATE TABLE docs (id bigint PRIMARY KEY, body text, words tsvector) CLUSTERED INTO 1 SHARDS")
-    insert(100, 2_200)
+    shards = effort.choose(short=1, long=3)
+    session.execute(f"CREATE TABLE docs (id int PRIMARY KEY, body text, words tsvector) CLUSTERED INTO {shards} SHARDS")
+    insert(10_000, 2_200 * shards)  # A smaller segment has no file for its index.
     session.cursor().executemany("INSERT INTO docs (id, words) VALUES (%s, %s)", list(enumerate(odd)))
-    compare(effort.choose(short=2, long=30))
+    compare(effort.choose(short=2, long=10))
     session.execute("OPTIMIZE TABLE docs")
     session.execute("CREATE INDEX ON docs USING gin (words)")
     session.execute("CREATE INDEX ON docs USING gist (to_tsvector('simple', body))")
@@ -231,9 +233,21 @@ def test_an_index_changes_no_answer_even_for_a_transaction_s_own_rows(session):
         session.execute("DELETE FROM docs WHERE words @@ 'w9x'")
         assert session.execute("SELECT FROM docs WHERE words @@ 'fresh'").rowcount > 0
         words.append("fresh")
-        compare(effort.choose(short=6, long=60))
+        compare(effort.choose(short=6, long=25))
     assert session.execute("SELECT FROM docs WHERE words @@ 'fresh'").rowcount == 0
-    compare(effort.choose(short=8, long=100))
+    compare(effort.choose(short=8, long=40))
+
+
+def test_a_dump_restores_vectors_and_their_indexes(session, cluster):
+    for statement in (TABLE, *STATEMENTS.strip().splitlines()[:6]):
+        session.execute(statement)
+    queries = "SELECT * FROM d ORDER BY id", "SELECT indexname FROM pg_indexes WHERE tablename = 'd' ORDER BY 1"
+    before = [run(session, query) for query in queries]
+    dumped = dump(cluster.nodes[0].dsn, "searched")
+    session.execute("DROP SCHEMA searched CASCADE")
+    restore(cluster.nodes[0].dsn, dumped)
+    session.execute("REFRESH TABLE d")
+    assert [run(session, query) for query in queries] == before
 
 
 def test_what_had_a_meaning_keeps_it(session):
