@@ -55,6 +55,6 @@ def choose_name(table: str, columns: str, ending: str, taken: Collection[str]) -
 def _join_name(table: str, columns: str, ending: str) -> str:
     """Join the parts of a name, and shorten the longer of the first two until it fits, as PostgreSQL does."""
     table, columns = table[:_NAME_BYTES], columns[:_NAME_BYTES]
-    while len((name := f"{table}_{columns}_{ending}").encode()) > _NAME_BYTES:
+    while len((name := "_".join(filter(None, (table, columns, ending)))).encode()) > _NAME_BYTES:
         table, columns = (table[:-1], columns) if len(table) > len(columns) else (table, columns[:-1])
     return name

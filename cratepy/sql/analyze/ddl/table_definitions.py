@@ -42,6 +42,7 @@ from cratepy.model.catalog.source_keys import choose_source_key
 from cratepy.model.catalog.subcolumns import find_key_column, split_path
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable
+from cratepy.model.cluster.index_names import choose_name
 from cratepy.model.cluster.machines import choose_default_shards
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.plan.expressions import Call, Column, Expression
@@ -246,6 +247,8 @@ def analyze_check_constraints(
     Each element of ``written`` is (column or None, constraint name or None, syntax tree, SQL text).
     """
     found: list[CheckConstraint] = []
+    written = list(written)
+    taken = {*(check.name for check in definition.checks), *(name for _, name, _, _ in written if name)}
     for column, name, tree_node, text in written:
         array_path = ""
         try:
@@ -267,6 +270,9 @@ def analyze_check_constraints(
             context.notices.append(WarningText(warning))
         scope = with_one_element(definition, array_path)
         sql = to_stored_sql(context, fix_expression_times(context, text, scope, BOOLEAN, subject=f"CHECK ({text})"))
+        if not name and context.has_postgres_profile:
+            name = _choose_postgres_check_name(definition.name, expression, taken)
+            taken.add(name)
         found.append(CheckConstraint(name or _generate_check_name(definition.name, column, sql), sql, array_path))
     names = [check.name for check in found]
     for name in names:
@@ -298,6 +304,12 @@ def _find_array_of_keys(definition: TableDefinition, text: str) -> str:
     paths = [subcolumn_path(*path) for path in referenced_paths(text)]
     arrays = [set(list_enclosing_arrays(definition, path)) for path in paths]
     return max(set.intersection(*arrays), key=len, default="") if arrays else ""
+
+
+def _choose_postgres_check_name(table: RelationName, condition: Expression, taken: set[str]) -> str:
+    """Return PostgreSQL's name of an unnamed CHECK: ``t_c_check`` if it reads one column, or ``t_check``."""
+    columns = {split_path(part.name)[0] for part in subexpressions(condition) if isinstance(part, Column)}
+    return choose_name(table.name, columns.pop() if len(columns) == 1 else "", "check", taken)
 
 
 def _generate_check_name(table: RelationName, column: str | None, sql: str) -> str:
