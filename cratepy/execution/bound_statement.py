@@ -14,6 +14,7 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.model.plan import plans
+from cratepy.model.plan.data_flow import DataFlow, describe_flow
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Call
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, Plan, QueryPlan, UpdatePlan, key_read
@@ -60,6 +61,11 @@ class BoundStatement:
         self.changes_settings = bool(setters)
         #: True if it also does so on other nodes than the session's, from which nothing reaches the session.
         self.changes_settings_elsewhere = type(plan) is QueryPlan and not setters.issubset(plan.phases[-1].nodes)
+
+    @cached_property
+    def data_flow(self) -> DataFlow:
+        """The tables and columns that the statement reads and writes."""
+        return describe_flow(self._plan)
 
     @cached_property
     def locks_rows(self) -> bool:

@@ -381,3 +381,69 @@ def test_a_snapshot_promises_no_constraint_that_needs_uncommitted_rows(schema):
     assert run(session, "SELECT convalidated FROM pg_constraint WHERE conname = 'is_n'") == [(False,)]
     assert run(session, "INSERT INTO users (id, mail) VALUES (3, 'c')") == 1
     session.execute(f"DROP REPOSITORY {repository}")
+
+
+COPY_OF_POSTS = "CREATE TABLE t (id int, title text); INSERT INTO t SELECT id, title FROM posts"
+COPY_OF_NICKS = "ALTER TABLE users ADD a text; UPDATE users SET a = nick"
+TITLES, NICKS = [("x",), ("y",)], [("bee",)]
+
+
+@pytest.mark.parametrize(
+    ("migration", "query", "rows"),
+    [
+        (
+            "CREATE TABLE t AS SELECT * FROM titles; DROP TABLE posts CASCADE; ALTER TABLE t RENAME TO posts",
+            "SELECT title FROM t ORDER BY 1",
+            TITLES,
+        ),
+        (f"{COPY_OF_POSTS}; ALTER CLUSTER SWAP TABLE t TO versions", "SELECT title FROM versions ORDER BY 1", TITLES),
+        (f"{COPY_OF_POSTS}; DELETE FROM posts; CREATE UNIQUE INDEX ON posts (title)", "SELECT count(*) FROM t", [(2,)]),
+        (f"{COPY_OF_NICKS}; ALTER TABLE users DROP nick", "SELECT a FROM users WHERE id = 2", NICKS),
+        (f"{COPY_OF_NICKS}, nick = NULL; CREATE UNIQUE INDEX ON users (a)", "SELECT max(a) FROM users", NICKS),
+        (
+            f"{COPY_OF_NICKS}; ALTER TABLE users ALTER id TYPE bigint; ALTER TABLE users ALTER nick TYPE int USING 0",
+            "SELECT max(a) FROM users",
+            NICKS,
+        ),
+        (
+            "ALTER TABLE users ADD a int; ALTER TABLE users ALTER a TYPE text USING nick; ALTER TABLE users DROP nick",
+            "SELECT max(a) FROM users",
+            NICKS,
+        ),
+        (
+            "SELECT nick FROM users WHERE id = 2; INSERT INTO posts VALUES (3, 2, 'bee'); ALTER TABLE users DROP nick",
+            "SELECT title FROM posts WHERE id = 3",
+            NICKS,
+        ),
+    ],
+    ids=range(8),
+)
+def test_a_rollback_keeps_the_only_copy_of_older_data(schema, migration, query, rows):
+    session = schema.connect()
+    run_all(session, f"BEGIN; {migration}; CREATE TABLE later (a int)")
+    assert "only copy of some data" in " ".join(session.told)
+    assert "the earlier" in roll_back(session)
+    assert [run(session, query), run(session, "SELECT * FROM later")] == [rows, "42P01"]
+
+
+@pytest.mark.parametrize("script", ["{}; SELECT 1 / 0", "DO $$ BEGIN {}; PERFORM 1 / 0; END $$"])
+def test_an_implicit_transaction_keeps_the_only_copy_too(schema, script):
+    migration = "INSERT INTO versions SELECT length(nick) FROM users WHERE id = 2; ALTER TABLE users DROP nick"
+    assert run(schema.first, script.format(migration)) == "22012"
+    assert run(schema.first, "SELECT * FROM versions") == [(3,)]
+
+
+def test_a_drop_commits_nothing_that_cannot_be_a_copy(schema):
+    session = schema.connect()
+    run_all(session, "BEGIN; ALTER TABLE users ADD a int; UPDATE users SET a = age; INSERT INTO versions VALUES (1)")
+    run_all(session, "SELECT nick FROM users; ALTER TABLE users DROP nick")
+    assert roll_back(session) == "ALTER TABLE users DROP nick"
+    assert [run(session, "SELECT a FROM users"), run(session, "SELECT * FROM versions")] == ["42703", []]
+
+
+def test_unnamed_checks_have_the_names_of_postgres(shared):
+    schema, postgres = shared
+    script = """BEGIN; CREATE TABLE t (a int CHECK (a > 0) CHECK (a < 9), b int, CHECK (b > 0), CHECK (a < b));
+        ALTER TABLE t ADD c int CHECK (c > 0); ALTER TABLE t ADD CHECK (c > 0); ALTER TABLE t ADD CHECK (c > a);
+        ALTER TABLE t DROP CONSTRAINT t_b_check; DESCRIBE; ROLLBACK"""
+    assert play(schema.first, script) == play(postgres, script)

@@ -156,6 +156,10 @@ def _check_transaction(session: Session, compiled: CompiledStatement, bound: Bou
         )
     if isinstance(compiled.plan, plans.CopyFromPlan | plans.CopyToPlan) and not compiled.plan.waits:
         raise UnsupportedFeature("COPY with wait_for_completion = false needs SET transactions = off")
+    transaction = session.transaction
+    has_begun = session.transaction_status != "I" or transaction.started_ms
+    if (has_begun or (transaction.expects_statements and bound.is_change)) and not transaction.is_in_schema_change:
+        session.transaction_block.copied.record(bound.data_flow)
 
 
 def _needs_warning(session: Session, compiled: CompiledStatement) -> bool:

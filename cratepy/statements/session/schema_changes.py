@@ -2,6 +2,7 @@
 
 Some DDL would miss the transaction's uncommitted rows, or wait for them, as a new unique index or a rewrite would.
 Those rows are then committed first. A ROLLBACK names that, unless they vanish with a new table or column.
+The whole transaction so far is committed if it may have the only copy of older data (``copied_data``).
 """
 
 from __future__ import annotations
@@ -27,12 +28,13 @@ from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster import commands
 from cratepy.model.cluster.references import find_references
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.undo_logs import WHOLE, is_within, list_steps
+from cratepy.model.cluster.undo_logs import WHOLE, Subject, UndoStep, is_within, list_steps
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan import plans
 from cratepy.runtime.tasks import run_concurrently
 from cratepy.shards.primary.write_barrier import wait_for_earlier_writes
 from cratepy.shards.transactions.lock_waits import collect_waits
+from cratepy.statements.session.copied_data import would_commit_half_a_move, would_lose_copy
 from cratepy.statements.session.transaction_block import find_altered_relation
 
 if TYPE_CHECKING:
@@ -91,6 +93,10 @@ def _may_be_rolled_back(session: Session, plan: plans.Plan) -> bool:
 
 async def prepare_step(session: Session, plan: plans.Plan) -> None:
     """Do what has to come before a statement of DDL, or before one of its steps."""
+    if session.transaction.has_drafts:
+        copied, state = session.transaction_block.copied, session.services.cluster.state
+        if would_lose_copy(copied, plan, _list_created(session), state):
+            await _commit_all(session)
     await _commit_tables(session, plan, partial(_list_needed_tables, plan))
     if isinstance(plan, plans.CommandPlan) and isinstance(plan.command, commands.ChangeTable) and RECORDER.get():
         await _guard_keys(session.services.execution.cluster, plan.command.definition)
@@ -167,12 +173,15 @@ async def _commit_tables(
         return
     needed = _add_related_tables(needed, held, state)
     uuids = {uuid for uuid, name in held.items() if name in needed}
-    steps = [] if current.undo_log is None else list_steps(state.undo_steps, current.undo_log.id)
-    created = {subject for step in steps for subject in step.created}
+    created = _list_created(session)
+    oids = {table.oid for table in list_held_tables(current, state).values() if table.name in needed}
+    if would_commit_half_a_move(session.transaction_block.copied, oids, created, state):
+        await _commit_all(session)
+        return
     written = [write for write in list_own_writes(current, state) if write.table in needed]
     lasting = {write.table for write in written if not is_within(write.subject, created)}
     description = f"the earlier writes to {', '.join(sorted(map(str, lasting or needed)))}"
-    if not steps or not written:
+    if not written or not _list_steps(session):
         await transaction.commit_early(uuids, description if written else "")
     elif lasting and isinstance(plan, _PLANS_FOR_ANY_TABLE):
         # One of the tables may have a migration tool's record of the earlier DDL, which must then stay too.
@@ -187,6 +196,36 @@ async def _commit_tables(
         await transaction.commit_early(uuids, "")
     if lasting:
         transaction.schema_warnings.append(f"This statement has committed {description}, and released their locks")
+
+
+async def _commit_all(session: Session) -> None:
+    """Commit all rows and DDL of the transaction so far."""
+    transaction, state = session.transaction, session.services.cluster.state
+    current = transaction.current
+    assert current is not None
+    parts = ["the earlier DDL"] if _list_steps(session) else []
+    if names := {str(write.table) for write in list_own_writes(current, state)}:
+        parts.append(f"the earlier writes to {', '.join(sorted(names))}")
+    if not parts:
+        return
+    description = ", and ".join(parts)
+    await transaction.commit_early(list_held_tables(current, state).keys(), description, commits_ddl=True)
+    session.transaction_block.copied.forget_writes()
+    transaction.schema_warnings.append(
+        f"This statement has committed {description}, because a rollback could delete the only copy of some data"
+    )
+
+
+def _list_steps(session: Session) -> list[UndoStep]:
+    current = session.transaction.current
+    if current is None or current.undo_log is None:
+        return []
+    return list_steps(session.services.cluster.state.undo_steps, current.undo_log.id)
+
+
+def _list_created(session: Session) -> set[Subject]:
+    """Return the tables, columns and other objects that a ROLLBACK is to remove."""
+    return {subject for step in _list_steps(session) for subject in step.created}
 
 
 def _add_related_tables(

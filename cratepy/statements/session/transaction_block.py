@@ -20,6 +20,7 @@ from cratepy.model.cluster import commands
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan import plans
 from cratepy.model.plan.plans import CompiledStatement, Plan, key_read
+from cratepy.statements.session.copied_data import CopiedData
 from cratepy.statements.session.session_settings import SettingsSnapshot
 from cratepy.statements.session.unrefreshed_writes import UnrefreshedWrites
 
@@ -38,6 +39,7 @@ class TransactionBlock:
         #: The number of changes so far.
         self.change_count = 0
         self.written = UnrefreshedWrites()
+        self.copied = CopiedData()
         #: The savepoint names, oldest first, each with the value of ``change_count`` when it was set.
         self.savepoints: list[tuple[str | None, int]] = []
         #: The settings at BEGIN and at each savepoint, by depth. A session that was saved and restored lacks them.

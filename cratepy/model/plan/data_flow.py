@@ -1,0 +1,87 @@
+"""Describes from which columns a plan takes its values, and into which it stores them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.cluster.undo_logs import WHOLE
+from cratepy.model.plan import plans
+from cratepy.model.plan.relations import KeyRead, Scan
+from cratepy.model.plan.scanned_tables import list_queries
+from cratepy.model.plan.walk import column_ids, operators
+
+#: The uuid of a table or partition, and the oid of one of its columns, WHOLE or EVERY_COLUMN.
+Place = tuple[str, int]
+EVERY_COLUMN: Final = -1
+
+#: The physical name of a column, with which those of its sub-columns begin.
+_COLUMN_SOURCE: Final = re.compile(r"c(\d+)")
+_WHOLE_ROW_SOURCES: Final = ("_doc", "_raw")
+
+
+class DataFlow(NamedTuple):
+    """The places that a statement uses."""
+
+    #: Each table that it reads as WHOLE, and each of the columns.
+    read: frozenset[Place]
+    #: Where it stores values. WHOLE stands for new rows.
+    stored: frozenset[Place]
+    #: Where it replaces values. WHOLE stands for rows that it deletes, or in which it may replace any value.
+    replaced: frozenset[Place]
+    #: True if the client gets rows, which it may store by later statements.
+    returns_rows: bool
+
+
+def describe_flow(plan: plans.Plan) -> DataFlow:
+    """Return what a plan reads and writes. For a plan that has nothing to do with rows, that is nothing."""
+    read, stored, replaced, returns_rows = set(_list_read(plan)), set[Place](), set[Place](), False
+    for step in plan.steps if isinstance(plan, plans.MultiStepPlan) else (plan,):
+        match step:
+            case plans.InsertPlan():
+                stored.add((step.table_uuid, WHOLE))
+                if step.conflict is not None and step.conflict.assignments:
+                    read |= {(step.table_uuid, WHOLE), (step.table_uuid, EVERY_COLUMN)}
+                    replaced.add((step.table_uuid, WHOLE))
+                returns_rows = bool(step.returning)
+            case plans.CopyFromPlan() | plans.CreateTableAsPlan():
+                stored.add((step.insert.table_uuid, WHOLE))
+            case plans.UpdatePlan():
+                assigned = set(_list_assigned(step))
+                stored |= assigned
+                replaced |= assigned
+                returns_rows = bool(step.returning)
+            case plans.DeletePlan():
+                replaced.add((step.table_uuid, WHOLE))
+                returns_rows = bool(step.returning)
+            case plans.RewritePlan() if (change := step.conversion.type_change) is not None:
+                # USING may take the values from other columns.
+                read |= {(step.target.uuid, oid) for oid in column_ids(change.value) - {change.oid}}
+                stored.add((step.target.uuid, change.oid))
+            case plans.QueryPlan() | plans.DeclarePlan():
+                returns_rows = True
+    return DataFlow(frozenset(read), frozenset(stored), frozenset(replaced), returns_rows)
+
+
+def _list_read(plan: plans.Plan) -> Iterator[Place]:
+    pending = list(list_queries(plan))
+    while pending:
+        query = pending.pop()
+        pending += [subplan.plan for subplan in query.subplans]
+        yield from ((uuid, WHOLE) for uuid in query.tables)
+        for leaf in (operator for phase in query.phases for operator in operators(phase.relation)):
+            if isinstance(leaf, Scan | KeyRead):
+                yield leaf.table_uuid, WHOLE
+                for column in leaf.columns:
+                    if found := _COLUMN_SOURCE.match(column.source):
+                        yield leaf.table_uuid, int(found[1])
+                    elif column.source in _WHOLE_ROW_SOURCES:
+                        yield leaf.table_uuid, EVERY_COLUMN
+
+
+def _list_assigned(plan: plans.UpdatePlan) -> Iterator[Place]:
+    oids = {column.name: column.oid for column in plan.table_columns}
+    for item in plan.assignments:
+        yield plan.table_uuid, oids.get(item.name) or oids.get(split_path(item.name)[0], WHOLE)
