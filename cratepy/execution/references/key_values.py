@@ -33,7 +33,7 @@ class KeySide(NamedTuple):
     def read_keys(self, values: Mapping[str, Sequence[Any]]) -> list[Key]:
         """Return the key of each row, or nothing if the rows were reported without these columns."""
         columns = [values.get(source) for source in self.sources]
-        return [] if None in columns else list(zip(*columns, strict=True))  # type: ignore[arg-type]
+        return [] if None in columns else list(zip(*columns, strict=True))
 
     def identify(self, keys: Iterable[Key]) -> Iterable[Hashable]:
         """Return for each key a value that Python hashes and compares as SQL compares the key."""

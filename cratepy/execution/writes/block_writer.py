@@ -503,7 +503,7 @@ class BlockWriter:
             ids = [reason.owner if isinstance(reason, KeyRefusal) else row_id for row_id, reason in pairs]
         elif isinstance(ids, IdArray):
             ids = IdArray(ids.array, hashes=ids.known_hashes)  # Its recipe says nothing about the updated rows.
-        shards = np.take(valid.shards, duplicates).tolist()
+        shards: list[int] = np.take(valid.shards, duplicates).tolist()
         if context.transaction_id and (conflict.condition is not None or conflict.query is not None):
             # As in PostgreSQL, a row is locked even if the condition then leaves it alone.
             await self._services.router.lock_rows(block.layout.definition, ids, shards, LockMode.NO_KEY_UPDATE)

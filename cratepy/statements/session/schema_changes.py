@@ -257,7 +257,7 @@ def _list_needed_tables(plan: plans.Plan, held: set[RelationName], state: Cluste
             return _list_read_tables(plan.command.definition.materialized, held, state)
         case plans.RefreshViewPlan():
             view = state.table(plan.view)
-            return _list_read_tables(view and view.definition.materialized, held, state)
+            return _list_read_tables(None if view is None else view.definition.materialized, held, state)
         case _ if isinstance(plan, _PLANS_FOR_ANY_TABLE):
             return held
         case plans.CommandPlan(command=commands.DropPartitions() | commands.MovePartition() as command):

@@ -136,7 +136,8 @@ class _Effect:
             self.inverses.append(ChangedSchema(name=name, is_created=name in after.schemas, was_in_use=was_in_use))
         self._compare_objects()
         for old, new in _pair_entries(before.sequences, after.sequences):
-            self.inverses.append(ChangedSequence(before=old, after=new, counter=old and before.counters.get(old.key)))
+            counter = None if old is None else before.counters.get(old.key)
+            self.inverses.append(ChangedSequence(before=old, after=new, counter=counter))
             if old is None and new is not None:
                 self.created.append((new.oid, WHOLE))
         # A foreign key can come back only after the unique key that it refers to.
