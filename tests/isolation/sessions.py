@@ -47,9 +47,6 @@ class Cratepy:
 
     def __init__(self, dsns):
         self._dsns = dsns
-        # A primary that moves rolls back the blocks that stay open, and a schedule cannot end them in time.
-        with psycopg.connect(dsns[0], autocommit=True) as session:
-            session.execute("SET GLOBAL TRANSIENT cluster.routing.rebalance.enable = 'none'")
 
     def connect(self, session):
         options = "-c search_path=isolation -c profile=postgres"

@@ -23,7 +23,7 @@ from cratepy.cluster.allocation.shard_copies import (
 )
 from cratepy.errors import RelationUnknown, SQLParseError
 from cratepy.model.cluster.commands import CopyMove, RerouteShard
-from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
+from cratepy.model.cluster.state import REBALANCING, ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
 
 replace = msgspec.structs.replace
 
@@ -40,7 +40,9 @@ def move_copies(state: ClusterState, moves: Iterable[CopyMove]) -> ClusterState:
             continue
         place = _build_placement(state, table)
         if _find_move_obstacle(place, routing, copy, move.node_id) is None:
-            state = with_routing(state, table, start_relocation(routing, copy, move.node_id, place))
+            must_leave = any(place.deciders.reasons_to_relocate(copy, routing.copies))
+            moving = start_relocation(routing, copy, move.node_id, place, reason="" if must_leave else REBALANCING)
+            state = with_routing(state, table, moving)
     return state
 
 

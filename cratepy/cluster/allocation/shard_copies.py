@@ -437,7 +437,9 @@ def hand_over_primary(routing: ShardRouting, successor: ShardCopy) -> ShardRouti
     )
 
 
-def start_relocation(routing: ShardRouting, copy: ShardCopy, node_id: str, place: Placement) -> ShardRouting:
+def start_relocation(
+    routing: ShardRouting, copy: ShardCopy, node_id: str, place: Placement, *, reason: str = ""
+) -> ShardRouting:
     """Start a relocation: add an initializing copy on the node, which replaces ``copy`` once it is in sync.
 
     A cold shard has nothing to copy, and changes its node at once.
@@ -450,6 +452,7 @@ def start_relocation(routing: ShardRouting, copy: ShardCopy, node_id: str, place
         node_id=node_id,
         is_primary=False,
         state="initializing",
+        reason=reason,
         replaces=copy.allocation_id,
     )
     return replace(routing, copies=(*routing.copies, new))

@@ -11,7 +11,7 @@ run on any thread including the event loop's, does not have to traverse them.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -65,6 +65,10 @@ def format_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+#: The ``reason`` of a copy whose relocation only evens out the nodes, and so is in no hurry.
+REBALANCING: Final = "rebalancing"
+
+
 class ShardCopy(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """One copy of a shard on a node. ``allocation_id`` identifies it permanently; a new copy gets a new id."""
 
@@ -76,6 +80,7 @@ class ShardCopy(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     #: replaced, and whose node has not yet acknowledged that.
     state: str
     #: A readable reason why the copy is unassigned: ``node left``, ``table created``, or the cause of a failure.
+    #: The target of a relocation may have `REBALANCING`.
     reason: str = ""
     #: While unassigned: the node whose disk holds this copy; only it can bring the copy back.
     last_node_id: str | None = None

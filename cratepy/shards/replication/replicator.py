@@ -24,7 +24,7 @@ from cratepy.cluster.allocation.shard_copies import MOVED, SAME_NODE_ATTEMPTS, l
 from cratepy.cluster.growth.future_records import FutureRecords
 from cratepy.errors import CopiesBehind, CrateError, StaleRouting
 from cratepy.model.cluster.commands import CopyStale, StartedCopy
-from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, TableState
+from cratepy.model.cluster.state import REBALANCING, ClusterState, ShardCopy, ShardRouting, TableState
 from cratepy.model.cluster.table_changes import compare_tables
 from cratepy.runtime.background import Pause, Task
 from cratepy.runtime.clock import Clock
@@ -45,7 +45,7 @@ from cratepy.shards.replication.replica_wait import ReplicaWait
 from cratepy.shards.replication.replicas import RecoveryProgress, ReplicaHost
 from cratepy.shards.replication.reports import CopyReports
 from cratepy.shards.replication.stale_copies import StaleCopyCleaner
-from cratepy.shards.transactions.draining import drain_shards
+from cratepy.shards.transactions.draining import drain_shards, wait_for_quiet_moment
 from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
@@ -468,6 +468,7 @@ class Replicator:
         handover this node could not learn the outcome of a write in flight.
         """
         shard = link.group.shard
+        await wait_for_quiet_moment(lambda: bool(shard.drafts.by_id) and self._is_rebalancing(link))
         await drain_shards(self._cluster, [(shard.table_uuid, shard.shard)])
         shard.replication.block_writes(HANDOVER_S)
         with trio.move_on_after(HANDOVER_DRAIN_S):
@@ -475,6 +476,13 @@ class Replicator:
                 self._wake((shard.table_uuid, shard.shard))
                 await trio.sleep(limits.HANDOVER_POLL_S)
         self._report_started(link)
+
+    def _is_rebalancing(self, link: ReplicaLink) -> bool:
+        """Return True if the link's replica is still to replace its primary, and only to even out the nodes."""
+        shard = link.group.shard
+        table = self._cluster.state.tables.get(shard.table_uuid)
+        copies = () if table is None else table.routing[shard.shard].copies
+        return any(copy.allocation_id == link.allocation_id and copy.reason == REBALANCING for copy in copies)
 
     def _report_started(self, link: ReplicaLink) -> None:
         """Ask the master to mark the link's replica as started and in-sync."""

@@ -9,7 +9,7 @@ Nothing depends on this for its correctness. The change that follows rolls back 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -36,6 +36,9 @@ DRAIN_REPLY_S: Final = 1.0
 DRAIN_HOLD_S: Final = 3.0
 #: How long a node stays after its last draft has been written, so that it can still acknowledge the commit.
 DRAIN_LAST_REPLIES_S: Final = 0.25
+#: How long a primary that moves only for balance first waits for a moment without drafts, and holds nobody back. Any
+#: new table can cause such a move. The wait is limited, because few relocations may be under way at once.
+REBALANCE_WAIT_S: Final = 60.0
 
 
 class Drain(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,6 +54,15 @@ class OpenDrafts(msgspec.Struct, frozen=True, kw_only=True):
 
     awaited: list[str]
     sessions: dict[str, SessionId]
+
+
+async def wait_for_quiet_moment(is_busy: Callable[[], bool]) -> None:
+    """Wait until a primary that is in no hurry to move is not busy, but at most for ``REBALANCE_WAIT_S``."""
+    deadline = trio.current_time() + REBALANCE_WAIT_S
+    while is_busy():
+        if trio.current_time() >= deadline:
+            return
+        await trio.sleep(DRAIN_POLL_S)
 
 
 async def drain_shards(cluster: ClusterService, shards: Sequence[ShardId]) -> None:

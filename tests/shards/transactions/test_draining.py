@@ -1,7 +1,10 @@
 """Tests that short transactions outlast the replacement of their shards, and that idle ones do not prevent it."""
 
 import pytest
+import trio
 
+from cratepy.model.cluster.commands import CopyMove, MoveCopies
+from cratepy.shards.transactions.draining import REBALANCE_WAIT_S
 from tests import effort
 from tests.shards.transactions.bank import TRANSFER, begin, commit, run_bank, sum_up, transferring
 from tests.simulation.nodes.scenarios import find_table, wait_until
@@ -52,3 +55,23 @@ def test_an_idle_block_is_rolled_back(change):
         assert await sum_up(node, "a", "b") == [5, 0]
 
     run_bank(script, nodes=3 if change is relocate else 1)
+
+
+@pytest.mark.parametrize(("idle_s", "outcome"), [(20, None), (REBALANCE_WAIT_S + 20, "40001")])
+def test_a_move_for_balance_waits_longer_and_holds_nobody_back(idle_s, outcome):
+    async def script(node):
+        await node.sql("SET GLOBAL cluster.routing.rebalance.enable = 'none'")
+        client, table = await begin(node, "UPDATE b SET v = 1"), find_table(node, "b")
+        routing = table.routing[0]
+        (free,) = set(node.cluster.state.nodes) - {copy.node_id for copy in routing.copies}
+        await node.cluster.submit(
+            MoveCopies((CopyMove(table.definition.uuid, 0, routing.primary.allocation_id, free),))
+        )
+        await trio.sleep(2)
+        with trio.fail_after(1):
+            assert await commit(await begin(node, "INSERT INTO b (id) SELECT generate_series(11, 30)")) is None
+        await trio.sleep(idle_s)
+        assert await commit(client) == outcome
+        await wait_until(lambda: find_table(node, "b").routing[0].primary.node_id == free)
+
+    run_bank(script, nodes=3)

@@ -260,7 +260,8 @@ class _Attempt:
 
     def _check_parent(self, key: ForeignKey, child: TableDefinition) -> None:
         entry = self.state.table(key.target)
-        parent = child if key.target == child.name else entry and entry.definition
+        stored = None if entry is None else entry.definition
+        parent = child if key.target == child.name else stored
         if parent is None or not all(map(parent.column, key.target_columns)):
             raise VersionConflict(f'what the foreign key "{key.name}" referred to is gone')
 
