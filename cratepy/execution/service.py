@@ -396,8 +396,8 @@ class ExecutionService:
                 return await run(compiled, context)
         if context.transaction_id:
             return await run(compiled, context)
-        async with self.foreign_keys.own_transaction(context) as own:
-            return await run(compiled, own)
+        async with self.foreign_keys.own_transaction(context) as in_transaction:
+            return await run(compiled, in_transaction)
 
     async def _execute_job(
         self, compiled: CompiledStatement, context: StatementContext, *, timeout_s: float | None

@@ -40,7 +40,7 @@ class KeySearch:
         self._key_types = key_types
         # An index serves a comparison only in the type of its column.
         pairs = zip(side.types, key_types, strict=True)
-        self._types = [_without_length(own if has_same_values(own, given) else given) for own, given in pairs]
+        self._types = [_without_length(stored if has_same_values(stored, given) else given) for stored, given in pairs]
 
     def lock(self, keys: Sequence[Key], *, is_one_enough: bool = False) -> Iterator[KeyStatement]:
         """Yield the queries that lock the rows FOR KEY SHARE, and return their keys."""

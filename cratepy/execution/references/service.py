@@ -141,8 +141,8 @@ class ForeignKeys:
                 async with turn:
                     if context.transaction_id:
                         return await write_valid_rows(writes, write, partial(self.savepoint, context))
-                    async with self.own_transaction(context) as own:
-                        return await write_valid_rows(writes, write, partial(self.savepoint, own))
+                    async with self.own_transaction(context) as in_transaction:
+                        return await write_valid_rows(writes, write, partial(self.savepoint, in_transaction))
             except CrateError as error:
                 if context.transaction_id or isinstance(error, PartitionUnknown):
                     raise

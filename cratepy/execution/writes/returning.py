@@ -65,8 +65,8 @@ class WrittenRows:
         """Return the rows with those of their own and the ``joined`` columns that these items of RETURNING read."""
         read = referenced_columns(items)
         reads_all = any(column.name in ("_doc", "_raw") for column in read.values())
-        own = {key: array for key, array in self.columns.items() if key in read or reads_all}
-        return replace(self, columns=own | {key: array for key, array in joined.items() if key in read})
+        of_target = {key: array for key, array in self.columns.items() if key in read or reads_all}
+        return replace(self, columns=of_target | {key: array for key, array in joined.items() if key in read})
 
 
 def returning_columns(items: tuple[Item, ...]) -> tuple[OutputColumn, ...]:

@@ -38,7 +38,7 @@ def list_concerned(references: TableReferences, kind: str) -> tuple[Reference, .
         return references.to_parents
     if kind == "delete":
         return references.from_children
-    changeable = (one for one in references.from_children if not is_primary_key(one.parent, one.key.target_columns))
+    changeable = (link for link in references.from_children if not is_primary_key(link.parent, link.key.target_columns))
     return (*references.to_parents, *changeable)
 
 

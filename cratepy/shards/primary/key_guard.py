@@ -75,7 +75,7 @@ def _list_sources(table: TableDefinition, names: tuple[str, ...]) -> list[str]:
 
 
 def _list_columns(references: TableReferences, state_version: int) -> KeyColumns:
-    sources = [source for one in references.to_parents for source in _list_sources(one.child, one.key.columns)]
-    for one in references.from_children:
-        sources += _list_sources(one.parent, one.key.target_columns)
+    sources = [source for link in references.to_parents for source in _list_sources(link.child, link.key.columns)]
+    for link in references.from_children:
+        sources += _list_sources(link.parent, link.key.target_columns)
     return KeyColumns(tuple(dict.fromkeys(sources)), state_version)

@@ -147,21 +147,21 @@ def list_texts(table: TableDefinition) -> Iterator[str]:
     yield from table.required_parts
 
 
-def omit_own_entries(change: ChangedTable, own: set[Entry], new_columns: Collection[int]) -> ChangedTable:
+def omit_own_entries(change: ChangedTable, added: set[Entry], new_columns: Collection[int]) -> ChangedTable:
     """Return an inverse that does not restore the constraints and indexes which the undo of earlier steps removes.
 
-    Those are in ``own``, which is updated for the next change of the table. They may need what is gone by now.
+    Those are in ``added``, which is updated for the next change of the table. They may need what is gone by now.
     """
     before, old, new = change.before, _list_entries(change.before), _list_entries(change.after)
     lists = {
-        name: tuple(entry for entry in getattr(before, name) if (name, identify(entry)) not in own)
+        name: tuple(entry for entry in getattr(before, name) if (name, identify(entry)) not in added)
         for name, identify in _LISTS.items()
     }
-    before = replace(before, **lists).change_foreign_keys(lambda key: None if (_KEYS, key.name) in own else key)
-    is_rename = bool(old - new - own)  # The new entries then stand for older ones.
-    own -= old - new
+    before = replace(before, **lists).change_foreign_keys(lambda key: None if (_KEYS, key.name) in added else key)
+    is_rename = bool(old - new - added)  # The new entries then stand for older ones.
+    added -= old - new
     if not is_rename:
-        own |= new - old
+        added |= new - old
     needed = (column for column in change.needed_columns if column.oid not in new_columns)
     return replace(change, before=before, needed_columns=tuple(needed))
 

@@ -124,7 +124,7 @@ def _decides_statement(step: UndoStep) -> bool:
 
 def _simplify(steps: Sequence[UndoStep], staying: Collection[int]) -> Iterator[UndoStep]:
     """Yield the steps, without the restoration of what the undo of earlier ones removes again."""
-    own: dict[int, set[Entry]] = {}
+    added: dict[int, set[Entry]] = {}
     new_columns: dict[int, set[int]] = {}
     for oid, column in _list_vanishing(steps, staying):
         new_columns.setdefault(oid, set()).add(column)
@@ -133,7 +133,7 @@ def _simplify(steps: Sequence[UndoStep], staying: Collection[int]) -> Iterator[U
         if not isinstance(inverse, ChangedTable):
             return inverse
         oid = inverse.after.oid
-        return omit_own_entries(inverse, own.setdefault(oid, set()), new_columns.get(oid, ()))
+        return omit_own_entries(inverse, added.setdefault(oid, set()), new_columns.get(oid, ()))
 
     for step in steps:
         yield step if step.number in staying else replace(step, inverses=tuple(map(simplify, step.inverses)))

@@ -122,12 +122,12 @@ def build_recheck(
     )
 
 
-def _is_join_key(term: Expression, own: Set[int], joined: Set[int]) -> bool:
+def _is_join_key(term: Expression, of_target: Set[int], joined: Set[int]) -> bool:
     """Return True for an equality between a value of the row and a value of its partner."""
     if not isinstance(term, Call) or term.function != "op_=":
         return False
     left, right = map(column_ids, term.arguments)
-    return bool(left and right) and ((left <= own and right <= joined) or (left <= joined and right <= own))
+    return bool(left and right) and ((left <= of_target and right <= joined) or (left <= joined and right <= of_target))
 
 
 def _find_queried_values(
