@@ -50,6 +50,8 @@ All fixtures were made by killing the nodes.
   and a search analyzer; and vectors with the measure cosine.
 - ``nodes_31``: a commit to three tables that only ``applied`` has written. The commit table still has all three parts,
   of which one is a single row, and one has several rows and a delete.
+- ``nodes_32``: an enforced foreign key, a check that is NOT VALID, the types of PostgreSQL's text search with an index
+  of lexemes, and the undo log of an open transaction that has created a table, added a column and renamed another.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -811,6 +813,26 @@ def test_a_commit_that_was_decided_before_an_upgrade_is_applied_once(tmp_path: P
         }.items():
             assert client.execute(f"SELECT id, v, _version FROM {table} ORDER BY id").fetchall() == rows
             assert client.execute(f"DELETE FROM {table}").rowcount == len(rows)
+
+
+def test_enforced_keys_lexemes_and_an_undo_log_outlast_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_32.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    with cluster, psycopg.connect(cluster.nodes[0].dsn, autocommit=True) as client:
+        wait_until_green(cluster.nodes[0])
+        client.execute("SET profile = 'postgres'")
+        client.execute("CREATE TABLE unfinished (other int)")
+        assert client.execute("SELECT * FROM parents ORDER BY id").fetchall() == [(1,), (2,)]
+        with pytest.raises(psycopg.errors.ForeignKeyViolation):
+            client.execute("INSERT INTO children VALUES (3, 3, 3)")
+        with pytest.raises(psycopg.errors.CheckViolation):
+            client.execute("INSERT INTO children VALUES (3, 1, -3)")
+        client.execute("DELETE FROM parents WHERE id = 2")
+        assert client.execute("SELECT id, n FROM children").fetchall() == [(1, -1)]
+        assert client.execute("SELECT * FROM texts WHERE words @@ '7' ORDER BY id").fetchall() == [
+            (0, "'7':3 'kettl':2 'new':1", "'new'", "simple"),
+            (7, "'7':3 'kettl':2 'leak':1", "'kettl' & 'leak'", "english"),
+        ]
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
