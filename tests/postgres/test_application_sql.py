@@ -80,6 +80,7 @@ def test_other_sessions_keep_their_codes(connect):
     assert run(session, "SELECT * FROM nowhere.missing") == "3F000"
     assert run(session, "SELECT 1::missing") == "42601"
     assert run(session, "CREATE INDEX ON missing (n)") in (0, 1)
+    session.execute("DO $$ BEGIN DELETE FROM nowhere.t; EXCEPTION WHEN invalid_schema_name THEN NULL; END $$")
 
 
 def test_assignments_cast_as_in_postgresql(compare):

@@ -1,7 +1,7 @@
 """Gives an error the SQLSTATE that PostgreSQL has for it, where that differs from the one of its class.
 
 Drivers and migration tools branch on these codes. A table in a missing schema is 3F000 in CrateDB, for example, but a
-program for PostgreSQL expects 42P01. Clients get them with ``profile = 'postgres'``, and the handlers of DO always.
+program for PostgreSQL expects 42P01. Clients and the handlers of DO get them with ``profile = 'postgres'``.
 """
 
 from __future__ import annotations
@@ -54,6 +54,13 @@ def find_postgres_state(error: CrateError) -> str:
     if type(error) is SQLParseError:
         states = (state for start, state in _STATE_OF_WORDING.items() if error.message.startswith(start))
         return next(states, error.sqlstate)
+    return error.sqlstate
+
+
+def find_handler_state(error: CrateError, *, has_postgres_profile: bool) -> str:
+    """Return the SQLSTATE that the handlers of DO see. Without the profile, it is the same as in release 0.6.0."""
+    if has_postgres_profile or error.fault in (Fault.DUPLICATE_COLUMN, Fault.DUPLICATE_CONSTRAINT):
+        return find_postgres_state(error)
     return error.sqlstate
 
 

@@ -27,7 +27,7 @@ from cratepy.model.plan.routines import (
     Step,
 )
 from cratepy.model.settings.session_settings import POSTGRES, PROFILE, ROLLBACK_AFTER_WRITES
-from cratepy.statements.session.postgres_states import find_postgres_state
+from cratepy.statements.session.postgres_states import find_handler_state
 from cratepy.statements.session.transaction_block import TransactionBlock
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import TEXT, DataType
@@ -95,6 +95,10 @@ class _Call:
         self.notices: list[str] = []
         self.warnings: list[str] = []
 
+    @property
+    def _has_postgres_profile(self) -> bool:
+        return self._session.settings.show(PROFILE) == POSTGRES
+
     async def run_steps(self, steps: Sequence[Step], caught: CrateError | None) -> None:
         """Run steps in order. ``caught`` is the error whose handler they belong to, if any."""
         for step in steps:
@@ -107,7 +111,8 @@ class _Call:
                 case DiagnosticsStep():
                     if caught is None:
                         raise SQLParseError("GET STACKED DIAGNOSTICS cannot be used outside an exception handler")
-                    items = find_postgres_state(caught), caught.message, caught.detail or ""
+                    sqlstate = find_handler_state(caught, has_postgres_profile=self._has_postgres_profile)
+                    items = sqlstate, caught.message, caught.detail or ""
                     self._assign(step.into, [items[DIAGNOSTICS.index(step.item)]], [TEXT])
                 case IfStep():
                     await self.run_steps(await self._choose_branch(step), caught)
@@ -129,9 +134,9 @@ class _Call:
         try:
             await self.run_steps(block.steps, caught)
         except CrateError as error:
-            sqlstate = find_postgres_state(error)
+            sqlstate = find_handler_state(error, has_postgres_profile=self._has_postgres_profile)
             handler = next((known for known in block.handlers if sqlstate.startswith(known.prefixes)), None)
-            is_refused = isinstance(error, UnsupportedFeature) and self._session.settings.show(PROFILE) == POSTGRES
+            is_refused = isinstance(error, UnsupportedFeature) and self._has_postgres_profile
             if handler is None or not (is_refused or error.sqlstate.startswith(_CATCHABLE)):
                 raise
             if is_refused:
