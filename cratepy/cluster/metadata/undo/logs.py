@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from cratepy.cluster.metadata.undo.recording import derive_step, pair_tables
 from cratepy.cluster.metadata.undo.rollback import Apply, describe_staying, undo_steps
 from cratepy.errors import RelationUnknown, TransactionAborted, TransactionTooLarge
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster import commands
 from cratepy.model.cluster.commands import AnnounceWrite, ChangeUndoLog, Command, RecordedCommand, RollBackSteps
 from cratepy.model.cluster.state import ClusterState
@@ -130,9 +131,18 @@ def _list_altered(before: ClusterState, after: ClusterState) -> Iterator[Subject
             yield from ((table.oid, column.oid) for column in (table.columns if old is None else ()))
             yield table.oid, WHOLE
         elif old is not None and new is not None:
-            target = new.rewrite.target if new.rewrite is not None and old.rewrite is None else new
-            yield from ((old.oid, column.oid) for column in old.columns if column not in target.columns)
+            yield from ((old.oid, column.oid) for column in _list_altered_columns(old, new))
             yield old.oid, WHOLE
+
+
+def _list_altered_columns(old: TableDefinition, new: TableDefinition) -> Iterator[ColumnDefinition]:
+    """Yield the columns whose definitions a command has changed, or to which the rewrite that it begins may write."""
+    rewrite = new.rewrite if old.rewrite is None else None
+    target = new if rewrite is None else rewrite.target
+    yield from (column for column in old.columns if column not in target.columns)
+    if rewrite is not None and rewrite.changes_values:
+        # Without transactions, an UPDATE of the primary key is a rewrite that moves rows. It may set any column.
+        yield from old.columns if rewrite.moves_rows else rewrite.used_columns
 
 
 def _mark_used(state: ClusterState, subjects: Collection[Subject], *, log_id: str) -> ClusterState:
