@@ -271,6 +271,7 @@ def test_what_another_session_has_written_stays(schema, has_transactions):
         ("CREATE TYPE e AS ENUM ('a')", "ALTER TABLE users ADD COLUMN e e"),
         ("CREATE SEQUENCE s", "ALTER TABLE users ALTER age SET DEFAULT nextval('s')"),
         ("ALTER TABLE users ADD COLUMN a int", "CREATE INDEX ON users (a)"),
+        ("ALTER TABLE posts ADD COLUMN a int", "ALTER TABLE posts ALTER a TYPE int USING id + 1"),
         ("ALTER TABLE users ADD COLUMN a int", "ALTER TABLE users ADD CHECK (a > age)"),
         ("ALTER TABLE users ADD COLUMN a int", "CREATE VIEW v AS SELECT a FROM users"),
         ("ALTER TABLE users ADD UNIQUE (age)", "CREATE TABLE u (a int REFERENCES users (age))"),
@@ -439,6 +440,23 @@ def test_a_drop_commits_nothing_that_cannot_be_a_copy(schema):
     run_all(session, "SELECT nick FROM users; ALTER TABLE users DROP nick")
     assert roll_back(session) == "ALTER TABLE users DROP nick"
     assert [run(session, "SELECT a FROM users"), run(session, "SELECT * FROM versions")] == ["42703", []]
+
+
+def test_what_an_update_of_a_key_has_written_without_a_transaction_stays(schema):
+    session, other = schema.connect(), schema.connect(has_transactions=False)
+    run_all(session, "INSERT INTO versions VALUES (1); BEGIN; ALTER TABLE versions ADD a int")
+    other.execute("UPDATE versions SET number = 2, a = 5")
+    assert "another session" in roll_back(session)
+    assert run(session, "SELECT * FROM versions") == [(2, 5)]
+
+
+def test_a_primary_key_keeps_its_name_when_its_table_is_renamed(shared):
+    schema, postgres = shared
+    script = """BEGIN; ALTER TABLE versions RENAME TO old; CREATE TABLE versions (a int PRIMARY KEY); DESCRIBE;
+        ALTER INDEX versions_pkey RENAME TO old_pkey; CREATE TABLE copied (LIKE versions INCLUDING ALL); DESCRIBE;
+        ALTER TABLE versions RENAME TO t; ALTER TABLE t DROP CONSTRAINT versions_pkey1; DESCRIBE; ROLLBACK; DESCRIBE"""
+    assert play(schema.first, script) == play(postgres, script)
+    assert schema.show() == schema.original
 
 
 def test_unnamed_checks_have_the_names_of_postgres(shared):

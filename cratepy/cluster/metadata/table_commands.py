@@ -48,6 +48,8 @@ from cratepy.model.catalog.schema import (
     TableDefinition,
     check_total_columns,
     column_paths,
+    primary_key_name,
+    with_primary_key_name,
 )
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS, ShardGrowth
 from cratepy.model.catalog.sort_keys import SORT_KEY, parse_sort_key
@@ -478,7 +480,10 @@ def rename_table(state: ClusterState, command: RenameTable) -> ClusterState:
             views={**others, str(target): replace(view, name=target)},
             roles=roles.rename_relation(state.roles, command.name, target),
         )
-    renamed = with_definitions(state, _rename_definitions(state, table, target))
+    definition, *others = _rename_definitions(state, table, target)
+    if command.keeps_key_name and definition.primary_key:
+        definition = with_primary_key_name(definition, primary_key_name(table.definition))
+    renamed = with_definitions(state, (definition, *others))
     return replace(renamed, roles=roles.rename_relation(state.roles, command.name, target))
 
 

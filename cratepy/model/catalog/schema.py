@@ -583,6 +583,12 @@ def primary_key_name(definition: TableDefinition) -> str:
     return definition.primary_key_name or f"{definition.name.name}_pkey"
 
 
+def with_primary_key_name(definition: TableDefinition, name: str) -> TableDefinition:
+    """Return a definition whose primary key has this name, which is not stored if it is the default."""
+    unnamed = msgspec.structs.replace(definition, primary_key_name=None)
+    return unnamed if name == primary_key_name(unnamed) else msgspec.structs.replace(definition, primary_key_name=name)
+
+
 #: The analyzers that turn the whole string into one token.
 WHOLE_TEXT_ANALYZERS: Final = frozenset({"keyword", "plain"})
 

@@ -268,11 +268,13 @@ class AlterTableSettings(msgspec.Struct, frozen=True, tag_field="$", tag="alter_
     is_for_new: bool = False
 
 
-class RenameTable(msgspec.Struct, frozen=True, tag_field="$", tag="rename_table", kw_only=True):
+class RenameTable(msgspec.Struct, frozen=True, tag_field="$", tag="rename_table", kw_only=True, omit_defaults=True):
     """Renames a table or a view."""
 
     name: RelationName
     new_name: str
+    #: True if an unnamed primary key is still called ``<former name>_pkey`` afterwards, as in PostgreSQL.
+    keeps_key_name: bool = False
 
 
 class SwapTables(msgspec.Struct, frozen=True, tag_field="$", tag="swap_tables", kw_only=True):

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cratepy.model.catalog.index_text import ListedIndex, list_indexes, name_index_columns
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import TableDefinition, primary_key_name, with_primary_key_name
 from cratepy.model.cluster.state import ClusterState
 
 #: PostgreSQL cuts longer names, so two indexes of a dump could get the same one.
@@ -44,6 +44,16 @@ def name_indexes(state: ClusterState, table: TableDefinition) -> TableDefinition
             name = choose_name(table.name.name, "_".join(name_index_columns(index)), ending, taken | siblings)
             indexes[position] = replace(index, name=name)
     return replace(table, sorted_indexes=tuple(indexes))
+
+
+def name_primary_key(state: ClusterState, table: TableDefinition) -> TableDefinition:
+    """Call an unnamed primary key ``t_pkey1`` if ``t_pkey`` is taken, as it is by a table that was named ``t``."""
+    if not table.primary_key or table.primary_key_name is not None:
+        return table
+    taken = list_taken_names(state, table.name.schema, without_table=table.name)
+    if primary_key_name(table) not in taken:
+        return table
+    return with_primary_key_name(table, choose_name(table.name.name, "", "pkey", taken))
 
 
 def choose_name(table: str, columns: str, ending: str, taken: Collection[str]) -> str:

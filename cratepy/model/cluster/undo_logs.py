@@ -48,6 +48,8 @@ class RenamedRelation(_Inverse, frozen=True, kw_only=True, tag="renamed_relation
     oid: int
     before: RelationName
     after: RelationName
+    #: As in the command RenameTable.
+    keeps_key_name: bool = False
 
 
 class RenamedType(_Inverse, frozen=True, kw_only=True, tag="renamed_type"):

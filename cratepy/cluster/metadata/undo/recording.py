@@ -55,7 +55,9 @@ def derive_step(before: ClusterState, after: ClusterState, command: Command, bla
             # The inverse command takes the privileges, foreign keys and materialized views along, as this one has.
             new_name = RelationName(name.schema, command.new_name)
             if new_name != name and (oid := relation_oid(before, name)) is not None:
-                effect.inverses.append(RenamedRelation(oid=oid, before=name, after=new_name))
+                effect.inverses.append(
+                    RenamedRelation(oid=oid, before=name, after=new_name, keeps_key_name=command.keeps_key_name)
+                )
                 effect.name_relation(effect.renamed, oid, new_name)
         case commands.RenameType(name=name) if after is not before:
             effect.inverses.append(

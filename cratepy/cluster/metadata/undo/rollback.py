@@ -267,7 +267,11 @@ class _Attempt:
 
     def _rename_back(self, change: RenamedRelation) -> None:
         if relation_oid(self.state, change.after) == change.oid:
-            self._run(commands.RenameTable(name=change.after, new_name=change.before.name))
+            self._run(
+                commands.RenameTable(
+                    name=change.after, new_name=change.before.name, keeps_key_name=change.keeps_key_name
+                )
+            )
         elif self._find_table(change.oid) is not None or self._find_view(change.oid) is not None:
             raise VersionConflict("it has been renamed again")
 

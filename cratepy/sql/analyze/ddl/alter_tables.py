@@ -259,7 +259,7 @@ def _rename_relation(context: Context, node: statement_tree.AlterTableNode) -> C
         )
     if isinstance(found, ViewDefinition):
         refuse_view_cycle(context, msgspec.structs.replace(found, name=target), replaces=found.name)
-    return RenameTable(name=found.name, new_name=node.names[0])
+    return RenameTable(name=found.name, new_name=node.names[0], keeps_key_name=context.has_postgres_profile)
 
 
 def swap_tables(context: Context, node: statement_tree.SwapTablesNode) -> SwapTables:

@@ -64,6 +64,8 @@ def like_definition(
         ),
     )
     made = replace(made, checks=tuple(replace(check, is_validated=True) for check in made.checks))
+    if context.has_postgres_profile:  # PostgreSQL names the key after the new table.
+        made = replace(made, primary_key_name=None)
     if "constraints" not in including:
         made = replace(made, primary_key=(), primary_key_name=None, checks=())
         # A unique index that held only thanks to the primary key goes with it.

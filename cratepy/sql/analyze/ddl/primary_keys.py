@@ -21,6 +21,7 @@ from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition, primary_key_name
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.catalog.unique_placement import list_key_columns
+from cratepy.model.cluster.index_names import name_primary_key
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.state_reads import get_whole_state
 from cratepy.model.cluster.view_dependencies import find_protected_views
@@ -111,7 +112,8 @@ def _with_written_key(context: Context, node: AlterTableNode, table: TableDefini
         raise SQLParseError(
             f"a check constraint of the same name is already declared [{name}]", fault=Fault.DUPLICATE_CONSTRAINT
         )
-    return _with_key(replace(table, primary_key_name=name), key)
+    table = _with_key(replace(table, primary_key_name=name), key)
+    return name_primary_key(context.catalog.state, table) if context.has_postgres_profile else table
 
 
 def _with_key(table: TableDefinition, key: tuple[str, ...]) -> TableDefinition:

@@ -19,7 +19,8 @@ from cratepy.errors import (
     SchemaUnknown,
     UnsupportedFeature,
 )
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import TableDefinition, with_primary_key_name
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.index_names import list_taken_names
 from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan
@@ -27,7 +28,7 @@ from cratepy.model.settings.session_settings import RESTORE
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.index_definitions import check_index_size, define_index, with_index
 from cratepy.sql.analyze.ddl.reindexing import reindex, reindex_text_index
-from cratepy.sql.analyze.ddl.unique_constraints import create_unique_index
+from cratepy.sql.analyze.ddl.unique_constraints import check_index_name, create_unique_index
 from cratepy.sql.analyze.ddl.vector_indexes import explain_vector_index
 from cratepy.sql.parse.statement_tree import ChangeIndexNode, CreateIndexNode
 from cratepy.types.vector_measures import VECTOR_INDEX_METHODS
@@ -80,6 +81,8 @@ def _change(context: Context, node: ChangeIndexNode) -> Plan:
     if (found := context.catalog.find_index(node.name)) is None:
         plan = reindex_text_index(context, node.name) if node.tag == "REINDEX" else None
         return plan or NoOperationPlan(notice=f'index "{node.name[-1]}" does not exist, skipping')
+    if found.declared is None and node.tag == "ALTER INDEX" and context.has_postgres_profile:
+        return _rename_primary_key(context, found.table.name, node.text)
     if (index := found.declared) is None:
         raise UnsupportedFeature(f'"{found.name.name}" is the primary key of {found.table.name}')
     operation = "ALTER SPACE" if node.tag == "DROP INDEX" else "ALTER"
@@ -102,6 +105,12 @@ def _change(context: Context, node: ChangeIndexNode) -> Plan:
             check_index_size(changed)
             indexes = tuple(changed if other == index else other for other in table.sorted_indexes)
     return _plan_change(replace(table, sorted_indexes=indexes))
+
+
+def _rename_primary_key(context: Context, table_name: RelationName, name: str) -> Plan:
+    table = context.catalog.table((table_name.schema, table_name.name), "ALTER")
+    check_index_name(context, table, name)
+    return _plan_change(with_primary_key_name(table, name))
 
 
 def _skip_taken_name(name: str, *, is_error: bool) -> Plan:

@@ -42,7 +42,7 @@ from cratepy.model.catalog.source_keys import choose_source_key
 from cratepy.model.catalog.subcolumns import find_key_column, split_path
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable
-from cratepy.model.cluster.index_names import choose_name
+from cratepy.model.cluster.index_names import choose_name, name_primary_key
 from cratepy.model.cluster.machines import choose_default_shards
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.plan.expressions import Call, Column, Expression
@@ -147,6 +147,8 @@ def _plan_create(context: Context, definition: TableDefinition, node: statement_
     exists, notice_count = context.catalog.find((name.schema, name.name)) is not None, len(context.notices)
     if exists and not node.if_not_exists:
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
+    if context.has_postgres_profile:
+        definition = name_primary_key(context.catalog.state, definition)
     definition = with_unique_constraints(context, definition, node)
     definition = with_foreign_keys(context, definition, node.columns, node.foreign_keys)
     if exists:
