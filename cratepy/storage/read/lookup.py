@@ -52,6 +52,8 @@ _SINGLE_LOOKUPS_MAX: Final = 128
 
 #: The sources starting with an underscore that are stored as segment columns.
 _STORED: Final = frozenset(SYSTEM_TYPES)
+#: The places of these sources in the result of ``version_info``.
+_VERSION_PARTS: Final = {SEQ_NO: 0, PRIMARY_TERM: 1, VERSION: 2}
 #: The SQL values that can be of any size.
 _SIZED_TYPES: Final = frozenset({str, list, dict})
 
@@ -413,10 +415,14 @@ def _row_values(location: RowLocation | None, sources: Sequence[str], layout: La
     block, at = holder.locate(row) if isinstance(holder, WriteBuffer) else holder.segment.locate(row)
     readers = block.readers
     values = []
+    version = None
     for source in sources:
         reader = readers.get(source)
         if reader is not None:
             values.append(reader(at))
+        elif source in _VERSION_PARTS and isinstance(holder, WriteBuffer):
+            version = version or holder.version_info(row)
+            values.append(version[_VERSION_PARTS[source]])
         elif source[0] == "_":
             values.append(_system_value(holder, block, row, at, source, layout))
         else:
