@@ -12,6 +12,9 @@ from cratepy.execution.writes.update_delete import UpdateDeleteExecutor
 from tests.simulation.nodes.scripts import fetch, run_script
 from tests.simulation.test_changed_rows import changing_once
 
+#: Their oids reach the ids that a statement has given to the columns of a joined table.
+ADD_COLUMNS = "ALTER TABLE t " + ", ".join(f"ADD COLUMN added_{number} INT" for number in range(20))
+
 
 async def create_table(node) -> None:
     await node.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT) CLUSTERED INTO 1 SHARDS")
@@ -77,5 +80,41 @@ def test_a_second_search_that_fails_reports_the_earlier_rows(kind: type) -> None
             await node.sql("UPDATE t SET n = (SELECT n + 1)")
         await node.sql("REFRESH TABLE t")
         assert await fetch(node, "SELECT n FROM t ORDER BY id") == [(1,), (5,)]
+
+    run_script(script)
+
+
+@pytest.mark.parametrize("write", ["DELETE FROM t USING s", "UPDATE t SET n = n FROM s"])
+def test_returning_tells_joined_columns_from_those_that_are_added_meanwhile(write: str) -> None:
+    async def script(node) -> None:
+        await create_table(node)
+        await node.sql("CREATE TABLE s (k INT, label TEXT)")
+        await node.sql("INSERT INTO s VALUES (1, 'one')")
+        await node.sql("REFRESH TABLE s")
+        original = UpdateDeleteExecutor._candidates
+
+        async def add_columns_first(*arguments):
+            await node.sql(ADD_COLUMNS)
+            return await original(*arguments)
+
+        with mock.patch.object(UpdateDeleteExecutor, "_candidates", add_columns_first):
+            rows = await fetch(node, f"{write} WHERE k = id RETURNING label, t._doc")
+        assert rows == [("one", {"id": 1, "n": 0})]
+
+    run_script(script)
+
+
+def test_a_delete_returns_its_rows_although_the_table_is_dropped_after_them() -> None:
+    async def script(node) -> None:
+        await create_table(node)
+        original = UpdateDeleteExecutor._delete
+
+        async def delete_and_drop(*arguments, **options):
+            outcome = await original(*arguments, **options)
+            await node.sql("DROP TABLE t")
+            return outcome
+
+        with mock.patch.object(UpdateDeleteExecutor, "_delete", delete_and_drop):
+            assert await fetch(node, "DELETE FROM t WHERE id IN (1, 2) RETURNING id") == [(1,), (2,)]
 
     run_script(script)

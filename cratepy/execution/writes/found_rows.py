@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 import pyarrow as pa
 
@@ -45,15 +45,18 @@ class FoundRows:
         return {key: to_storage_array(array, types[key]) for key, array in self.columns.items() if key not in stored}
 
 
-def returning_rows_from_search(found: FoundRows, indexes: list[int], layout: TableLayout) -> WrittenRows:
+def returning_rows_from_search(
+    found: FoundRows, indexes: list[int], layout: TableLayout, computed: Collection[int]
+) -> WrittenRows:
     """Return the found rows at the given indexes, as the search saw them, for the RETURNING of a DELETE.
 
-    The search has already supplied every system column that RETURNING reads.
+    The search has already supplied every system column that RETURNING reads. ``computed`` has the ids of its columns
+    that are not stored in the table, even if a new column has got the same number as its oid.
     """
     rows = pa.array(indexes, type=pa.int64())
     columns = {}
     for key, array in found.columns.items():
-        if key in layout.by_oid:
+        if key in layout.by_oid and key not in computed:
             columns[key] = to_storage_array(array, layout.by_oid[key].type).take(rows)
         elif key in SYSTEM_COLUMN_IDS.values():
             # Arrow cannot take from string views. Only ``_raw`` and ``_doc`` are views here.

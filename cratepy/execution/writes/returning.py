@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import field, replace
 from typing import Any
 
 import msgspec
@@ -40,6 +40,8 @@ class WrittenRows:
     columns: dict[int, pa.Array]
     ids: Sequence[str]
     versions: Sequence[tuple[int, int, int] | None]
+    #: The columns of other tables, by id. They are kept apart, since a new column's oid may be one of those ids.
+    joined: dict[int, pa.Array] = field(default_factory=dict)
 
     @staticmethod
     def from_write(
@@ -66,7 +68,7 @@ class WrittenRows:
         read = referenced_columns(items)
         reads_all = any(column.name in ("_doc", "_raw") for column in read.values())
         of_target = {key: array for key, array in self.columns.items() if key in read or reads_all}
-        return replace(self, columns=of_target | {key: array for key, array in joined.items() if key in read})
+        return replace(self, columns=of_target, joined={key: array for key, array in joined.items() if key in read})
 
 
 def returning_columns(items: tuple[Item, ...]) -> tuple[OutputColumn, ...]:
@@ -104,7 +106,7 @@ def _evaluate_returning(
     items: tuple[Item, ...], piece: WrittenRows, engine: Engine, context: StatementContext
 ) -> pa.RecordBatch:
     """Evaluate the RETURNING items over one group of written rows. Raise the first failing row's error."""
-    columns = dict(piece.columns)
+    columns = piece.columns | piece.joined
     for key, column in referenced_columns(items).items():
         if column.name in SYSTEM_COLUMNS and key not in piece.layout.by_oid and key not in columns:
             columns[key] = to_arrow(_system_values(column.name, piece), column.type)

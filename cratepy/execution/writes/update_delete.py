@@ -146,9 +146,10 @@ class UpdateDeleteExecutor:
         self, plan: UpdatePlan | DeletePlan, context: StatementContext, progress: WriteProgress
     ) -> None:
         """Change the found rows that others have moved meanwhile, and insert those that this statement moves."""
-        followed, sizer = progress.followed, _make_sizer(plan)
+        followed = progress.followed
         try:
             while followed is not None and not progress.errors and (ids := await followed.list_new_ids()):
+                sizer = _make_sizer(plan)
                 async with aclosing(await self._search(plan.find, context)) as rows:
                     while not progress.errors and (batch := await rows.receive()) is not None:
                         if (kept := await run_in_thread(keep_rows, batch, ids)).num_rows:
@@ -281,9 +282,9 @@ class UpdateDeleteExecutor:
         outcome = await self._delete(candidates, context, is_by_key=is_by_key, returning=plan.returning)
         if plan.returning and outcome.written:
             again = {position for piece in outcome.pieces for position in piece.positions}
-            as_found = returning_rows_from_search(
-                found, sorted(outcome.written - again), self._services.layout_of(plan)
-            )
+            # Looking the table up again could fail, and the statement would then forget the rows that it has deleted.
+            layout = self._services.layouts.of(candidates.definition)
+            as_found = returning_rows_from_search(found, sorted(outcome.written - again), layout, candidates.computed)
             outcome.pieces.insert(0, as_found)
         return outcome
 
@@ -396,7 +397,7 @@ class UpdateDeleteExecutor:
         """Combine found rows with their shards and the recheck condition, as input for the optimistic loop."""
         definition = definition_of(self._cluster, plan.table_uuid, plan.table)
         # The oid of a column that was added since the statement was compiled may be the id of a subquery's result.
-        planned = (isinstance(plan, UpdatePlan) and plan.table_columns) or definition.columns
+        planned = plan.table_columns or definition.columns
         needs_results = isinstance(plan, UpdatePlan) or plan.returning
         results = found.subquery_columns(plan.find.columns, planned) if needs_results else {}
         return Candidates(

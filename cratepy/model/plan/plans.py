@@ -458,6 +458,8 @@ class DeletePlan(msgspec.Struct, frozen=True, tag_field="$", tag="delete", kw_on
     expects_version: bool = False
     refreshes: bool = False
     drops_partitions: bool = False
+    #: With RETURNING, the columns that the table had when the statement was compiled.
+    table_columns: tuple[ColumnDefinition, ...] = ()
 
 
 class CopyFromPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_from", kw_only=True):

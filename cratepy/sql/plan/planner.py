@@ -504,6 +504,7 @@ def _plan_delete(statement: AnalyzedDelete, context: PlannerContext) -> DeletePl
         returning=statement.returning,
         expects_version=statement.expects_version,
         refreshes=statement.refreshes,
+        table_columns=context.state.tables[statement.table_uuid].definition.columns if statement.returning else (),
     )
 
 
