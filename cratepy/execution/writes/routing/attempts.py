@@ -243,7 +243,9 @@ class RetryingWrite:
     def _is_single_change(self) -> bool:
         """Return True if this updates or deletes one row, and no attempt can have done so."""
         writes = self._shard_batch.writes
-        return writes.kind != "insert" and len(writes.ids) == 1 and self._first_sent is None
+        # An overwrite, like an insert, has new rows that do not depend on the stored ones.
+        adds_row = writes.kind == "insert" or (writes.rows is not None and writes.expected is None)
+        return not adds_row and len(writes.ids) == 1 and self._first_sent is None
 
     async def _wait_for_rows(self, target: PrimaryTarget, blocker: Blocker) -> list[str] | None:
         """Wait for the transaction in the way. Return the rows that it deleted, or None if the primary has gone."""
