@@ -1,9 +1,12 @@
 """Tests the errors and modes of a transaction, and what the DDL of another session does to its commit."""
 
 import re
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import psycopg
 import pytest
+
+from tests.postgres.session_steps import is_any_waiting
 
 pytestmark = pytest.mark.processes
 
@@ -47,6 +50,8 @@ WRITES = {
     "many updates": _run_many("UPDATE stock SET v = v + %s WHERE id = %s"),
     "many upserts": _run_many("INSERT INTO stock (v, id) VALUES (%s, %s) " + _UPSERT),
 }
+
+SET_DEFAULT = "SET SESSION CHARACTERISTICS AS TRANSACTION"
 
 
 @pytest.fixture
@@ -103,6 +108,8 @@ def test_a_block_has_one_id_and_undoes_its_settings(session):
         "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT * FROM stock; SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
         "BEGIN READ ONLY; SELECT 1; SET TRANSACTION READ WRITE",
         "BEGIN READ ONLY; SAVEPOINT s; SET transaction_read_only = off",
+        "BEGIN READ ONLY; SELECT 1; RESET transaction_read_only",
+        "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT 1; SET transaction_isolation TO DEFAULT",
         "BEGIN; DISCARD ALL",
     ],
 )
@@ -113,7 +120,47 @@ def test_a_block_that_has_begun_keeps_its_modes(session, statements):
     session.execute("DELETE FROM stock; SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ ONLY; COMMIT")
 
 
+@pytest.mark.parametrize(
+    ("forbid", "allow", "sqlstate"),
+    [
+        ("SET default_transaction_read_only = on", "RESET default_transaction_read_only", "25006"),
+        ("SET default_transaction_isolation = 'serializable'", "RESET default_transaction_isolation", "0A000"),
+        (f"{SET_DEFAULT} READ ONLY", f"{SET_DEFAULT} READ WRITE", "25006"),
+        (f"{SET_DEFAULT} ISOLATION LEVEL SERIALIZABLE", f"{SET_DEFAULT} ISOLATION LEVEL READ COMMITTED", "0A000"),
+    ],
+)
+def test_a_new_default_mode_applies_only_to_later_blocks(session, forbid, allow, sqlstate):
+    session.execute(f"BEGIN; SELECT 1; {forbid}; INSERT INTO stock VALUES (1, 1); COMMIT")
+    with pytest.raises(psycopg.Error) as raised:
+        session.execute(f"BEGIN; SELECT 1; {allow}; DELETE FROM stock")
+    assert raised.value.sqlstate == sqlstate
+    session.execute("ROLLBACK")
+    session.execute(f"BEGIN; {allow}; COMMIT")
+    assert session.execute("DELETE FROM stock").rowcount == 1
+
+
 def test_pg_dump_is_warned_in_the_only_statement_whose_warnings_it_prints(connect):
     session = connect(options="-c transactions=on", application_name="pg_dump")
     session.execute("SELECT pg_catalog.set_config('search_path', '', false)")
     assert any("repeatable read is not provided" in text for text in session.told)
+
+
+@pytest.mark.parametrize("transactions", ["on", "off"])
+@pytest.mark.parametrize("change", ["DELETE FROM stock", "DELETE FROM stock; INSERT INTO stock VALUES (1, 5)"])
+def test_a_write_that_may_add_its_row_outlasts_a_delete(connect, session, tmp_path, transactions, change):
+    (tmp_path / "row.json").write_text('{"id": 1, "v": 7}')
+    writer, watcher = connect(options=f"-c transactions={transactions} -c lock_timeout=20s"), connect()
+    session.execute("INSERT INTO stock VALUES (1, 0)")
+    for write in (
+        f"COPY stock FROM '{tmp_path}/row.json' WITH (overwrite_duplicates = true, shared = true)",
+        f"INSERT INTO stock VALUES (1, 7) {_UPSERT}",
+        f"INSERT INTO stock SELECT 1, 7 {_UPSERT} WHERE stock.v >= 0",
+    ):
+        session.execute(f"BEGIN; {change}")
+        with ThreadPoolExecutor(1) as pool:
+            written = pool.submit(writer.execute, write)
+            while not (wait([written], 0.01).done or is_any_waiting(watcher)):
+                pass
+            session.execute("COMMIT")
+            assert written.result().rowcount == 1, write
+        assert session.execute("SELECT * FROM stock").fetchall() == [(1, 7)], write

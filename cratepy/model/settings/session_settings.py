@@ -143,6 +143,7 @@ HIGHER_ISOLATION_LEVELS: Final = ("repeatable read", "serializable")
 ISOLATION_LEVELS: Final = ("read uncommitted", READ_COMMITTED, *HIGHER_ISOLATION_LEVELS)
 READ_OWN_WRITES: Final = "read_own_writes"
 TRANSACTION_READ_ONLY: Final = "transaction_read_only"
+DEFAULT_READ_ONLY: Final = "default_transaction_read_only"
 ROLE: Final = "role"
 #: The value of ``role`` with which the session user is the current user.
 NO_ROLE: Final = "none"

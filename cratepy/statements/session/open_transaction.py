@@ -28,7 +28,12 @@ from cratepy.execution.writes.guarded_objects import list_held_tables
 from cratepy.model.cluster.undo_logs import WHOLE, list_steps
 from cratepy.model.plan import plans
 from cratepy.model.plan.plans import CompiledStatement
-from cratepy.model.settings.session_settings import ISOLATION, TRANSACTION_READ_ONLY
+from cratepy.model.settings.session_settings import (
+    DEFAULT_ISOLATION,
+    DEFAULT_READ_ONLY,
+    ISOLATION,
+    TRANSACTION_READ_ONLY,
+)
 from cratepy.model.settings.session_values import TRUE_WORDS
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.transactions.handler import OpenLog, Transaction
@@ -157,15 +162,28 @@ class OpenTransaction:
         if self.block_refusal:
             raise UnsupportedFeature(self.block_refusal)
 
-    def check_mode(self, name: str, text: str) -> None:
-        """Raise ActiveTransaction if it is too late to give the block this isolation level, or to let it write."""
+    def check_mode(self, name: str, text: str | None) -> None:
+        """Raise ActiveTransaction if it is too late to give the block this isolation level, or to let it write.
+
+        None stands for the session's default.
+        """
         block, settings = self._session.transaction_block, self._session.settings
         if not (self.is_enabled and (block.has_run_query or block.savepoints or self.has_drafts)):
             return
+        if text is None:
+            text = settings.show(DEFAULT_ISOLATION if name == ISOLATION else DEFAULT_READ_ONLY) or ""
         if name == ISOLATION and text.lower() != settings.show(ISOLATION):
             raise ActiveTransaction(f"The isolation level {text.upper()} must be set before any query or savepoint")
         if name == TRANSACTION_READ_ONLY and settings.is_read_only and text.lower() not in TRUE_WORDS:
             raise ActiveTransaction("READ WRITE must be set before any query or savepoint")
+
+    def keep_modes(self) -> None:
+        """Call this before a default mode changes. As in PostgreSQL, that applies only to later transactions."""
+        session = self._session
+        if self.is_enabled and session.transaction_status != "I":
+            session.settings.set_local(ISOLATION, session.settings.show(ISOLATION))
+            session.settings.set_local(TRANSACTION_READ_ONLY, "on" if session.settings.is_read_only else "off")
+            session.has_pending_settings = True
 
     def note_start(self) -> None:
         """Fix the result of ``now()`` until the block or the request ends."""

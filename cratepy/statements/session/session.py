@@ -106,6 +106,8 @@ from cratepy.model.settings.session_settings import (
     CATALOG_TYPES,
     CLIENT_ENCODING,
     COMPATIBILITY,
+    DEFAULT_ISOLATION,
+    DEFAULT_READ_ONLY,
     DUMP,
     DUMP_MODE,
     DUMP_SNAPSHOT,
@@ -494,8 +496,10 @@ class Session:
             is_local = True  # It is the mode of this block, which the next client of a pool must not inherit.
         if name in (TRANSACTIONS, PROFILE) and format_value(value).strip().lower() in (*TRUE_WORDS, POSTGRES):
             self.transaction.check_cluster()
-        if name in (ISOLATION, TRANSACTION_READ_ONLY) and value is not None:
-            self.transaction.check_mode(name, format_value(value))
+        if name in (ISOLATION, TRANSACTION_READ_ONLY):
+            self.transaction.check_mode(name, None if value is None else format_value(value))
+        elif name in (DEFAULT_ISOLATION, DEFAULT_READ_ONLY):
+            self.transaction.keep_modes()
         is_local |= name == ISOLATION and self.transaction_status != "I" and self.transaction.is_enabled
         self.has_pending_settings |= is_local or (name == ROLE and self.protocol == "psql")
         if name not in (ROLE, SESSION_AUTHORIZATION):

@@ -22,6 +22,7 @@ from cratepy.execution.results import Result
 from cratepy.model.plan.plans import CompiledStatement, TransactionPlan
 from cratepy.model.settings.session_settings import (
     DEFAULT_ISOLATION,
+    DEFAULT_READ_ONLY,
     DUMP,
     ISOLATION,
     ROLLBACK_AFTER_WRITES,
@@ -180,9 +181,11 @@ def _change_block(session: Session, plan: TransactionPlan, left: Sequence[str] =
         if plan.action == "begin":
             session.transaction.check_block()
             session.transaction.note_start()
+        elif plan.action == "set_default":
+            session.transaction.keep_modes()
         _set_isolation(session, plan)
     if plan.is_read_only is not None and plan.action == "set_default":
-        session.settings.set("default_transaction_read_only", mode)
+        session.settings.set(DEFAULT_READ_ONLY, mode)
     elif plan.is_read_only is not None:
         session.transaction.check_mode(TRANSACTION_READ_ONLY, mode)
         session.settings.set_local(TRANSACTION_READ_ONLY, mode)
