@@ -172,6 +172,23 @@ SCRIPTS = {
         INSERT INTO c (d) VALUES ('2021-01-01'); INSERT INTO c (t) VALUES ('2020-01-01 1:00:00.000001');
         UPDATE p SET n = n + 10; UPDATE p SET f = f + 10; UPDATE p SET s = NULL; UPDATE p SET u = NULL;
         UPDATE p SET d = NULL; UPDATE p SET t = NULL; UPDATE p SET n = 1.00 WHERE n = 1; DELETE FROM p WHERE n > 2""",
+    "types that pad or round": """
+        CREATE TABLE p (s char(4) UNIQUE, t text UNIQUE, f float4 UNIQUE);
+        CREATE TABLE c (id int, s text, t char(3), i int, n numeric(9, 2), d float8);
+        INSERT INTO p VALUES ('a', 'b', 16777216), ('x', 'b ', 0.1), ('y', 'z', 0.5);
+        INSERT INTO c (id, s) VALUES (1, 'a '), (2, 'x  '); INSERT INTO c (id, t) VALUES (3, 'b');
+        INSERT INTO c (id, i) VALUES (4, 16777217); INSERT INTO c (id, n) VALUES (5, 0.1);
+        ALTER TABLE c ADD FOREIGN KEY (s) REFERENCES p (s) ON DELETE CASCADE ON UPDATE CASCADE;
+        ALTER TABLE c ADD FOREIGN KEY (t) REFERENCES p (t) ON DELETE CASCADE;
+        ALTER TABLE c ADD FOREIGN KEY (i) REFERENCES p (f) ON DELETE CASCADE;
+        ALTER TABLE c ADD FOREIGN KEY (n) REFERENCES p (f) ON DELETE CASCADE;
+        ALTER TABLE c ADD FOREIGN KEY (d) REFERENCES p (f) ON DELETE CASCADE;
+        INSERT INTO c (id, d) VALUES (6, 0.1); INSERT INTO c (id, d) VALUES (7, 0.5);
+        INSERT INTO c (id, s, t, i) VALUES (8, 'a     ', 'b ', 16777217);
+        BEGIN; UPDATE p SET s = upper(s); SELECT id, s FROM c ORDER BY 1; ROLLBACK;
+        BEGIN; DELETE FROM p WHERE s = 'x'; SELECT id FROM c ORDER BY 1; ROLLBACK;
+        BEGIN; DELETE FROM p WHERE s = 'a'; SELECT id FROM c ORDER BY 1; ROLLBACK;
+        DELETE FROM p; SELECT id FROM c""",
     "deferred": """
         CREATE TABLE p (id int PRIMARY KEY);
         CREATE TABLE c (id int PRIMARY KEY, p int CONSTRAINT late REFERENCES p DEFERRABLE INITIALLY DEFERRED,

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from cratepy.execution.references.key_values import Key, KeySide, has_same_values
+from cratepy.model.catalog.key_targets import format_child_value
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.plan.plans import StatementContext
 from cratepy.storage.drafts.locks import FIRST_DRAFT_SEQ_NO
@@ -38,6 +39,9 @@ class KeySearch:
         self._table = f"{quoted_name(side.table.name.schema, side.table.name.name)} AS t"
         self._names = [quoted_name(column.name) for column in side.columns]
         self._key_types = key_types
+        columns = zip(self._names, side.types, key_types, strict=True)
+        #: The SQL of the values that are compared with the keys.
+        self._values = [format_child_value(f"t.{name}", own, given) for name, own, given in columns]
         # An index serves a comparison only in the type of its column.
         pairs = zip(side.types, key_types, strict=True)
         self._types = [_without_length(stored if has_same_values(stored, given) else given) for stored, given in pairs]
@@ -72,10 +76,9 @@ class KeySearch:
                 yield KeyStatement(text, types, part[0])
                 continue
             news = (f"{name} = k.c{width + number}" for number, name in enumerate(self._names, 1))
-            joins = (f"t.{name} = k.c{number}" for number, name in enumerate(self._names, 1))
             text = (
                 f"UPDATE {self._table} SET {', '.join(news)} FROM {_unnest(2 * width)} "
-                f"WHERE {self._match_any()} AND {' AND '.join(joins)}"
+                f"WHERE {self._match_any()} AND {self._match_unnested()}"
             )
             yield _with_arrays(text, types, part)
 
@@ -86,15 +89,17 @@ class KeySearch:
                 continue
             condition = self._match_any()
             if (width := len(self._names)) > 1:
-                joins = " AND ".join(f"t.{name} = k.c{number}" for number, name in enumerate(self._names, 1))
-                condition += f" AND EXISTS (SELECT 1 FROM {_unnest(width)} WHERE {joins})"
+                condition += f" AND EXISTS (SELECT 1 FROM {_unnest(width)} WHERE {self._match_unnested()})"
             yield _with_arrays(f"{head} WHERE {condition}{tail}", self._types, part)
 
     def _match_one(self) -> str:
-        return " AND ".join(f"t.{name} = ${number}" for number, name in enumerate(self._names, 1))
+        return " AND ".join(f"{value} = ${number}" for number, value in enumerate(self._values, 1))
 
     def _match_any(self) -> str:
-        return " AND ".join(f"t.{name} = ANY (${number})" for number, name in enumerate(self._names, 1))
+        return " AND ".join(f"{value} = ANY (${number})" for number, value in enumerate(self._values, 1))
+
+    def _match_unnested(self) -> str:
+        return " AND ".join(f"{value} = k.c{number}" for number, value in enumerate(self._values, 1))
 
     def _split(self, keys: Sequence[Key], size: int) -> Iterator[Sequence[Key]]:
         if any(kind.element is not None for kind in self._types):

@@ -6,10 +6,11 @@ from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from cratepy.errors import ValueConversionError
+from cratepy.model.catalog.key_targets import is_cast_to_parent
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.references import Reference
 from cratepy.types.casts import convert
-from cratepy.types.data_types import CHARACTER_KINDS, DataType, TypeKind
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.ordering import equality_key
 
 #: The SQL values of a key, in the order of the foreign key's columns.
@@ -83,8 +84,8 @@ def _convert(value: Any, source: DataType, target: DataType) -> Any:
         return value
     try:
         converted = convert(value, source, target, is_implicit=True)
-        if target.kind in (TypeKind.REAL, TypeKind.DOUBLE, *CHARACTER_KINDS):
-            return converted  # A comparison would round or pad the value too.
+        if is_cast_to_parent(source, target):
+            return converted
         is_exact = equality_key(convert(converted, target, source), source) == equality_key(value, source)
     except ValueConversionError:
         return None

@@ -10,10 +10,16 @@ from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.schema import ForeignKey, TableDefinition
 from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.unique_placement import list_key_columns
-from cratepy.types.data_types import CHARACTER_KINDS, DataType, TypeKind
+from cratepy.types.data_types import CHARACTER_KINDS, FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.registry import type_oid
 
-_FLOAT_KINDS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
+#: The SQL that converts the column of a child, by the kind of its parent. A cast to character(n) would cut long texts.
+_CASTS: Final = {
+    TypeKind.TEXT: "CAST({} AS text)",
+    TypeKind.CHARACTER: "rtrim({}, ' ')",
+    TypeKind.REAL: "CAST({} AS real)",
+    TypeKind.DOUBLE: "CAST({} AS double precision)",
+}
 
 
 def is_primary_key(table: TableDefinition, columns: Sequence[str]) -> bool:
@@ -48,6 +54,20 @@ def format_child_index(child: TableDefinition, key: ForeignKey) -> str:
     return f"CREATE INDEX ON {format_identifier(child.name.schema, child.name.name)} ({columns})"
 
 
+def is_cast_to_parent(child: DataType, parent: DataType) -> bool:
+    """Return True if a child's values are compared after a cast that may round them, or drop their trailing spaces.
+
+    As in PostgreSQL, the text ``'a '`` refers to the character(3) ``'a'``, and the integer 16777217 to the real
+    16777216. A comparison without the cast would miss those children.
+    """
+    return child.kind != parent.kind and parent.kind in _CASTS and child.kind not in FLOAT_KINDS
+
+
+def format_child_value(column: str, child: DataType, parent: DataType) -> str:
+    """Return the SQL that is compared with the key of a parent, given that for the column of its child."""
+    return _CASTS[parent.kind].format(column) if is_cast_to_parent(child, parent) else column
+
+
 def check_key_columns(child: TableDefinition, key: ForeignKey, parent: TableDefinition) -> None:
     """Raise InvalidForeignKey unless a key refers to a unique key, and TypeMismatch unless their types compare."""
     if len(set(key.target_columns)) < len(key.target_columns):
@@ -76,6 +96,6 @@ def _may_refer(child: DataType, parent: DataType) -> bool:
         return type_oid(child) == type_oid(parent)
     if child.kind == parent.kind or (child.kind in CHARACTER_KINDS and parent.kind in CHARACTER_KINDS):
         return True
-    if parent.kind in _FLOAT_KINDS:
+    if parent.kind in FLOAT_KINDS:
         return child.is_numeric
     return child.is_integer and parent.is_numeric

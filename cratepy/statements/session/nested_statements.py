@@ -21,6 +21,7 @@ from cratepy.errors import (
     InvalidStatementName,
     MissingPrivilege,
     NotNullViolation,
+    RelationUnknown,
     SQLParseError,
     TooManyRequests,
     TypeMismatch,
@@ -33,9 +34,9 @@ from cratepy.functions.exact_values import raw_value
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.dump_hints import ENFORCED_HINT
 from cratepy.model.catalog.foreign_keys import find_foreign_key
-from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.roles import Access
-from cratepy.model.catalog.schema import ForeignKey
+from cratepy.model.catalog.schema import ForeignKey, TableDefinition
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.partitions import check_all_blocks
 from cratepy.model.plan.expressions import Literal
@@ -215,7 +216,7 @@ async def _check_rows(session: Session, plan: ConstraintPlan) -> None:
     """Raise a violation error if a row does not satisfy the constraint, and a CrateError if some cannot be read."""
     name = quoted_name(plan.table.schema, plan.table.name)
     if (key := find_foreign_key(plan.command.definition, str(plan.constraint))) is not None and not plan.condition:
-        await _check_parents(session, plan.table, key)
+        await _check_parents(session, plan.command.definition, key)
         return
 
     def check_readable() -> None:
@@ -233,12 +234,15 @@ async def _check_rows(session: Session, plan: ConstraintPlan) -> None:
     check_readable()
 
 
-async def _check_parents(session: Session, child: RelationName, key: ForeignKey) -> None:
+async def _check_parents(session: Session, child: TableDefinition, key: ForeignKey) -> None:
     """Raise ForeignKeyViolation if a row lacks its parent. Its values need the privilege to read both tables."""
-    access = Access(session.services.cluster.state.roles, session.user)
-    if not all(access.may("DQL", name.schema, name.name) for name in (child, key.target)):
+    state = session.services.cluster.state
+    access = Access(state.roles, session.user)
+    if not all(access.may("DQL", name.schema, name.name) for name in (child.name, key.target)):
         raise MissingPrivilege(f"Missing 'DQL' privilege for user '{session.user}' on a table of the foreign key")
-    await check_no_orphans(partial(_query_pinned, session), child, key)
+    if (parent := state.table(key.target)) is None:
+        raise RelationUnknown(f"Relation '{key.target}' unknown")
+    await check_no_orphans(partial(_query_pinned, session), child, key, parent.definition)
 
 
 async def _query_pinned(session: Session, text: str) -> Sequence[Sequence[Any]]:
