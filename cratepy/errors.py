@@ -561,6 +561,10 @@ class TransactionNeeded(VersionConflict):
     """A table has got a foreign key just before a statement without a transaction began. Nothing was written."""
 
 
+class RowMoved(VersionConflict):
+    """Another transaction has changed the key of a row that a statement has found, and the statement cannot follow."""
+
+
 class ViewLost(VersionConflict):
     """The rows that a statement has pinned can no longer be read."""
 

@@ -17,7 +17,13 @@ import trio
 
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, ShardUnavailable, StaleRouting, StatementTooComplex
-from cratepy.execution.references.key_statements import STATEMENT_KEYS_MAX, KeySearch, KeyStatement, RunStatement
+from cratepy.execution.references.key_statements import (
+    STATEMENT_KEYS_MAX,
+    KeySearch,
+    KeyStatement,
+    RunStatement,
+    run_lookup,
+)
 from cratepy.execution.references.key_values import Key, KeySide, convert_keys, get_child_side, get_parent_side
 from cratepy.execution.references.parents import ParentLocks
 from cratepy.execution.references.violations import explain_failed_action, make_orphan_error, make_referenced_error
@@ -213,7 +219,7 @@ class KeyChecker:
     async def _find_child(self, search: KeySearch, keys: Sequence[Key]) -> Key | None:
         # The lock makes this wait for a transaction that is deleting the child.
         for statement in search.lock(keys, is_one_enough=True):
-            if rows := await self._run(statement, self._context):
+            if rows := await run_lookup(self._run, statement, self._context):
                 return rows[0]
         return None
 

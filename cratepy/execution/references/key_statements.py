@@ -6,8 +6,11 @@ The planner then chooses among the primary key, an index and a scan, and the sta
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
+from cratepy import limits
+from cratepy.errors import RowMoved
 from cratepy.execution.references.key_values import Key, KeySide, has_same_values
 from cratepy.model.catalog.key_targets import format_child_value
 from cratepy.model.catalog.names import quoted_name
@@ -30,6 +33,17 @@ class KeyStatement(NamedTuple):
 
 #: Runs a statement with the system's rights in the transaction of a client's statement, and returns its rows.
 RunStatement = Callable[[KeyStatement, StatementContext], Awaitable[list[Key]]]
+
+
+async def run_lookup(run: RunStatement, statement: KeyStatement, context: StatementContext) -> list[Key]:
+    """Run a query of :meth:`KeySearch.lock`, and repeat it if a row that it waited for has got another primary key.
+
+    A locking clause cannot follow such a row, but a new search finds it.
+    """
+    for _ in range(limits.ROUTING_RETRIES_MAX):
+        with suppress(RowMoved):
+            return await run(statement, context)
+    return await run(statement, context)
 
 
 class KeySearch:

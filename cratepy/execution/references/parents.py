@@ -14,7 +14,7 @@ import trio
 
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import StaleRouting
-from cratepy.execution.references.key_statements import KeySearch, RunStatement
+from cratepy.execution.references.key_statements import KeySearch, RunStatement, run_lookup
 from cratepy.execution.references.key_values import Key, KeySide
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.model.catalog.key_targets import is_primary_key
@@ -89,7 +89,7 @@ class ParentLocks:
                 pass  # A query follows a table whose shards are being replaced.
         found: list[Key] = []
         for statement in KeySearch(parent, parent.types).lock(keys):
-            found += await self._run(statement, context)
+            found += await run_lookup(self._run, statement, context)
         return list(map(set(parent.identify(found)).__contains__, parent.identify(keys)))
 
     async def _lock_by_id(self, parent: KeySide, places: ParentPlaces) -> list[bool]:

@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import VersionConflict
+from cratepy.errors import RowMoved
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.plan.plans import StatementContext
 from cratepy.runtime.tasks import run_in_thread
@@ -48,7 +48,7 @@ class FollowedRows:
     async def list_new_ids(self) -> set[str]:
         """Return the ids that found rows have got from others, except those that the statement has written.
 
-        Raises VersionConflict if they are not known, or if the statement has no transaction and so cannot follow them.
+        Raises RowMoved if they are not known, or if the statement has no transaction and so cannot follow them.
         """
         if not self._has_new_misses:
             return set()
@@ -63,7 +63,7 @@ class FollowedRows:
         return await run_in_thread(self._follow, pairs) if pairs else set()
 
     async def check_unmoved(self, ids: Collection[str]) -> None:
-        """Raise VersionConflict if one of these rows has moved since the statement began."""
+        """Raise RowMoved if one of these rows has moved since the statement began."""
         pairs = await self._collect()
         if pairs is None and self._context.transaction_id:
             raise make_moved_error()
@@ -98,7 +98,7 @@ def keep_rows(batch: pa.RecordBatch, ids: Collection[str]) -> pa.RecordBatch:
     return pa.concat_batches([batch.slice(0, 0), *(batch.slice(row, 1) for row in rows)])
 
 
-def make_moved_error() -> VersionConflict:
-    return VersionConflict(
+def make_moved_error() -> RowMoved:
+    return RowMoved(
         "could not serialize access, because another transaction has changed the key of a row or deleted it"
     )
