@@ -163,7 +163,7 @@ class KeyChecker:
 
     def _take_due(self, entries: list[WrittenKeys], reference: Reference, *, are_parents: bool) -> list[WrittenKeys]:
         """Return the writes that a key has not handled yet, and mark them. A failure takes the marks back."""
-        name = (reference.child.name, reference.key.name), are_parents
+        name = (reference.child.oid, reference.key.name), are_parents
         due = [entry for entry in entries if name not in entry.checked]
         for entry in due:
             entry.checked[name] = self._transaction.step

@@ -799,8 +799,8 @@ class TransactionPlan(msgspec.Struct, frozen=True, tag_field="$", tag="transacti
     #: True for AND CHAIN, which begins the next block at once.
     is_chained: bool = False
     isolation: str | None = None
-    #: The table and the name of each foreign key that SET CONSTRAINTS names, or None for ALL.
-    constraints: tuple[tuple[RelationName, str], ...] | None = None
+    #: The oid of the table and the name of each foreign key that SET CONSTRAINTS names, or None for ALL.
+    constraints: tuple[tuple[int, str], ...] | None = None
 
 
 class ReceiverTestPlan(msgspec.Struct, frozen=True, tag_field="$", tag="receiver_test", kw_only=True):

@@ -9,13 +9,12 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.references import Reference
 from cratepy.shards.transactions.messages import ShardId
 from cratepy.storage.operations import KeyChanges
 
-#: The child table and the name of a foreign key.
-KeyName = tuple[RelationName, str]
+#: The oid of the child table, which a rename keeps, and the name of a foreign key.
+KeyName = tuple[int, str]
 
 
 @dataclass(slots=True, eq=False)
@@ -72,7 +71,7 @@ class PendingKeys:
         if not reference.key.deferral.startswith("DEFERRABLE"):
             return False
         for mode in reversed(self.modes):
-            if mode.names is None or (reference.child.name, reference.key.name) in mode.names:
+            if mode.names is None or (reference.child.oid, reference.key.name) in mode.names:
                 return mode.is_deferred
         return reference.key.is_deferred
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 from cratepy.errors import OperationOnInaccessibleRelation, ResourceUnknown
 from cratepy.model.catalog.foreign_keys import list_foreign_keys
-from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition, primary_key_name
 from cratepy.model.cluster.table_changes import skip_partitions
 from cratepy.model.settings.session_settings import TRANSACTIONS
@@ -14,27 +13,30 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse.statement_tree import TransactionStatement
 
 
-def resolve_constraints(context: Context, node: TransactionStatement) -> tuple[tuple[RelationName, str], ...] | None:
-    """Return the table and the name of each constraint, or None for ALL and in a session without transactions."""
+def resolve_constraints(context: Context, node: TransactionStatement) -> tuple[tuple[int, str], ...] | None:
+    """Return the table's oid and the name of each constraint, or None for ALL and in a session without transactions."""
     if not node.constraints or context.session.settings.get(TRANSACTIONS) != "on":
         return None
     context.is_cacheable = False
     found = []
     for parts in node.constraints:
-        for table, is_deferrable in _find_constraints(context, parts):
+        for table_oid, is_deferrable in _find_constraints(context, parts):
             if node.action == "defer_constraints" and not is_deferrable:
                 raise OperationOnInaccessibleRelation(f'constraint "{parts[-1]}" is not deferrable')
-            found.append((table, parts[-1]))
+            found.append((table_oid, parts[-1]))
     return tuple(found)
 
 
-def _find_constraints(context: Context, parts: tuple[str, ...]) -> list[tuple[RelationName, bool]]:
-    """Return the visible tables with such a constraint in the first schema that has one, and if it is deferrable."""
+def _find_constraints(context: Context, parts: tuple[str, ...]) -> list[tuple[int, bool]]:
+    """Return the oid of each visible table with such a constraint, and whether that is deferrable.
+
+    Only the first schema that has one counts.
+    """
     catalog = context.catalog
     tables = [entry.definition for entry in skip_partitions(catalog.state.tables) if entry.definition.is_relation]
     for wanted in catalog.candidates(parts):
         found = [
-            (table.name, deferral.startswith("DEFERRABLE"))
+            (table.oid, deferral.startswith("DEFERRABLE"))
             for table in tables
             if table.name.schema == wanted.schema
             for name, deferral in _list_constraints(table)
