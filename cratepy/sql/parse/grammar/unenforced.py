@@ -17,7 +17,7 @@ UNSUPPORTED_UNIQUE_INDEX: Final = "UNIQUE INDEX is not enforced: this form of th
 #: How the message about a lock ends. It applies only to sessions without transactions.
 NO_LOCKS: Final = "is not enforced: there are no locks without SET transactions = on"
 #: How the message about a foreign key ends. It too applies only to sessions without transactions.
-NO_FOREIGN_KEYS: Final = "is not enforced: rows of two tables are never written atomically"
+NO_FOREIGN_KEYS: Final = "is not enforced: declare the foreign key after SET transactions = on to have it checked"
 _KEY_ATTRIBUTES: Final = (
     "initially deferred", "initially immediate", "not deferrable", "deferrable", "not valid", "not enforced",
     "enforced",
