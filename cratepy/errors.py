@@ -342,10 +342,14 @@ class ForeignKeyViolation(SQLParseError):
     sqlstate = "23503"
 
 
-class InvalidConflictTarget(SQLParseError):
-    """The columns of ON CONFLICT are neither the primary key nor those of a unique index."""
+class InvalidColumnReference(SQLParseError):
+    """A clause names a column that it may not use, as when the action of a foreign key lists one outside the key."""
 
     sqlstate = "42P10"
+
+
+class InvalidConflictTarget(InvalidColumnReference):
+    """The columns of ON CONFLICT are neither the primary key nor those of a unique index."""
 
 
 class UnsupportedFeature(CrateError):

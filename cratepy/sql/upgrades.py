@@ -84,6 +84,7 @@ CONSTRUCTS: Final = {
     "A unique constraint": Capability.UNIQUE_CONSTRAINTS,
     "A foreign key": Capability.DECLARED_SCHEMAS,
     "An enforced foreign key": Capability.FOREIGN_KEYS,
+    "An action of a foreign key with a list of columns": Capability.FOREIGN_KEYS,
     "VALIDATE CONSTRAINT": Capability.FOREIGN_KEYS,
     "Renaming a type": Capability.DECLARED_SCHEMAS,
     "A shape with heights": Capability.SHAPE_HEIGHTS,

@@ -124,6 +124,17 @@ SCRIPTS = {
         INSERT INTO whole VALUES (NULL, NULL); INSERT INTO whole VALUES (1, NULL); INSERT INTO whole VALUES (2, 1);
         INSERT INTO part VALUES (3, NULL), (9, NULL), (1, 1), (2, 2), (1, 2); INSERT INTO part VALUES (1, 1), (2, 1);
         DELETE FROM p WHERE a = b OR b IS NULL; SELECT * FROM part ORDER BY 1, 2""",
+    "an action with a list of columns": """
+        CREATE TABLE p (t int, id int, PRIMARY KEY (t, id));
+        CREATE TABLE c (t int, id int, p int, q int DEFAULT 0, PRIMARY KEY (t, id),
+            CONSTRAINT k FOREIGN KEY (t, p) REFERENCES p ON DELETE SET NULL (p) ON UPDATE SET NULL DEFERRABLE,
+            FOREIGN KEY (t, q) REFERENCES p ON DELETE SET DEFAULT (q));
+        INSERT INTO p VALUES (1, 0), (1, 1), (1, 2); INSERT INTO c VALUES (1, 1, 1, 1), (1, 2, 2, 0);
+        ALTER TABLE c RENAME p TO r; DELETE FROM p WHERE id = 1; SELECT * FROM c ORDER BY 2;
+        DELETE FROM p WHERE id = 0; UPDATE p SET id = 3 WHERE id = 2;
+        SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'c'::regclass AND conname = 'k';
+        ALTER TABLE c ADD FOREIGN KEY (t, q) REFERENCES p ON DELETE SET NULL (r);
+        ALTER TABLE c ADD FOREIGN KEY (t, q) REFERENCES p ON UPDATE SET NULL (q)""",
     "same table": """
         CREATE TABLE t (id int PRIMARY KEY, up int REFERENCES t ON DELETE CASCADE ON UPDATE CASCADE);
         INSERT INTO t VALUES (3, 2), (2, 1), (1, 1), (5, 6), (6, 5); INSERT INTO t VALUES (7, 8);

@@ -188,7 +188,9 @@ class KeyChecker:
         if action == "CASCADE":
             await self._act(reference, search.delete(old_keys) if is_delete else search.replace(old_keys, new_keys))
         elif action.startswith("SET "):
-            await self._act(reference, search.reset(old_keys, action.removeprefix("SET "), reference.key.columns))
+            listed = reference.key.reset_columns if is_delete else ()
+            word = action.removeprefix("SET ")
+            await self._act(reference, search.reset(old_keys, word, listed or reference.key.columns))
         # A default may be the very key that is gone, so that the children have not changed.
         if action not in ("CASCADE", "SET NULL"):
             for start in range(0, len(old_keys), STATEMENT_KEYS_MAX):

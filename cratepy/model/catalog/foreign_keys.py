@@ -61,6 +61,7 @@ def format_foreign_key(key: ForeignKey, target: str) -> str:
         "MATCH FULL" if key.is_full_match else "",
         f"ON UPDATE {key.on_update}" if key.on_update != NO_ACTION else "",
         f"ON DELETE {key.on_delete}" if key.on_delete != NO_ACTION else "",
+        f"({', '.join(map(format_identifier, key.reset_columns))})" if key.reset_columns else "",
         key.deferral,
     )
     return " ".join(filter(None, clauses))

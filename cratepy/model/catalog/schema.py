@@ -86,6 +86,12 @@ class ForeignKey(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defau
     is_enforced: bool = False
     #: True once all rows are known to satisfy an enforced key. Until then, older rows may lack their parents.
     is_validated: bool = False
+    #: The positions in ``columns`` of those that ON DELETE SET NULL or SET DEFAULT lists. Without any, it sets all.
+    reset_positions: tuple[int, ...] = ()
+
+    @property
+    def reset_columns(self) -> tuple[str, ...]:
+        return tuple(self.columns[position] for position in self.reset_positions)
 
     @property
     def is_deferred(self) -> bool:

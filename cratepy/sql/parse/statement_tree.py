@@ -37,6 +37,8 @@ class ForeignKeyNode(msgspec.Struct, frozen=True, kw_only=True):
     on_update: str
     on_delete: str
     deferral: str
+    #: The columns after ON DELETE SET NULL or SET DEFAULT, if it lists any.
+    reset_columns: tuple[str, ...] = ()
     #: True for ENFORCED, and False for NOT ENFORCED. Without either, the session decides.
     is_enforced: bool | None = None
     #: False for NOT VALID.

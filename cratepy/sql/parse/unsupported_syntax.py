@@ -102,7 +102,7 @@ _CONSTRUCTS: Final = (
         r"(include|with(?= \()|(?:not )?deferrable|initially|no inherit) ",
         "{} in a constraint",
     ),
-    (r"^(?:create|alter) .*on delete (set \w+) §\( ", "ON DELETE {} with columns"),
+    (r"^(?:create|alter) .*on update (set \w+) §\( ", "ON UPDATE {} with columns"),
     (
         r"interval §(?:year|month|day|hour|minute|second) |second §\( 0 \) |interval \( 0 \) §' ",
         "An interval with these fields or this precision",

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from cratepy.errors import (
     CrateError,
     DuplicateObject,
+    InvalidColumnReference,
     InvalidForeignKey,
     InvalidTableDefinition,
     OperationOnInaccessibleRelation,
@@ -106,18 +107,9 @@ def define_enforced_key(context: Context, table: TableDefinition, written: Forei
         raise ResourceUnknown(f'there is no primary key for referenced table "{parent.name.name}"')
     if len(referenced) != len(columns):
         raise InvalidForeignKey("number of referencing and referenced columns for foreign key disagree")
-    key = ForeignKey(
-        name=written.name or choose_name(table.name.name, "_".join(columns), "fkey", taken),
-        columns=columns,
-        target=parent.name,
-        target_columns=referenced,
-        is_full_match=written.is_full_match,
-        on_update=written.on_update,
-        on_delete=written.on_delete,
-        deferral=written.deferral,
-        is_enforced=True,
-        is_validated=True,
-    )
+    key = _make_key(context, table, written, parent, referenced)
+    name = written.name or choose_name(table.name.name, "_".join(columns), "fkey", taken)
+    key = replace(key, name=name, is_enforced=True, is_validated=True)
     check_enforceable_key(context, table, key, parent)
     return key
 
@@ -180,15 +172,35 @@ def _resolve(context: Context, table: TableDefinition, written: ForeignKeyNode) 
         raise SQLParseError(
             f"it has {len(written.columns)} columns, but the key of {target.name} has {len(referenced)}"
         )
+    return _make_key(context, table, written, target, referenced)
+
+
+def _make_key(
+    context: Context,
+    table: TableDefinition,
+    written: ForeignKeyNode,
+    target: TableDefinition,
+    referenced: Sequence[str],
+) -> ForeignKey:
+    """Return a key that is not enforced yet, and has no name unless the statement gives it one."""
+    columns = tuple(column_at(table, (name,)).name for name in written.columns)
+    reset_columns = dict.fromkeys(column_at(table, (name,)).name for name in written.reset_columns)
+    for name in reset_columns:
+        context.require("An action of a foreign key with a list of columns")
+        if name not in columns:
+            raise InvalidColumnReference(
+                f'column "{name}" referenced in ON DELETE SET action must be part of foreign key'
+            )
     return ForeignKey(
         name=written.name,
-        columns=tuple(column_at(table, (name,)).name for name in written.columns),
+        columns=columns,
         target=target.name,
         target_columns=tuple(column_at(target, (name,)).name for name in referenced),
         is_full_match=written.is_full_match,
         on_update=written.on_update,
         on_delete=written.on_delete,
         deferral=written.deferral,
+        reset_positions=tuple(map(columns.index, reset_columns)),
     )
 
 

@@ -82,11 +82,14 @@ def parse_foreign_key(cursor: Cursor, name: str | None) -> ForeignKeyNode | None
     target_columns = parse_column_list(cursor) if cursor.key == "(" else []
     is_full_match = cursor.take("match") and cursor.any_word() == "full"
     actions = {"update": NO_ACTION, "delete": NO_ACTION}
+    reset_columns: list[str] = []
     while cursor.peek() in actions and cursor.take("on"):
         event = cursor.advance()
         actions[event] = next((action for action in ACTIONS if cursor.take_words(*action.lower().split())), "")
         if not actions[event]:
             raise cursor.error("expecting {'CASCADE', 'RESTRICT', 'SET', 'NO'}")
+        if event == "delete" and actions[event].startswith("SET") and cursor.key == "(":
+            reset_columns = parse_column_list(cursor)
     attributes = parse_key_attributes(cursor)
     text, is_enforced = cursor.snippet(start, cursor.index), None
     if "not enforced" in attributes or text.endswith(UNENFORCED_HINT):
@@ -103,6 +106,7 @@ def parse_foreign_key(cursor: Cursor, name: str | None) -> ForeignKeyNode | None
         is_full_match=is_full_match,
         on_update=actions["update"],
         on_delete=actions["delete"],
+        reset_columns=tuple(reset_columns),
         deferral=format_deferral(attributes),
         is_enforced=is_enforced,
         is_valid="not valid" not in attributes,
