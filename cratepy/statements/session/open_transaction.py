@@ -96,7 +96,7 @@ class OpenTransaction:
     @property
     def is_enabled(self) -> bool:
         """True if statements run in a transaction. One that has drafts goes on even if the setting is switched off."""
-        return self._session.settings.uses_transactions or self.has_drafts
+        return self._session.settings.uses_transactions or (self.current is not None and self.has_drafts)
 
     @property
     def idle_timeout_s(self) -> float | None:

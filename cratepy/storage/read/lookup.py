@@ -287,7 +287,8 @@ def get_rows(
     are found too. Raises StaleRouting for an unknown source. With ``bytes_max``, the result may end early, once
     its rows take about that much. It always covers the first id.
     """
-    return _widen(_stored_rows(state, ids, sources, layout, bytes_max), sources, layout)
+    rows = _stored_rows(state, ids, sources, layout, bytes_max)
+    return _widen(rows, sources, layout) if layout.widenings else rows
 
 
 def read_located(
