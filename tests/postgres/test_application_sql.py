@@ -75,12 +75,14 @@ def test_errors_have_the_codes_of_postgresql(compare):
     assert all(isinstance(code, str) for code in answers[::2])
 
 
-def test_other_sessions_keep_their_codes(connect):
+def test_other_sessions_keep_their_codes_and_casts(connect):
     session = connect(options="-c compatibility=postgres")
     assert run(session, "SELECT * FROM nowhere.missing") == "3F000"
     assert run(session, "SELECT 1::missing") == "42601"
     assert run(session, "CREATE INDEX ON missing (n)") in (0, 1)
     session.execute("DO $$ BEGIN DELETE FROM nowhere.t; EXCEPTION WHEN invalid_schema_name THEN NULL; END $$")
+    session.execute("CREATE TABLE notes (body text)")
+    assert session.execute("INSERT INTO notes VALUES (%s) RETURNING body", [b"x"]).fetchall() == [("x",)]
 
 
 def test_assignments_cast_as_in_postgresql(compare):
