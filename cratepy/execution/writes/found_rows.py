@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 import pyarrow as pa
 
 from cratepy.execution.column_values import to_storage_array
+from cratepy.execution.scan.row_reader import Row
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.updater import ReadRows
@@ -15,6 +16,7 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.storage.rows.ids import ids_at, make_ids
 from cratepy.storage.rows.versions import Version, make_versions, versions_at
 from cratepy.support.records import dataclass
+from cratepy.types.arrow import to_arrow
 
 
 @dataclass(slots=True)
@@ -35,6 +37,13 @@ class FoundRows:
         ids, seq_nos, terms, *others = batch.columns
         by_id = {column.id: array for column, array in zip(columns[3:], others, strict=True)}
         return FoundRows(make_ids(ids), make_versions(seq_nos, terms), by_id)
+
+    @staticmethod
+    def from_tuples(rows: Sequence[Row], columns: Sequence[OutputColumn]) -> FoundRows:
+        """Do the same for one or more rows that were read by key. Their ids and versions need no Arrow arrays."""
+        ids, seq_nos, terms, *others = map(list, zip(*rows, strict=True))
+        by_id = {column.id: to_arrow(values, column.type) for column, values in zip(columns[3:], others, strict=True)}
+        return FoundRows(ids, list(zip(seq_nos, terms, strict=True)), by_id)
 
     def subquery_columns(
         self, columns: Sequence[OutputColumn], table: Sequence[ColumnDefinition]

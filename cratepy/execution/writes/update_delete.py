@@ -128,9 +128,12 @@ class UpdateDeleteExecutor:
                 progress.moves = PendingMoves(returns_old_ids=plan.returns_old_ids)
             if derive(plan, find_single_key) is None and not plan.expects_version:  # A moved row has another key.
                 progress.followed = self.follow_rows(plan.table_uuid, context)
-            async with aclosing(await self._search(plan.find, context, progress)) as rows:
-                await self.write_rows(plan, rows, context, progress)
-                await progress.wait_for_writers(rows)
+            if key_read(plan.find) is not None:
+                await self._write_keys(plan, context, progress)
+            else:
+                async with aclosing(await self._search(plan.find, context, progress)) as rows:
+                    await self.write_rows(plan, rows, context, progress)
+                    await progress.wait_for_writers(rows)
             await self.finish_moves(plan, context, progress)
         if progress.written or progress.errors or not self._lost_version_to_resize(plan, before):
             return await progress.finish(context)
@@ -178,6 +181,17 @@ class UpdateDeleteExecutor:
                 part = batch.slice(start, sizer.rows) if start or sizer.rows < batch.num_rows else batch
                 found, start = FoundRows.from_batch(part, plan.find.columns), start + part.num_rows
                 await self._write_until_decided(plan, found, context, progress, sizer)
+
+    async def _write_keys(
+        self, plan: UpdatePlan | DeletePlan, context: StatementContext, progress: WriteProgress
+    ) -> None:
+        """Do what :meth:`write_rows` does for the rows of a list of keys, without making a batch of them."""
+        rows, sizer = await self._services.key_reads.read_for_update(plan.find, context), _make_sizer(plan)
+        start = 0
+        while start < len(rows) and not progress.errors:
+            found = FoundRows.from_tuples(rows[start : start + sizer.rows], plan.find.columns)
+            start += len(found.ids)
+            await self._write_until_decided(plan, found, context, progress, sizer)
 
     async def _write_until_decided(
         self,

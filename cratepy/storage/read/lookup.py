@@ -413,7 +413,12 @@ def _row_values(location: RowLocation | None, sources: Sequence[str], layout: La
         return None
     holder, row = location
     block: BufferBlock | StoredBlock
-    block, at = holder.locate(row) if isinstance(holder, WriteBuffer) else holder.segment.locate(row)
+    buffer = None
+    if isinstance(holder, WriteBuffer):
+        buffer = holder
+        block, at = holder.locate(row)
+    else:
+        block, at = holder.segment.locate(row)
     readers = block.readers
     values = []
     version = None
@@ -421,8 +426,8 @@ def _row_values(location: RowLocation | None, sources: Sequence[str], layout: La
         reader = readers.get(source)
         if reader is not None:
             values.append(reader(at))
-        elif source in _VERSION_PARTS and isinstance(holder, WriteBuffer):
-            version = version or holder.version_info(row)
+        elif buffer is not None and source in _VERSION_PARTS:
+            version = version or buffer.version_info(row)
             values.append(version[_VERSION_PARTS[source]])
         elif source[0] == "_":
             values.append(_system_value(holder, block, row, at, source, layout))

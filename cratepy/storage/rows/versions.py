@@ -48,7 +48,7 @@ def make_versions(seq_nos: pa.Array, primary_terms: pa.Array) -> Sequence[Versio
 
 def versions_at(versions: Sequence[_T], positions: Sequence[int] | np.ndarray) -> Sequence[_T | Version]:
     """Return the versions at ``positions``, in that order."""
-    if isinstance(versions, VersionArray):
+    if type(versions) is VersionArray:  # For a list, isinstance would ask the abstract base class.
         return VersionArray(versions.pairs.take(np.asarray(positions, dtype=np.int64), axis=0))
     return [versions[at] for at in (positions.tolist() if isinstance(positions, np.ndarray) else positions)]
 
