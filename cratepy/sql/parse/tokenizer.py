@@ -49,11 +49,12 @@ with _skip_package_init("sqlglot", "sqlglot.expressions"):
     from sqlglot.trie import new_trie
 
 #: Multi-character operators; the longest match wins. Token types are unused here and below: the grammar compares text.
+#: None may extend another one by two characters or more. With ``<<->`` here, sqlglot would drop the sign of ``1<<-1``.
 _OPERATORS: Final = dict.fromkeys(
     (
         *("::", "||", ">=", "<=", "<>", "!=", "&&", "<<", ">>", "->", "->>", "=>", "@>", "<@", "#>", "#>>"),
         *("~*", "!~", "!~*", "~~", "~~*", "!~~", "!~~*", "&<", "&>", "-|-", ":=", "<->", "<=>", "<#>"),
-        *("<%", "%>", "<<%", "%>>", "<<->", "<->>", "<<<->", "<->>>"),
+        *("<%", "%>", "<<%", "%>>", "<->>", "<->>>"),
     ),
     TokenType.UNKNOWN,
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import itertools
 import subprocess
 import sys
 import threading
@@ -203,3 +204,9 @@ def test_another_thread_does_not_change_the_tokens_of_a_statement() -> None:
         gc.callbacks.remove(interrupt)
         gc.set_threshold(*threshold)
     assert interruptions or sys.version_info >= (3, 12), "later versions collect only between bytecodes"
+
+
+def test_no_character_is_lost_between_operators():
+    for signs in map("".join, itertools.product("<>-%=#|&!~", repeat=3)):
+        for text in (f"a{signs}b", f"a<{signs}b"):
+            assert "--" in text or "".join(keys(text)) == text

@@ -261,9 +261,9 @@ def _parse_qualified_operator(cursor: Cursor, left: Node) -> Node:
         cursor.expect(")")
         return _parse_comparison(cursor, _COMPARISONS[key], left)
     if key in _LEVEL_OF:
-        cursor.advance()
+        operator = _take_operator(cursor)
         cursor.expect(")")
-        return _build_binary(key, left, parse_value(cursor))
+        return _build_binary(operator, left, parse_value(cursor))
     raise cursor.error()
 
 
@@ -288,7 +288,7 @@ def _parse_binary(cursor: Cursor, lowest: int, first: Node | None = None) -> Nod
         chain += 1
         if chain > _CHAIN_MAX:
             raise StatementTooComplex(f"More than {_CHAIN_MAX} operators in a chain")
-        operator = cursor.advance()
+        operator = _take_operator(cursor)
         # These operators are two tokens each, because ``?||`` is a parameter before ``||``, and ``#-1`` is an exclusive
         # or.
         if (operator == "?" and cursor.key in ("|", "&")) or (
@@ -300,6 +300,12 @@ def _parse_binary(cursor: Cursor, lowest: int, first: Node | None = None) -> Nod
         else:
             right = _parse_shift_operand(cursor) if operator in _SHIFTS else _parse_binary(cursor, level + 1)
             node = _build_binary(operator, node, right)
+
+
+def _take_operator(cursor: Cursor) -> str:
+    """Return the next binary operator. ``<<->`` and ``<<<->`` are two tokens each, because ``<<-1`` is a shift."""
+    operator = cursor.advance()
+    return operator + cursor.advance() if operator == "<<" and cursor.key in ("->", "<->") else operator
 
 
 def _build_binary(operator: str, left: Node, right: Node) -> Node:
