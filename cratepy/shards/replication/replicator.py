@@ -469,6 +469,8 @@ class Replicator:
         """
         shard = link.group.shard
         await wait_for_quiet_moment(lambda: bool(shard.drafts.by_id) and self._is_rebalancing(link))
+        if link.scope.cancel_called:
+            return  # The move was given up meanwhile, so nobody has to be held back.
         await drain_shards(self._cluster, [(shard.table_uuid, shard.shard)])
         shard.replication.block_writes(HANDOVER_S)
         with trio.move_on_after(HANDOVER_DRAIN_S):

@@ -75,3 +75,22 @@ def test_a_move_for_balance_waits_longer_and_holds_nobody_back(idle_s, outcome):
         await wait_until(lambda: find_table(node, "b").routing[0].primary.node_id == free)
 
     run_bank(script, nodes=3)
+
+
+def test_a_move_for_balance_that_is_cancelled_holds_nobody_back():
+    async def script(node):
+        await node.sql("SET GLOBAL cluster.routing.rebalance.enable = 'none'")
+        client, table = await begin(node, "UPDATE b SET v = 1"), find_table(node, "b")
+        routing = table.routing[0]
+        (free,) = set(node.cluster.state.nodes) - {copy.node_id for copy in routing.copies}
+        await node.cluster.submit(
+            MoveCopies((CopyMove(table.definition.uuid, 0, routing.primary.allocation_id, free),))
+        )
+        await trio.sleep(2)
+        await node.sql(f"ALTER TABLE b REROUTE CANCEL SHARD 0 ON '{free}'")
+        await trio.sleep(1)
+        with trio.fail_after(1):
+            assert await commit(await begin(node, "INSERT INTO b (id) SELECT generate_series(11, 30)")) is None
+        assert await commit(client) is None
+
+    run_bank(script, nodes=3)
