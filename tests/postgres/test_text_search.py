@@ -264,6 +264,22 @@ def test_what_had_a_meaning_keeps_it(session):
     ) == [["own", "'a'", True, True, 7, 3, 5, True]]
 
 
+@pytest.mark.parametrize("compatibility", ["cratedb", "postgres"])
+def test_texts_are_still_divided_and_untyped_vectors_measured(session, connect, compatibility):
+    earlier = connect(options=f"-c compatibility={compatibility} -c search_path=searched")
+    earlier.execute("CREATE TABLE t (n text, m text, o object(ignored), rest int AS n % '4')")
+    earlier.execute("CREATE VIEW rests AS SELECT n % m AS rest FROM t")
+    session.execute("CREATE VIEW alike AS SELECT m FROM t WHERE m <> '' AND n % (n || ' ' || n)")
+    session.execute("INSERT INTO t (n, m, o) VALUES ('7', '4', {x = 7, v = [3, 0]})")
+    session.execute("REFRESH TABLE t")
+    items = "n % m, '7' % '4', o['x'] % m, n % '7 up', o['v'] <-> '[0,4]', ' [3,0]' <-> '[0,4]'"
+    assert run(earlier, f"SELECT {items} FROM t") == [[3, 3, 3, True, 5, 5]]
+    assert earlier.execute("SELECT n %% %s FROM t", ["4"]).fetchall() == [(3,)]
+    assert run(session, "SELECT n % m, n % '7' FROM t") == [[False, True]]
+    for reader in (session, earlier):
+        assert run(reader, "SELECT t.rest, rests.rest, alike.m FROM t, rests, alike") == [[3, 3, "4"]]
+
+
 def test_long_queries_work_and_deep_ones_are_refused(session):
     words = " ".join(f"w{number}" for number in range(5_000))
     assert session.execute("SELECT to_tsvector(%s) @@ phraseto_tsquery(%s)", [words, words]).fetchone() == (True,)

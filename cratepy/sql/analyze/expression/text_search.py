@@ -100,8 +100,8 @@ def _analyze_distance(a: ExpressionAnalyzer, left: Expression, right: Expression
 
 def _may_be_vector(operand: Expression) -> bool:
     if isinstance(operand, Literal):
-        return operand.value is None or str(operand.value).startswith(("[", "{"))
-    return isinstance(operand, Parameter)
+        return operand.value is None or str(operand.value).lstrip().startswith(("[", "{"))
+    return isinstance(operand, Parameter) or operand.type == UNDEFINED
 
 
 def _are_texts(left: Expression, right: Expression) -> bool:
@@ -134,6 +134,30 @@ def analyze_text_operator(
     """Return ``text % text``, or None for other operands. Raise an error for an ``&&`` that was not regrouped."""
     if node.bare_operators and right.type == TSQUERY:
         raise SQLParseError(f"Cast the left operand of && to tsquery in {a.format_node(node)}")
-    if node.operator != "%" or not _are_texts(left, right):
+    if node.operator != "%" or not _are_texts(left, right) or not _means_similarity(a, node, left, right):
         return None
     return a.call("_has_similarity", [cast_to(a.context, left, TEXT), cast_to(a.context, right, TEXT)], node)
+
+
+def _means_similarity(a: ExpressionAnalyzer, node: tree.Binary, left: Expression, right: Expression) -> bool:
+    """Return True if ``text % text`` compares trigrams. Otherwise it converts both to numbers, as ``'7' % '4'`` does.
+
+    Stored SQL has to mean the same to all sessions, so the profile cannot decide there.
+    """
+    if _is_word(left) or _is_word(right):
+        return True
+    context = a.context
+    if context.semantics.stored == Stored.NOTHING:
+        return context.has_postgres_profile
+    return context.is_postgres and id(node) in a.filter_operands and context.adopts_revision(4)
+
+
+def _is_word(operand: Expression) -> bool:
+    """Return True for a string constant that is no number."""
+    if not isinstance(operand, Literal) or not isinstance(operand.value, str):
+        return False
+    try:
+        float(operand.value)
+    except ValueError:
+        return True
+    return False
