@@ -283,6 +283,7 @@ def test_texts_are_still_divided_and_untyped_vectors_measured(session, connect, 
 def test_long_queries_work_and_deep_ones_are_refused(session):
     words = " ".join(f"w{number}" for number in range(5_000))
     assert session.execute("SELECT to_tsvector(%s) @@ phraseto_tsquery(%s)", [words, words]).fetchone() == (True,)
+    assert session.execute("SELECT word_similarity('a cat', 'cat' || repeat(' a', 20000))").fetchone() == (1,)
     for text in ("(" * 5_000 + "a" + ")" * 5_000, "!" * 5_000 + "a"):
         with pytest.raises(errors.StatementTooComplex):
             session.execute("SELECT to_tsquery('simple', %s)", [text])

@@ -72,25 +72,29 @@ def _word_similarity(sought: str, text: str, *, is_strict: bool = False) -> floa
     """
     wanted = _collect(sought)
     trigrams: list[str] = []
+    #: For each trigram, the first later index at which a stretch may start.
+    next_starts: list[int] = []
     #: The last index of each distinct trigram in the stretch.
     latest: dict[str, int] = {}
     best, start = 0.0, 0
     for word in _split_words(text) if wanted else ():
+        next_word = len(trigrams) + len(word)
         for number, trigram in enumerate(word, 1):
             latest[trigram] = len(trigrams)
             trigrams.append(trigram)
+            next_starts.append(next_word if is_strict else len(trigrams))
             if not (number == len(word) if is_strict else trigram in wanted):
                 continue
             end_if_abandoned()
             shared, others = len(wanted.intersection(latest)), len(latest.keys() - wanted)
-            score = -1.0
-            for at in range(start, len(trigrams)):
-                # Only the first trigram of a word begins with two spaces.
-                if (not is_strict or trigrams[at].startswith("  ")) and shared / (len(wanted) + others) > score:
-                    score, start = shared / (len(wanted) + others), at
-                if latest[trigrams[at]] == at:
-                    shared -= trigrams[at] in wanted
-                    others -= trigrams[at] not in wanted
+            score, candidate = -1.0, start
+            # A later start changes the score only where it loses a trigram, so repetitions cost nothing.
+            for at in sorted(latest.values()):
+                if candidate <= at and shared / (len(wanted) + others) > score:
+                    score, start = shared / (len(wanted) + others), candidate
+                shared -= trigrams[at] in wanted
+                others -= trigrams[at] not in wanted
+                candidate = next_starts[at]
             latest = {known: at for known, at in latest.items() if at >= start}
             best = max(best, score)
     return to_real(best)
