@@ -44,6 +44,7 @@ SCRIPTS = {
         CREATE TABLE b (id int, n int, FOREIGN KEY (id, n) REFERENCES a)
         CREATE TABLE b (id int, n int, FOREIGN KEY (id, n) REFERENCES a (id, id))
         CREATE TABLE b (id text REFERENCES a)
+        CREATE TABLE b (id int REFERENCES a MATCH PARTIAL)
         CREATE TABLE b (id numeric REFERENCES a)
         CREATE TABLE b (id int CONSTRAINT k REFERENCES a CONSTRAINT k REFERENCES a)
         CREATE TABLE b (n int, id int GENERATED ALWAYS AS (n + 1) STORED REFERENCES a ON DELETE SET NULL)

@@ -33,7 +33,8 @@ class ForeignKeyNode(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[str, ...]
     target: tuple[str, ...]
     target_columns: tuple[str, ...]
-    is_full_match: bool
+    #: The word after MATCH.
+    match_type: str
     on_update: str
     on_delete: str
     deferral: str

@@ -97,6 +97,8 @@ def is_enforced(context: Context, written: ForeignKeyNode) -> bool:
 
 def define_enforced_key(context: Context, table: TableDefinition, written: ForeignKeyNode) -> ForeignKey:
     """Return a new enforced key of a table, with its name. Raise PostgreSQL's error if it is wrong."""
+    if written.match_type not in ("simple", "full"):
+        raise UnsupportedFeature(f"MATCH {written.match_type.upper()} is not supported. Use MATCH SIMPLE or MATCH FULL")
     taken = _list_constraint_names(table)
     if written.name in taken:
         raise DuplicateObject(f'constraint "{written.name}" for relation "{table.name.name}" already exists')
@@ -196,7 +198,7 @@ def _make_key(
         columns=columns,
         target=target.name,
         target_columns=tuple(column_at(target, (name,)).name for name in referenced),
-        is_full_match=written.is_full_match,
+        is_full_match=written.match_type == "full",
         on_update=written.on_update,
         on_delete=written.on_delete,
         deferral=written.deferral,

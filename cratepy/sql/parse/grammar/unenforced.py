@@ -80,7 +80,7 @@ def parse_foreign_key(cursor: Cursor, name: str | None) -> ForeignKeyNode | None
         return None
     target = _parse_separated_words(cursor, ".")
     target_columns = parse_column_list(cursor) if cursor.key == "(" else []
-    is_full_match = cursor.take("match") and cursor.any_word() == "full"
+    match_type = cursor.any_word() if cursor.take("match") else "simple"
     actions = {"update": NO_ACTION, "delete": NO_ACTION}
     reset_columns: list[str] = []
     while cursor.peek() in actions and cursor.take("on"):
@@ -103,7 +103,7 @@ def parse_foreign_key(cursor: Cursor, name: str | None) -> ForeignKeyNode | None
         columns=tuple(columns),
         target=tuple(target),
         target_columns=tuple(target_columns),
-        is_full_match=is_full_match,
+        match_type=match_type,
         on_update=actions["update"],
         on_delete=actions["delete"],
         reset_columns=tuple(reset_columns),
