@@ -480,10 +480,10 @@ def rename_table(state: ClusterState, command: RenameTable) -> ClusterState:
             views={**others, str(target): replace(view, name=target)},
             roles=roles.rename_relation(state.roles, command.name, target),
         )
-    definition, *others = _rename_definitions(state, table, target)
+    definition, *dependents = _rename_definitions(state, table, target)
     if command.keeps_key_name and definition.primary_key:
         definition = with_primary_key_name(definition, primary_key_name(table.definition))
-    renamed = with_definitions(state, (definition, *others))
+    renamed = with_definitions(state, (definition, *dependents))
     return replace(renamed, roles=roles.rename_relation(state.roles, command.name, target))
 
 

@@ -497,8 +497,9 @@ class UpdateDeleteExecutor:
             # Clients sort their keys to avoid deadlocks, so the rows are locked in that order. No item syncs.
             return await execute_one_by_one(self.change, plan, context, parameter_rows, stops_at_error=True)
         if not is_by_one_key(plan) or (isinstance(plan, UpdatePlan) and not self._sets_only_constants(plan)):
-            run: Callable[..., Awaitable[list[BulkItem]]]
-            run = self._batched.update if isinstance(plan, UpdatePlan) else execute_one_by_one
+            run: Callable[..., Awaitable[list[BulkItem]]] = execute_one_by_one
+            if isinstance(plan, UpdatePlan):
+                run = self._batched.update
             items = await run(self.change, plan, context, parameter_rows, stops_at_error=stops_at_error)
             return _mark_missing_keys(plan, items, context, parameter_rows)
         # A key that contains NULL matches nothing, and gets an id that no row has.
