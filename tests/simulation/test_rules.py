@@ -105,7 +105,8 @@ def test_a_failed_or_incomplete_query_resolves_nothing() -> None:
         await scene.sql(
             "CREATE USER u",
             "GRANT DQL, DDL ON SCHEMA doc, prometheus TO u",
-            "CREATE RULE GROUP g WITH (interval = '1h') AS RECORD m AS PROMQL '1'",
+            # A second evaluation would create the dropped table again, so the interval is long.
+            "CREATE RULE GROUP g WITH (interval = '24h') AS RECORD m AS PROMQL '1'",
         )
         await scene.sql_as("u", "CREATE ALERT rows WITH (interval = '2s', limit = 2) AS SELECT * FROM t")
         await scene.sql_as("u", "CREATE ALERT series WITH (interval = '2s') AS PROMQL 'm'")
