@@ -55,7 +55,7 @@ class KeySearch:
         self._key_types = key_types
         columns = zip(self._names, side.types, key_types, strict=True)
         #: The SQL of the values that are compared with the keys.
-        self._values = [format_child_value(f"t.{name}", own, given) for name, own, given in columns]
+        self._values = [format_child_value(f"t.{name}", stored, given) for name, stored, given in columns]
         # An index serves a comparison only in the type of its column.
         pairs = zip(side.types, key_types, strict=True)
         self._types = [_without_length(stored if has_same_values(stored, given) else given) for stored, given in pairs]

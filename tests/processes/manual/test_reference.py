@@ -65,6 +65,8 @@ def test_the_statements_run_and_the_system_tables_are_as_described(node):
     with psycopg.connect(node.dsn, autocommit=True) as connection:
         for statement in (*examples, *MORE_OBJECTS):
             run_example(connection, node, statement)
+        connection.execute("SET transactions = on")
+        connection.execute("SELECT pg_advisory_lock(1)")  # This gives pg_locks a row.
         descriptions = load_descriptions()
         del descriptions["*"]
         assert not [problem for name, one in descriptions.items() for problem in find_problems(connection, name, one)]
