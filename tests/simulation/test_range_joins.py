@@ -14,6 +14,7 @@ from cratepy.execution.engine.rewrite import join_sizes
 from cratepy.execution.engine.search.join_index import JoinIndex
 from cratepy.execution.engine.search.runs import Runs
 from cratepy.functions.scalar import ranges
+from cratepy.sql.plan.join_rules import rewriting
 from tests.named_limits import limits
 from tests.simulation.nodes.scripts import fetch, run_script
 
@@ -205,7 +206,10 @@ def test_a_small_calendar_is_indexed_if_the_other_side_is_too_large(pairs: list[
     run_script(script)
 
 
-def test_exists_stops_at_the_first_row_with_a_frequent_key(pairs: list[int]) -> None:
+def test_exists_stops_at_the_first_row_with_a_frequent_key(pairs: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
+    # Whether the planner notices the frequent key, and aggregates instead, depends on the random ids of the rows.
+    monkeypatch.setattr(rewriting, "JOIN_RULES", ())
+
     async def script(node: Any) -> None:
         await node.sql("CREATE TABLE t AS SELECT id, nullif(id % 2 * id, 7) AS k FROM generate_series(1, 9000) g (id)")
         await node.sql("REFRESH TABLE t")
