@@ -62,6 +62,9 @@ POOLS: Final = {
     TypeKind.GEO_POINT: {"geo_point": [["POINT (0 1)", "POINT (-0.0 1.0)"], ["POINT (1 0)"]]},
     TypeKind.GEO_SHAPE: {"geo_shape": [["POINT (0 1)", "POINT (-0.0 1.0)"], ["POINT (1 0)"]]},
     TypeKind.FLOAT_VECTOR: {"float_vector(2)": [["[0, 1]", "[-0.0, 1.0]"], ["[1, 0]"]]},
+    TypeKind.TSVECTOR: {"tsvector": [["a:1 b:2", "b:2 a:1"], ["a:2 b:1"]]},
+    TypeKind.TSQUERY: {"tsquery": [["a & b", "(a&b)"], ["a | b"]]},
+    TypeKind.REGCONFIG: {"regconfig": [["english", "pg_catalog.english"], ["simple"]]},
     TypeKind.ENUM: {"mood": [["sad"], ["happy"]]},
     TypeKind.RANGE: {
         "int4range": [["[1,3)", "(0,2]"], ["empty", "[1,1)"]],
