@@ -47,4 +47,5 @@ NESTED = {
     "server.net.sockets:ClientSocket.linger",
     "shards.replication.link:ReplicaLink._stream_operations",
     "shards.snapshots.creation:SnapshotCreator._upload_shards.keep_claim",
+    "shards.transactions.evictions:_evict_holders",
 }

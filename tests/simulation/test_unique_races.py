@@ -132,10 +132,10 @@ def test_no_answer_rests_on_a_value_that_only_the_lost_primary_had() -> None:
 )
 def test_a_constraint_that_is_dropped_while_it_is_added_stays_away(addition: str, removal: str, setting: str) -> None:
     async def script(node: Process) -> None:
-        async def drop_once(*arguments) -> None:
+        async def drop_once(*arguments, **options) -> None:
             if removals:
                 await node.sql(removals.pop())
-            await wait_for_earlier_writes(*arguments)
+            await wait_for_earlier_writes(*arguments, **options)
 
         removals = [removal]
         await node.sql("CREATE TABLE t (id int PRIMARY KEY, v int)")
