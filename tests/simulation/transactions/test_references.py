@@ -69,7 +69,7 @@ def test_a_primary_refuses_a_write_that_has_escaped_the_checks(monkeypatch: pyte
     run_on_one_node(script)
 
 
-@pytest.mark.skipif(not effort.is_long, reason="the gate finds this mutant by a scene, in test_commits.py")
+@pytest.mark.long  # The gate finds this mutant by a scene, in test_commits.py.
 def test_the_histories_find_an_orphan_without_the_shared_lock() -> None:
     def explore_until_failure() -> None:
         for seed in range(30):
