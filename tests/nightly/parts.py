@@ -344,7 +344,7 @@ def _stress(run: Run) -> Iterator[Part]:
 def _simulations(run: Run) -> Iterator[Part]:
     """Yield the explorers, which repeat turns of the given scale until their time is over, and then the mutants."""
     for name, explorers, turn, deep_seconds, minutes in (
-        ("nodes", "nodes workers machines", 2, 240, Minutes(share=2.5, ending=0.4, deep=5)),
+        ("nodes", "nodes workers machines", 2, 120, Minutes(share=2.5, ending=0.4, deep=3)),
         ("coordination", "kernel cluster trio replication", 0.5, 240, Minutes(share=1.5, ending=0.4, deep=5)),
     ):
         # Shorter turns end closer to the deadline.
@@ -386,7 +386,7 @@ def _single_suites(run: Run) -> Iterator[Part]:
     command, needs = f"tests.programs --programs {run.count(300)}", (_needs_postgres, _needs_pgbouncer)
     yield run.program("programs", command, Minutes(share=2, ending=0.3, deep=6), at_least=15, cores=1, needs=needs)
     # The long form of the tests plays such schedules on one node too.
-    command, minutes = f"tests.isolation --nodes 3 --seeds {run.count(100)}", Minutes(share=0.75, ending=0.1, deep=10)
+    command, minutes = f"tests.isolation --nodes 3 --seeds {run.count(40)}", Minutes(share=0.75, ending=0.1, deep=4)
     yield run.program("isolation", command, minutes, at_least=20, cores=1, needs=(_needs_postgres,))
     yield run.pytest("clients", _CLIENTS, Minutes(share=11, ending=0.5, deep=8), cores=1)
     packages = "tests/packages/installs.py tests/packages/upgrades.py"

@@ -140,7 +140,7 @@ def test_the_binary_forms_are_those_of_postgres(session, postgres):
 def test_real_texts_give_the_tokens_matches_ranks_and_headlines_of_postgres(session, postgres, configuration):
     chance, count = random.Random(effort.seed(configuration)), effort.choose(short=40, long=200)
     if len(texts := read_texts(configuration)) < count:
-        pytest.skip("needs the translated messages of PostgreSQL")
+        pytest.skip("needs postgresql with its translated messages")
     texts = chance.sample(texts, count)
     analysis = (
         f"SELECT to_tsvector('{configuration}', t) FROM unnest(%s::text[]) WITH ORDINALITY AS u (t, n) ORDER BY n"
