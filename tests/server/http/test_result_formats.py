@@ -46,6 +46,8 @@ READERS = {
 }
 #: What pyarrow reads for the second of the ``SAMPLES`` of a kind, unless that is the sample's text.
 READ_SAMPLES = {
+    TypeKind.TSVECTOR: "'b'",
+    TypeKind.TSQUERY: "'b'",
     TypeKind.BOOLEAN: True,
     **dict.fromkeys((TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REGCLASS), 10),
     **dict.fromkeys((TypeKind.REAL, TypeKind.DOUBLE), 1e6),
