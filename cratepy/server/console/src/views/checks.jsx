@@ -46,6 +46,7 @@ const ADVICE = {
     150: "Start a node that has a copy. If all copies are lost, allocate an empty primary with ALTER TABLE … REROUTE.",
     151: "Enforce each key with ALTER TABLE … VALIDATE CONSTRAINT, or drop it.",
     152: "Create an index on the columns of each key.",
+    153: "Finish or undo the migration by hand.",
   },
   node: {
     5: DISK,
