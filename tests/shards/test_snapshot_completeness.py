@@ -60,6 +60,7 @@ NOT_RESTORED = {
     ),
     "It is the progress of work that ends with its cluster.": (
         "ClusterState: snapshots restores retention unfilled_tables dump_holds transactional_tables",
+        "ClusterState: undo_logs undo_steps",
         "TableDefinition: resize rewrite is_staging replacement_uuid unverified",
         "MaterializedView: claim",
     ),

@@ -96,6 +96,7 @@ NEEDS = {
     "PREPARE p AS DELETE FROM t": "",
     "EXECUTE p": "",
     "DO 'BEGIN DELETE FROM t; END'": "",
+    "DROP INDEX IF EXISTS a, b": "",
     "DELETE FROM t WHERE id IN (SELECT id FROM u)": "DML doc.t, DQL doc.u",
     "COPY t FROM '/x'": "crate",
     "COPY t TO DIRECTORY '/x'": "crate",
