@@ -27,6 +27,8 @@ _APPENDS: Final = (
 )
 #: The classes of SQLSTATEs that no fault excuses: bugs, refused features, bad data and a wrong state of the block.
 _WRONG_CLASSES: Final = ("0A", "22", "23", "25", "3B", "42")
+#: A full disk blocks the writes to its tables, which then fail with this SQLSTATE.
+_BLOCKED: Final = "42809"
 
 
 class Connection(Protocol):
@@ -199,7 +201,8 @@ class Teller:
         try:
             answer = await self.connection.ask(statement, parameters, has_transactions=has_transactions)
         except (Refused, Unknown) as error:
-            if str(error).startswith(_WRONG_CLASSES) or "internal error" in str(error).lower():
+            is_wrong = str(error).startswith(_WRONG_CLASSES) and not str(error).startswith(_BLOCKED)
+            if is_wrong or "internal error" in str(error).lower():
                 raise Violation(f"wrong error: {statement} {parameters} has got {error}") from error
             raise
         if count not in (None, answer.row_count):
