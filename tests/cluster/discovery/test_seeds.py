@@ -335,12 +335,13 @@ def test_unresolvable_srv_targets_do_not_hide_valid_ones(caplog: pytest.LogCaptu
 def test_an_unusable_hosts_file_neither_fails_nor_blocks_discovery(
     kind: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "SEED_PROVIDER_TIMEOUT_S", 0.1)
     path = tmp_path / "unicast_hosts.txt"
     match kind:
         case "directory":
             path.mkdir()
         case "pipe":
+            # Only a pipe never answers. On a busy machine, the other kinds could miss such a short timeout too.
+            monkeypatch.setattr(limits, "SEED_PROVIDER_TIMEOUT_S", 0.1)
             os.mkfifo(path)
         case "binary":
             path.write_bytes(bytes(range(256)) * 100)
