@@ -103,7 +103,7 @@ def test_the_steps_of_the_release_move_an_earlier_collector_with_its_token(tmp_p
 
         # The API server would refuse a change of the StatefulSet's selector or of its claims.
         assert "statefulset.apps/cratepy configured" in plane.run("kubectl apply -f deploy/kubernetes/cratepy.yml")
-        plane.run(find_commands("collector.yml", "releases/0.4.0.md"))
+        plane.run(find_commands("collector.yml", "releases/upgrade-notes.md"))
         plane.run(restrict)
 
         plane.wait_for_pods("cratepy-collector", 1)

@@ -22,7 +22,7 @@ _BOUNDARY_MARGIN_S = 4
 _SSL_REQUEST = struct.pack("!II", 8, 80877103)
 
 
-@follows("operations/upgrading.md", "releases/0.6.0.md")
+@follows("operations/upgrading.md", "releases/0.7.0.md")
 def upgrade(site):
     """Upgrade the survivor first, so that it is watched for as long as possible."""
     take_snapshot(site)

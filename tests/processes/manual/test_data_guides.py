@@ -115,7 +115,7 @@ def test_exports_are_loaded_again(node, readings, tmp_path):
 
 def test_an_inferred_type_widens_or_refuses(node, tmp_path):
     ((*accepted, refused),) = sql_blocks("reference/inferred-types.md")
-    (copying,) = sql_blocks("releases/0.2.0.md")
+    (copying,) = sql_blocks("releases/upgrade-notes.md")
     run(node, accepted, tmp_path)
     with pytest.raises(SqlError, match="n/a"):
         node.sql(refused)
