@@ -41,7 +41,7 @@ from cratepy.execution.engine.layout import (
 from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES
 from cratepy.execution.engine.partitioning import JoinedStream, Partitioning
 from cratepy.execution.engine.rendering.cancellation import JoinGuard
-from cratepy.execution.engine.rendering.expressions import RenderContext
+from cratepy.execution.engine.rendering.context import RenderContext
 from cratepy.execution.engine.rendering.relations import Renderer
 from cratepy.execution.engine.rendering.repetition import check_nesting
 from cratepy.execution.engine.rewrite.arrival_order import rely_on_arrival_order

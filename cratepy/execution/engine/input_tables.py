@@ -15,7 +15,7 @@ from cratepy.execution.engine.inputs import ROW_MARKER, EngineInput, FragmentInp
 from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.layout import BATCH_ROWS, LONG_BATCH_ROWS, NARROW_BATCH_ROWS, ONE_PARTITION_ROWS_MAX
 from cratepy.execution.engine.parquet import register_parquet
-from cratepy.execution.engine.rendering.expressions import opaque
+from cratepy.execution.engine.rendering.context import opaque
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import TypeKind

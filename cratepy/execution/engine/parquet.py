@@ -14,7 +14,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.execution.engine.inputs import ParquetFiles
-from cratepy.execution.engine.rendering.expressions import opaque
+from cratepy.execution.engine.rendering.context import opaque
 from cratepy.model.plan.relations import OutputColumn
 
 _SQL_TYPES: Final = {

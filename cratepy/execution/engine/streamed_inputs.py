@@ -21,7 +21,7 @@ from cratepy import limits
 from cratepy.execution.batches import batch_bytes, compact
 from cratepy.execution.engine.inputs import FileChunks, FragmentInput, LazyRows
 from cratepy.execution.engine.kernels import FragmentStatus
-from cratepy.execution.engine.rendering.expressions import opaque
+from cratepy.execution.engine.rendering.context import opaque
 from cratepy.resources import bulk
 from cratepy.resources.memory import LEDGER
 from cratepy.support.records import dataclass

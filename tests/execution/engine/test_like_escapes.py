@@ -8,7 +8,7 @@ import pytest
 
 from cratepy.errors import SQLParseError
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.engine.rendering import expressions
+from cratepy.execution.engine.rendering import kernel_calls
 from cratepy.model.plan.relations import Project
 from cratepy.types.data_types import TEXT
 from tests.execution.engine.evaluation import expected
@@ -26,6 +26,6 @@ def test_short_patterns(engine: Engine, monkeypatch: pytest.MonkeyPatch, name: s
         with pytest.raises(SQLParseError, match="must not end with escape"):
             rows(engine, Project(table.leaf, (item(50, tests[texts.index(escape)]),)))
     tests = [test for test in tests if expected(test, {1: ""}) is not SQLParseError]
-    monkeypatch.delattr(expressions, "row_kernel")
+    monkeypatch.delattr(kernel_calls, "row_kernel")
     found = rows(engine, Project(table.leaf, tuple(itertools.starmap(item, enumerate(tests, 50)))))
     assert found == [tuple(expected(test, {1: text}) for test in tests) for (text,) in table.rows]

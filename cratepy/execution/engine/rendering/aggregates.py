@@ -28,17 +28,13 @@ from cratepy.errors import InvalidFrameOffset, SQLParseError
 from cratepy.execution.engine.batch_sizes import check_batch
 from cratepy.execution.engine.failures import out_of_memory_error
 from cratepy.execution.engine.kernels import Stopped, encode_values
+from cratepy.execution.engine.rendering.context import RenderContext
 from cratepy.execution.engine.rendering.decimals import rewrite_as_decimal
-from cratepy.execution.engine.rendering.expressions import (
-    RenderContext,
-    check_copy,
-    render,
-    render_direction,
-    render_kernel_call,
-    render_sort_keys,
-)
+from cratepy.execution.engine.rendering.expressions import render
+from cratepy.execution.engine.rendering.kernel_calls import check_copy, render_kernel_call
 from cratepy.execution.engine.rendering.origins import GroupKeys, render_from_origins
 from cratepy.execution.engine.rendering.short_circuit import guard_arguments
+from cratepy.execution.engine.rendering.sort_keys import render_direction, render_sort_keys
 from cratepy.execution.engine.rendering.sorted_lists import (
     can_sort_lists,
     render_accounted,

@@ -24,7 +24,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.execution.engine.batch_sizes import check_repeated_row
-from cratepy.execution.engine.rendering.expressions import RenderContext
+from cratepy.execution.engine.rendering.context import RenderContext
 from cratepy.model.plan.expressions import Call, Expression, Literal, conjuncts
 from cratepy.model.plan.relations import (
     ASOF,

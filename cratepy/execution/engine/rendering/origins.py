@@ -18,7 +18,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.execution.engine.rendering.expressions import RenderContext
+from cratepy.execution.engine.rendering.context import RenderContext
 from cratepy.functions.aggregate.moments import LOW_BITS
 from cratepy.functions.kernel_utils import to_numbers
 from cratepy.functions.scalar.engine_casts import arrow_cast

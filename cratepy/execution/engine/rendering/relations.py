@@ -1,7 +1,7 @@
 """Renders a relation tree as one SQL query for the engine: nested SELECTs whose columns are named ``c<id>``.
 
 The tree must have no OuterColumns (``decorrelate`` removes them), and its leaves must be numbered inputs. What the SQL
-refers to is collected in a :class:`~cratepy.execution.engine.rendering.expressions.RenderContext`. SQL text is our
+refers to is collected in a :class:`~cratepy.execution.engine.rendering.context.RenderContext`. SQL text is our
 interface to DataFusion because it is readable in EXPLAIN and is DataFusion's best-tested interface.
 
 The engine discards the order of a subquery, so a sort is carried outwards (see :class:`_Select`) until an operator
@@ -27,20 +27,13 @@ import msgspec
 from cratepy.errors import BadRequest, UnsupportedFeature
 from cratepy.execution.engine.rendering.aggregates import render_aggregate, render_window
 from cratepy.execution.engine.rendering.cancellation import JoinGuard
-from cratepy.execution.engine.rendering.expressions import (
-    RenderContext,
-    check_unnested,
-    join_conditions,
-    opaque,
-    render,
-    render_conditions,
-    render_item,
-    render_set_call,
-    render_sort_keys,
-)
+from cratepy.execution.engine.rendering.context import RenderContext, opaque
+from cratepy.execution.engine.rendering.expressions import join_conditions, render, render_conditions, render_item
+from cratepy.execution.engine.rendering.set_calls import check_unnested, render_set_call
 from cratepy.execution.engine.rendering.set_pieces import render_pieces
 from cratepy.execution.engine.rendering.set_positions import render_positions
 from cratepy.execution.engine.rendering.short_circuit import guard_join_conditions
+from cratepy.execution.engine.rendering.sort_keys import render_sort_keys
 from cratepy.execution.engine.rendering.sorted_joins import SortedJoinRenderer
 from cratepy.execution.engine.rendering.text_keys import equate_as_texts
 from cratepy.execution.engine.rendering.window_memory import render_window_memory_check

@@ -11,7 +11,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.execution.engine.rendering.expressions import RenderContext
+from cratepy.execution.engine.rendering.context import RenderContext
 from cratepy.functions.kernel_utils import to_numbers
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 import pyarrow as pa
 
-from cratepy.execution.engine.rendering.expressions import RenderContext
+from cratepy.execution.engine.rendering.context import RenderContext
 from cratepy.functions.kernel_utils import to_numbers
 from cratepy.model.plan.relations import Item
 from cratepy.types import lazy_compute as pc

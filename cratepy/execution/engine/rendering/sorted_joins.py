@@ -24,7 +24,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.execution.engine.layout import BATCH_ROWS
-from cratepy.execution.engine.rendering.expressions import RenderContext, join_conditions, render
+from cratepy.execution.engine.rendering.context import RenderContext
+from cratepy.execution.engine.rendering.expressions import join_conditions, render
 from cratepy.execution.engine.search.collected_rows import CollectedRows, IndexResources
 from cratepy.execution.engine.search.join_index import Columns, JoinIndex
 from cratepy.execution.engine.search.sorted_join import SortedJoin

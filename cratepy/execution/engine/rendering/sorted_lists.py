@@ -11,7 +11,9 @@ from functools import partial
 import numpy as np
 import pyarrow as pa
 
-from cratepy.execution.engine.rendering.expressions import RenderContext, check_copy, render
+from cratepy.execution.engine.rendering.context import RenderContext
+from cratepy.execution.engine.rendering.expressions import render
+from cratepy.execution.engine.rendering.kernel_calls import check_copy
 from cratepy.execution.engine.rendering.string_copies import TextCopy
 from cratepy.execution.engine.window.sorted_layout import number_runs
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER

@@ -13,7 +13,8 @@ import pyarrow as pa
 
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, check_batch
 from cratepy.execution.engine.failures import out_of_memory_error
-from cratepy.execution.engine.rendering.expressions import RenderContext, render
+from cratepy.execution.engine.rendering.context import RenderContext
+from cratepy.execution.engine.rendering.expressions import render
 from cratepy.execution.engine.window.frame_sizes import HELD_BYTES, STREAMED_BYTES, needs_whole_partition
 from cratepy.execution.engine.window.window_stages import BATCHED_PREFIX, EVALUATOR_PREFIX, GATHERING_PREFIX, can_stream
 from cratepy.functions.kernel_utils import to_numbers
