@@ -1,11 +1,11 @@
 """Builds the page of data types."""
 
 from cratepy.types.registry import TYPE_NAMES
-from tests.reference.markdown import GENERATED_NOTICE, format_names, format_paragraph, format_table
+from tests.reference.markdown import GENERATED_NOTICE, format_list, format_names, format_paragraph
 
 INTRODUCTION = (
-    "Every type can hold NULL. `CAST(value AS type)` and `value::type` convert between types. The results of the "
-    "examples are shown as JSON, the way HTTP returns them."
+    "Every type can hold NULL. `CAST(value AS type)` and `value::type` convert between types. Other names of a "
+    "type are in parentheses. The results of the examples are shown as JSON, the way HTTP returns them."
 )
 _RANGES = "[range](postgresql.md#enums-composite-types-and-ranges)"
 _CATALOGS = "It is meant for queries on `pg_catalog`."
@@ -86,15 +86,13 @@ def find_aliases(written):
 
 
 def build_page(session):
-    rows = [
-        (
-            f"`{written}`",
-            format_names(find_aliases(written)),
-            description,
-            session.format_example(f"CAST({value} AS {written})"),
-        )
-        for written, (value, description) in TYPES.items()
-    ]
-    table = format_table(("Type", "Other names", "Description", "Example"), rows)
+    items = format_list(_describe(session, written) for written in TYPES)
     footer = "[CREATE TYPE](statements.md#create-alter-and-drop-type) defines enums and composite types.\n"
-    return "\n".join((f"{GENERATED_NOTICE}# Types\n", format_paragraph(INTRODUCTION), table, footer))
+    return "\n".join((f"{GENERATED_NOTICE}# Types\n", format_paragraph(INTRODUCTION), items, footer))
+
+
+def _describe(session, written):
+    value, description = TYPES[written]
+    aliases = find_aliases(written)
+    names = f"`{written}` ({format_names(aliases)})" if aliases else f"`{written}`"
+    return f"{names}: {description} {session.format_example(f'CAST({value} AS {written})')}"

@@ -9,16 +9,16 @@ from cratepy.functions.left_out import LEFT_OUT
 from cratepy.functions.registry import _AGGREGATES, _TABLES, _WINDOWS, SCALARS
 from cratepy.functions.signatures import TypeVariable
 from tests.postgres.function_differences import LEFT_OUT_OVERLOADS as OVERLOADS
-from tests.reference.markdown import GENERATED_NOTICE, format_names, format_paragraph, format_table
+from tests.reference.markdown import GENERATED_NOTICE, format_list, format_names, format_paragraph
 
 DECLARATIONS = {one.name: one for one in (*SCALARS, *_AGGREGATES.values(), *_WINDOWS.values(), *_TABLES.values())}
 INTRODUCTION = (
     "This page describes every built-in function and operator. To run an example, put SELECT in front of it. Results "
     "are shown as JSON, the way HTTP returns them. Most scalar functions return NULL if an argument is NULL. You can "
     "also write [your own functions](../guides/user-functions.md).",
-    "The last column lists the types of the arguments and of the result. Other types are converted where that is "
-    "possible. A capital letter stands for any type, except that `C` is an enum, a composite type or a range, and `X` "
-    "is one of the types listed after it. The argument before `…` can be repeated.",
+    "The type in parentheses is that of the result. It is left out for conditions, and where the result has the type "
+    "of an argument. Other result types are listed with the types of their arguments, where `X` is one of the types "
+    "that follow it. Arguments are converted where that is possible. The argument before `…` can be repeated.",
 )
 LEFT_OUT_INTRODUCTION = (
     "cratepy has PostgreSQL 15's functions for strings, bytes, regular expressions, numbers, dates, arrays and JSON, "
@@ -46,6 +46,8 @@ SETUP = (
     *(f"COPY t TO DIRECTORY '/srv/export' WITH (format = '{name}')" for name in ("csv", "json_object", "parquet")),
     "SET unenforced = notice",
 )
+#: These results are stated even if a parameter has the same type, because users mostly pass another one.
+_STATED_RESULTS = (["double"], ["numeric"], ["bigint"], ["integer"], ["text[]"])
 _SHORT_TYPE_NAMES = {
     "timestamp with time zone": "timestamptz",
     "timestamp without time zone": "timestamp",
@@ -57,12 +59,16 @@ _SHORT_TYPE_NAMES = {
 
 @dataclass
 class Entry:
-    """One row of the page. ``names`` are the functions that it describes, as the registries call them."""
+    """One item of the page. ``names`` are the functions that it describes, as the registries call them.
+
+    The examples of a family differ only in a name. All of them are run, but ``unshown_examples`` are not printed.
+    """
 
     forms: list[str]
     names: list[str]
     description: str
     examples: list[str]
+    unshown_examples: list[str]
 
 
 @dataclass
@@ -80,8 +86,7 @@ def load_sections():
         elif block.startswith("> "):
             sections[-1].paragraphs.append(block.removeprefix("> "))
         else:
-            words = " ".join(_find_marked_lines(block, "for")).split() or [""]
-            sections[-1].entries += [_parse_entry(block.replace("%%", word)) for word in words]
+            sections[-1].entries.append(_parse_entry(block))
     return sections
 
 
@@ -90,13 +95,20 @@ def _find_marked_lines(block, mark):
 
 
 def _parse_entry(block):
-    usage = block.partition("\n")[0]
+    words = " ".join(_find_marked_lines(block, "for")).split() or [""]
+    members = [block.replace("%%", word) for word in words]
+    forms = [form for member in members for form in member.partition("\n")[0].split(" ; ")]
     return Entry(
-        forms=usage.split(" ; "),
-        names=" ".join(_find_marked_lines(block, "@")).split() or re.findall(r"^\w+", usage),
+        forms=list(dict.fromkeys(forms)),
+        names=[name for member in members for name in _find_names(member)],
         description=" ".join(re.findall(r"^  (?!for |@ |= )(.*)", block, re.MULTILINE)),
-        examples=_find_marked_lines(block, "="),
+        examples=_find_marked_lines(members[0], "="),
+        unshown_examples=[example for member in members[1:] for example in _find_marked_lines(member, "=")],
     )
+
+
+def _find_names(block):
+    return " ".join(_find_marked_lines(block, "@")).split() or re.findall(r"^\w+", block)
 
 
 def build_page(session):
@@ -106,42 +118,67 @@ def build_page(session):
     sections = load_sections()
     parts = [f"{GENERATED_NOTICE}# Functions and operators\n", *map(format_paragraph, INTRODUCTION)]
     for section in sections:
-        rows = [_format_row(session, entry) for entry in section.entries]
         parts += [
             f"## {section.title}\n",
             *map(format_paragraph, section.paragraphs),
-            format_table(("Usage", "Description", "Example", "Types"), rows),
+            format_list(_format_entry(session, entry) for entry in section.entries),
         ]
-    rows = [(_format_list(names), f"{reason}.") for reason, names in LEFT_OUT.items()]
     parts += [
         "## Functions of PostgreSQL that are left out\n",
         format_paragraph(LEFT_OUT_INTRODUCTION),
-        format_table(("Functions", "Reason"), rows),
+        format_list(f"{format_names(names.split())}: {reason}." for reason, names in LEFT_OUT.items()),
         format_paragraph("These overloads and operators are left out too. Using one is an error."),
-        format_table(("Overloads", "Reason"), [(_format_list(names), why) for why, names in OVERLOADS.items()]),
+        format_list(f"{format_names(names.split())}: {reason}" for reason, names in OVERLOADS.items()),
     ]
     return "\n".join(parts)
 
 
-def _format_list(names):
-    return ", ".join(f"`{one}`" for one in names.split())
-
-
-def _format_row(session, entry):
+def _format_entry(session, entry):
+    assert "%%" not in entry.description, f"{entry.forms} need one description for all of them"
     declarations = [DECLARATIONS[name] for name in entry.names if name in DECLARATIONS]
+    usage = format_names(entry.forms)
+    sentences = [entry.description, *filter(None, (_describe_aliases(entry, one) for one in declarations))]
+    sentences.append(", ".join(map(session.format_example, entry.examples)) + ".")
+    for example in entry.unshown_examples:
+        session.format_example(example)
+
+    signatures = [signature for one in declarations for signature in one.signatures]
+    unusual = [signature for signature in signatures if not _has_obvious_result(signature)]
+    results = _list_results(signatures)
+    if any(len(_list_results(one.signatures)) > 1 for one in declarations):
+        if unusual:
+            sentences.append(f"Its types include {'; '.join(format_signatures(unusual))}.")
+    elif unusual or results in _STATED_RESULTS:
+        usage += f" ({', '.join(results)})"
+    return f"{usage}: {' '.join(sentences)}"
+
+
+def _describe_aliases(entry, declaration):
+    """Return a sentence with the other names of a function that the entry does not show, or None if it has none."""
     aliases = [
         alias
-        for declaration in declarations
         for alias in declaration.aliases
         if not re.match(r"_|op_|any_|extract_|subscript_", alias)
         and not any(f"{alias}(" in form for form in entry.forms)
     ]
-    return (
-        "<br>".join(f"`{form}`" for form in entry.forms),
-        entry.description + (f" It can also be called as {format_names(aliases)}." if aliases else ""),
-        "<br>".join(map(session.format_example, entry.examples)),
-        "<br>".join(format_signatures([signature for one in declarations for signature in one.signatures])),
-    )
+    if not aliases:
+        return None
+    is_one_of_several = len(entry.forms) > 1 and any(form.startswith(f"{declaration.name}(") for form in entry.forms)
+    subject = f"`{declaration.name}`" if is_one_of_several else "It"
+    return f"{subject} can also be called as {format_names(aliases)}."
+
+
+def _list_results(signatures):
+    return list(dict.fromkeys(_format_type(signature.result) for signature in signatures))
+
+
+def _has_obvious_result(signature):
+    """Return True for a condition, and for a function that returns an argument's type, its elements or an array."""
+    result = _format_type(signature.result)
+    parameters = [_format_type(parameter) for parameter in signature.parameters]
+    if isinstance(signature.result, TypeVariable):
+        return True
+    return result == "boolean" or result.removesuffix("[]") in (one.removesuffix("[]") for one in parameters)
 
 
 def format_signatures(signatures):

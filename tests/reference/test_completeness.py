@@ -41,7 +41,9 @@ def test_every_system_table_and_column_is_described():
     assert descriptions.keys() == columns.keys()
     for name, table in descriptions.items():
         if not table.is_always_empty:
-            assert {*table.columns, *table.constants, *columns[name] & shared.keys()} == columns[name], name
+            described = {*table.columns, *table.constants, *table.standard, *columns[name] & shared.keys()}
+            assert described == columns[name], name
+            assert not (table.standard and name.startswith("sys.")), f"{name} follows no standard"
 
 
 def test_every_type_is_described():
@@ -103,5 +105,5 @@ def test_every_keyword_of_the_statement_grammar_is_mentioned():
     ],
 )
 def test_every_option_of_a_statement_is_described(title, options):
-    first_cells = re.findall(r"^\|([^|]*)", STATEMENT_SECTIONS[title], re.MULTILINE)
-    assert not set(options) - set(re.findall(r"`(\w+)`", " ".join(first_cells)))
+    heads = re.findall(r"^- ((?:`\w+`(?:,\s+)?)+)", STATEMENT_SECTIONS[title], re.MULTILINE)
+    assert not set(options) - set(re.findall(r"`(\w+)`", " ".join(heads)))

@@ -6,7 +6,7 @@ import pytest
 from harness.processes import Cluster
 from tests.processes.guides import sql_blocks
 from tests.reference.pages import DIRECTORY, build_pages
-from tests.reference.system_tables import load_descriptions
+from tests.reference.system_tables import COLUMNS_QUERY, load_descriptions
 
 #: The examples that need a second node or cluster, with the error that shows that a single node has understood them.
 NEED_SECOND_NODE = {
@@ -65,6 +65,7 @@ def test_the_statements_run_and_the_system_tables_are_as_described(node):
     with psycopg.connect(node.dsn, autocommit=True) as connection:
         for statement in (*examples, *MORE_OBJECTS):
             run_example(connection, node, statement)
+        assert ("relname", "text") in connection.execute(COLUMNS_QUERY).fetchall()
         connection.execute("SET transactions = on")
         connection.execute("SELECT pg_advisory_lock(1)")  # This gives pg_locks a row.
         descriptions = load_descriptions()
