@@ -8,6 +8,9 @@ stops the next node when the last one is ready. The answer therefore has three r
 - It never changes back. A new table, or the restart of another node, would otherwise cost all nodes their clients.
 - If another voting node is down when this one starts, this one does not wait for replicas. The absent node is not
   ready, which keeps further nodes from being stopped, and it waits for all copies when it returns.
+
+Rejected alternatives: A hook that delays the stop ends with the grace period, however long the recovery takes. A
+Kubernetes operator would be a second program to install and to keep correct.
 """
 
 from __future__ import annotations

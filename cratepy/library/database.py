@@ -1,4 +1,9 @@
-"""Provides ``cratepy.start``, ``cratepy.connect`` and the object that they return. See docs/guides/python.md."""
+"""Provides ``cratepy.start``, ``cratepy.connect`` and the object that they return. See docs/guides/python.md.
+
+The nodes need no password, because they ask the kernel who owns each connection. A generated one would have to be part
+of ``url``, which clients such as ``urllib`` cannot open. PostgreSQL's protocol would need a driver, and would move
+values row by row.
+"""
 
 from __future__ import annotations
 

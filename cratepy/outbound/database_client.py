@@ -2,6 +2,9 @@
 
 asyncpg fills in missing arguments from the node's environment and home directory, so every argument that could supply a
 host, a password or a certificate is passed explicitly.
+
+Foreign tables avoid asyncpg's cursors and codecs, which CrateDB does not support reliably. That takes the undocumented
+``add_python_codec``, so its version is pinned.
 """
 
 from __future__ import annotations

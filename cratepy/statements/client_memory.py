@@ -10,6 +10,10 @@ The node alone decides how long ``decoded`` and ``work`` are held, and any threa
 ``Allowance``. How long ``requests`` and ``replies`` are held depends on the client, so they are each a :class:`Share`,
 which takes memory back from slow clients. ``ClientSocket`` uses those two for every route. What a session keeps between
 its requests is counted in ``sessions``, and is never taken back. See docs/architecture/clients.md#memory-of-clients.
+
+Replies may borrow what the process has to spare, because their sizes are estimates. Requests cannot borrow, because
+their bytes come later. The memory that is taken from a slow client goes to the newest waiting request, as older ones
+are likely to stall too.
 """
 
 from __future__ import annotations

@@ -2,6 +2,12 @@
 
 Afterwards the copy is as the last process left it, with its rows durable and visible. :mod:`cratepy.storage.recovery`
 reads the files and detects corruption; this module orders the steps.
+
+Until its first flush, a copy keeps its manifest in the first record of ``translog-1``, so creating it takes only one
+file. That file is synced before the directories above it, because one commit of the file system's journal then covers
+them all. If the record is unreadable, the copy is created again, provided that it was never started and nothing was
+appended. The directory is durably emptied first, so that no old file can reappear. Any other such copy is refused as
+corrupt.
 """
 
 from __future__ import annotations

@@ -49,5 +49,5 @@ def test_every_endless_loop_is_the_supervisors_or_is_listed():
 
 
 def test_the_manual_names_the_modules_whose_tasks_stop_the_node():
-    page = (ROOT / "docs/architecture/background-tasks.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/architecture/coordination.md").read_text(encoding="utf-8")
     assert {name for name in STOPPING if f"`{name.split(':')[0]}`" not in page} == set()

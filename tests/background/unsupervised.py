@@ -3,7 +3,7 @@
 Each is given as ``module:function``, without the package's name.
 """
 
-#: An error in these stops the node. docs/architecture/background-tasks.md names each of their modules.
+#: An error in these stops the node. docs/architecture/coordination.md names each of their modules.
 STOPPING = {
     "cluster.discovery.bootstrapping:Bootstrapper.run",
     "cluster.discovery.discovery:Discovery._log_while_no_master",

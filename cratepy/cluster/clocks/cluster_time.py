@@ -5,6 +5,10 @@ compares the reports (``majority``) and sends its verdict with the next checks. 
 the monotonic clock, so a jump has no effect even before it is noticed. The delay of a message only makes them earlier.
 
 See docs/operations/clocks.md.
+
+Earlier versions ignore the reports and abstain, so no capability is needed. Waiting for an operator after every jump
+would not do, because a laptop jumps every night. Always keeping a few snapshots instead would break ``keep_for`` for
+users who have to delete data by a date.
 """
 
 from __future__ import annotations

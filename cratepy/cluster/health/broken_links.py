@@ -2,6 +2,11 @@
 
 A statement through either node fails if it needs a primary on the other. Once one of them has left, its replicas take
 over, and all remaining nodes serve everything. Only the master can choose, because the two cannot talk.
+
+A node that has left returns once it has exchanged messages with the peers that it had lost, or once they have left too,
+or the others have no master without it. A table that is created while the link is broken can have its only copies on
+both nodes. If neither can leave, their primaries fail the replicas that wait behind the link, until the master places
+those on another node.
 """
 
 from __future__ import annotations

@@ -5,6 +5,11 @@ join again until the fault is over. A node that has lost its lease asks its peer
 it. Nothing here waits for the disk or for the coordinator, which a hung disk stops.
 
 Time is counted in checks, so that a pause of this process is not mistaken for a slow disk or a silent peer.
+
+A node whose probe has taken a second asks its peers, which then probe their own disks. By the time that it has to
+decide, it knows whether they are as slow. A primary asks a late replica's node in the same way, and waits longer if a
+disk explains the delay. A member whose syncs take two seconds or more also restarts the timeouts of requests and
+writes, as a slow transfer does, because the first row of a new partition waits for about 15 syncs in a row.
 """
 
 from __future__ import annotations

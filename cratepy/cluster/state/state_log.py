@@ -23,6 +23,8 @@ After a failed write or fsync the outcome is unknown, so the log becomes unusabl
 recoverable: the log is durably truncated to its last good record and read back, which undoes the write. The reserved
 space also delays that case, so that tables can be dropped and settings changed after rows have filled the disk. Where
 space cannot be preallocated, the zeros occupy it; on copy-on-write file systems only the truncation helps.
+
+A new file for each state would cost two files, two renames and three fsyncs for each publication.
 """
 
 from __future__ import annotations

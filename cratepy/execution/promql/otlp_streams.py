@@ -3,6 +3,18 @@
 Stored series with the same labels are different streams. So are the cumulative points of one stored series that differ
 in their start time, as those of a server's worker processes do. Nearly always, each series has one cumulative stream,
 and a node that has all samples then labels nothing.
+
+A restart does not prove a reset. Suppose that a counter was at 100, and the restarted process first reports 120. It may
+have counted 120 new events, or it may observe a total that outlives it, such as the bytes that its host has sent. A
+zero is inserted only if the new stream's rate explains those 120.
+
+No tolerance for start times suits every sender, and trying all pairs of streams would take quadratic time. A few
+groupings by start and by resource are tried instead. If a stream still pauses just where another has a fitting point,
+the reply gets a warning. Overlapping streams with the same resource or start are not thinned, so all points are seen.
+Senders can also take over each other's streams, which ``functions.promql.stray_points`` finds at falls and jumps.
+
+Jittering starts of deltas get a warning instead of a correction, because a late start can also be a true pause, and an
+early one a second process. A summary hides the falls within it, so mixed senders show only where points are read.
 """
 
 from __future__ import annotations

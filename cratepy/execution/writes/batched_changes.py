@@ -8,6 +8,10 @@ A *group* of items ends before the first that fails or is declined, and that one
 The reservation keeps other writers from changing a row before the group is written. If it is lost, as in a failover,
 the write finds another version, and the items of that row run again one by one. So do all items from the first
 that violates a unique index.
+
+A repeated key gets a version for each item. Each of those may replace only the one before it in the same record, so a
+conflict refuses them all. Sending each primary its items would take only two round trips instead of four, but no
+primary would know where to stop.
 """
 
 from __future__ import annotations

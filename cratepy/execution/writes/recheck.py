@@ -1,6 +1,10 @@
 """Decides whether an UPDATE or DELETE still applies to rows that have changed since its search.
 
 This is the counterpart of PostgreSQL's EvalPlanQual. ``model.plan.plans.Recheck`` describes the rule.
+
+The statement's search runs again for a changed row if a column has changed on which a subquery or MATCH depends, or if
+the row no longer fits its partner in a join. Uncorrelated subqueries keep their first values. A MERGE joins such rows
+again, and chooses their branches anew.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 The primary's node reads the row, applies a `KeyChange` and writes the result. If that is this node and nothing has to
 wait, it happens inline, without a task. Otherwise the change is a request (``received_changes``), which is retried like
 any write. Whenever a method here returns None, nothing was written, and the statement takes the general path.
+
+The answer that no row has changed waits until the version that it rests on is replicated. Subqueries and volatile or
+user-defined functions are never sent to the primary.
 """
 
 from __future__ import annotations

@@ -7,6 +7,11 @@ and stays.
 
 Bulk requests that address rows by key and assign constants run in a single pass. Other updates by key run in groups
 (``batched_changes``), and the rest one item at a time.
+
+A node that finds many rows writes them itself, and its loss fails the statement. Resuming its part would need a
+replicated record of its rows. Generating ids that keep rows on their node would make a table as uneven as the query
+that fills it. A DELETE that kept the positions from its scan would save about an eighth of its time, and would still
+need the lookup by id after each merge or concurrent write.
 """
 
 from __future__ import annotations

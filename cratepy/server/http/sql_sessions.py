@@ -3,6 +3,11 @@
 A direct client has the connection's session, as in CrateDB. A client that sends ``X-Cratepy-Session`` has the one that
 this header describes. Any other request of a proxy, and one that brings its own role or settings, has a session of its
 own. See docs/architecture/clients.md#sessions-over-http.
+
+A forwarded request may not change the role, because the client's next statement would have all privileges of its login.
+Other changes only warn, because many clients begin with a SET. A mapped port looks like a proxy without forwarding
+headers, but its clients must keep their settings and cursors, so only the role is refused there. A cookie would not
+identify a session, because most programs drop it and the others share it among their threads.
 """
 
 from __future__ import annotations

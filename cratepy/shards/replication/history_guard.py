@@ -8,6 +8,9 @@ Such a copy looks sound, and the cluster state still lists it as in sync. Only a
 - Before a node truncates, overwrites or deletes a copy, it offers that copy's history to the primary
   (``replica/offer``). A primary that was opened without a comparison, and has written nothing since, gives way.
   Otherwise a copy with acknowledged writes that the primary lacks is kept (:mod:`cratepy.storage.kept_copies`).
+
+Checkpoints in the cluster state would also reveal a loss in shards without replicas. But they would always lag, and
+steady writes would cause steady publications.
 """
 
 from __future__ import annotations

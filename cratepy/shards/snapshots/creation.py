@@ -4,6 +4,11 @@ the outcome in the cluster state.
 All progress is in the cluster state and the repository, so a new master starts over, finds the files already uploaded
 and quickly catches up. A shard whose node is lost is uploaded by its next primary. A shard that cannot be uploaded at
 all makes the snapshot PARTIAL, with the reason.
+
+The cluster state lists the running snapshots but not their progress, so a snapshot takes two publications however many
+shards it has. A new master simply starts again, and finds nearly all files in place. During an outage, only the failed
+step is repeated. A damaged file gets a mark, and the next snapshot that needs it overwrites it. Deleting it instead
+would let one wrong reply destroy a good file.
 """
 
 from __future__ import annotations

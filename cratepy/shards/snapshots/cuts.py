@@ -3,6 +3,11 @@
     flush ─► pause commits ─► apply those that are decided ─► flush the rest, and pin the files ─► resume
 
 The pinned manifests are a *cut*. They exist only on their primaries, so the loss of one takes a new cut of all shards.
+
+A pause of commits ends by itself. The cut is taken again if a commit was decided meanwhile, if a further table was
+marked, or if a primary with pinned files is lost. A new partition joins a running snapshot when it is marked.
+
+Rejected alternatives: Pausing prepares on the primaries would make one node wait for a commit that another holds back.
 """
 
 from __future__ import annotations

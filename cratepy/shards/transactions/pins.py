@@ -7,6 +7,14 @@
 
 A commit that one pin contains was decided before step 2. It must then have been prepared on every other node before
 that pinned, so each view has it. Nothing here waits for a commit, so readers can neither starve nor deadlock.
+
+A read of one row pins nothing, and only waits for a commit of that row that has begun. So does every read for a change,
+even without a transaction. A recheck after a wait keeps the statement's views, and reads only its changed rows anew.
+Any other repeated search pins anew.
+
+A view hides a replaced row in a private copy of its segment's deletes. Caches identify deletes by a generation, so each
+private copy gets a number of its own. A rollup that is read by name takes all buckets of a shard with a draft as
+changed. MATCH indexes the draft in memory.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ An HTTP client keeps the text, so that its session outlives a connection
 (docs/architecture/clients.md#sessions-over-http). The text is not trusted: restoring it does only what the user could
 do with statements. Cursors and the values of ``currval`` are not saved, and prepared statements only while there is
 room. Using one of those after it was lost is an error.
+
+If restoring the text fails, the error is repeated until DISCARD ALL, because another thread may have received the first
+one. Replaying the client's statements instead would need a parser in the client, and would evaluate ``set_config`` a
+second time.
 """
 
 from __future__ import annotations

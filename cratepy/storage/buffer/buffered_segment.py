@@ -6,6 +6,10 @@ column indexes work on buffered rows too. Lookups by id and merges never see the
 
 A *source* is the stored name of a column or sub-column, such as ``c5['host']``. To *shred* is to extract sub-columns
 from the JSON of an object. Start at ``BufferedBlock._read``.
+
+Because ranges have the statistics and dictionaries of segments, no access path needs a case for buffered rows. Plain
+Arrow arrays have no dictionary codes, so a scan would lose the paths that filter and group by codes. A frozen buffer
+for each refresh would need its own index of ids, and each write would probe all of them.
 """
 
 from __future__ import annotations

@@ -4,6 +4,14 @@ Packing is a layer below the encodings. Unpacking gives the sections of an ordin
 readers and everything else that reads an encoding work on packed chunks too. Sections of numbers are packed by
 :mod:`cratepy.storage.chunks.packed_numbers`, and other bytes as zstd pages, so that one string costs one page.
 docs/architecture/formats/packing.md specifies the format.
+
+A new segment is not packed by default, because it is soon merged. The exception is the first one of a partition of
+logs, which may stay the only one. The default codec packs a chunk if that leaves at most 80 % of it, and
+``best_compression`` at 95 %. PLAIN and ARROW chunks must shrink to 60 % or 90 %, because scans otherwise use them
+straight from the file. By default, an ARROW chunk of more than 4 MiB is not packed, because it cannot be read in pages.
+
+Numbers always use zstd level 1, since higher levels make them no smaller. Pages of numbers would speed up a first
+lookup, but every scan would pay for Python's calls on each page.
 """
 
 from __future__ import annotations

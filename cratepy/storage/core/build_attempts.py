@@ -2,6 +2,10 @@
 
 Such an error comes from the rows or from a bug, not from the disk. It would repeat on every copy and at every replay,
 so it must not fail the copy. See docs/architecture/storage.md#errors-in-building-a-segment.
+
+Merges back off separately, so that one that cannot succeed holds back no flush. A primary in this state cannot flush,
+so a replay may hold its whole translog in memory. Its stuck buffer does not count towards the node's limit, because it
+would then hold back other shards. A replica whose primary does not hear of the problem fails after another 512 MB.
 """
 
 from __future__ import annotations

@@ -6,6 +6,11 @@ rows make a segment smaller and its next merge cheaper. :mod:`cratepy.storage.ma
 
 Start at ``choose_merge``, the policy for a shard that is being written. A result of (2, 10) means that
 ``segments[2:10]`` become one segment. ``SegmentSize`` defines the terms *busy*, *converted* and *short*.
+
+Bytes are counted before compression, because on disk a merged segment can be smaller than each of its sources. A small
+segment with more than twice the rows of those after it is left out, so that a trickle of rows does not rewrite it every
+time. Merges wait while a statement deletes or replaces thousands of rows a second, unless the shard has 16 segments,
+because they would copy rows that are about to go.
 """
 
 from __future__ import annotations

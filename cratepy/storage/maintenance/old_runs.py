@@ -7,6 +7,10 @@ A run is *old* when its time is ``RUN_OLD_MS`` behind the table's newest rows. A
 clock, so a table that is no longer written keeps its last hours in short runs, and all copies choose alike.
 
 See docs/architecture/segments.md#old-runs.
+
+A query from some time until now reads at most five times its span. Runs are joined eight at a time, and once more when
+the day is complete, which bounds how often a row is rewritten. This applies only if the sort key has a time after its
+first column. If age were measured by the clock, a backfill would be rewritten while it is loaded.
 """
 
 from __future__ import annotations

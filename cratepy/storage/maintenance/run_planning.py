@@ -10,6 +10,17 @@ Start at ``RunPlanner.choose``. A *full* run is one that ordinary merges need no
 
 Series are counted from their smallest hashes (Bar-Yossef and others, "Counting Distinct Elements in a Data Stream",
 2002), which is exact for few series and has an error of 3 % for many.
+
+A run can end earlier:
+
+- A merge sorts at most 8 million rows or 256 MB, and less on a small node, so that nothing spills. Runs that are sorted
+  already are merged with one block of each in memory, up to the 16 million rows of a segment. With a million series in
+  a shard, each therefore gets only about ten rows in a run.
+- A run that spans a day grows only while the same series continue, and only until they have 32 rows each.
+- If the table declares no sort key, a run has one block, unless more blocks would give each series more rows. Random
+  keys, such as UUIDs, are not sorted at all, because that would only scatter the times.
+- A run of such a table also has one block if the primary key has no time, but another column of times follows the order
+  of writing. Queries for the latest rows can then skip blocks by that column.
 """
 
 from __future__ import annotations

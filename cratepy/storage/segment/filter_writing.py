@@ -6,6 +6,14 @@ A filter lets ``WHERE trace_id = 'abc'`` skip blocks whose min/max cannot rule t
 Strings get a filter, as do integers whose name says that they are ids. Other integers are mostly measurements, which
 nobody looks up, so they get one only while all filters stay small beside the segment's strings. A table of numbers
 therefore pays nothing. The values are read back from the written blocks, one column at a time.
+
+A filter covers up to 64 blocks. It fails to rule out one block in 128 for short values, and one in 4,096 for those that
+take 12 bytes or more. There are these exceptions:
+
+- A column gets none if it has ``INDEX OFF`` or a full-text index, is the whole primary key, or is in the directory.
+- In a table of logs, ``body`` gets none, and the filters of words stand in for those of short ids.
+- A block is left out if it has one value, or if its integers ascend or fill half the range between their bounds.
+- A segment that no merge has written has filters only for chunks of at least 4,096 values outside the sort key.
 """
 
 from __future__ import annotations

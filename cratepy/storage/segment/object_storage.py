@@ -4,6 +4,16 @@ Repeated objects are stored as a dictionary of texts, which writing never parses
 (:mod:`cratepy.storage.segment.object_shapes`). See docs/architecture/segments.md#objects.
 
 Splitting turns ``{"ms":12}`` and ``{"ms":31}`` into the *shape* ``{"ms":null}`` and a sub-column with 12 and 31.
+
+The dictionary of texts needs 2 rows for each distinct text if all values are strings, and otherwise 64. A block with
+fewer than 128 objects keeps its texts too, because chunks would cost more than they save. So do the labels of a segment
+that is not merged yet, which may only turn out to repeat once they are sorted.
+
+The 32 most frequent keys get a chunk, and so do all that one row in eight has. The writer cuts out a value only if
+printing it gives the same characters again, so rebuilding the text cannot fail. Any other value, such as ``1`` in a key
+that has been widened to double, stays in the shape. A shape means the same in every block, so a merge moves shapes and
+sub-columns like any other columns. Dates, numerics, timestamps with microseconds and keys in arrays of objects are
+never cut out, and so are stored twice.
 """
 
 from __future__ import annotations

@@ -9,6 +9,10 @@ label of an object column, the directory has the sorted values and the posting l
     postings   0 3     1     2
 
 The directory includes deleted rows. See docs/architecture/indexes.md#the-directory-of-series.
+
+The directory is written if the stretches have 16 rows on average, or 2 if an object is among the columns. The sort key
+must not divide the segment into more than 2.5 million stretches. An object with more than 4,096 labels is left out, as
+is a column with 256 MB of distinct values.
 """
 
 from __future__ import annotations

@@ -9,6 +9,9 @@ This is the one way from a selector to stored samples. Each part of a shard answ
 
 All three leave out deleted rows, and the files of a cold shard are fetched together. No sample is read here, except
 for the times in the blocks at the two ends of the period.
+
+An iterator of series, as in Prometheus, would run Python once for each series. With codes for all series of a
+directory, as a head has, the first query would read a label's whole index in each segment.
 """
 
 from __future__ import annotations

@@ -12,6 +12,10 @@ single row may be a msgpack array of its SQL values (kind ``row``, see :mod:`cra
 An IPC message of wide rows is compressed: ``LZ4B`` | uncompressed length (u32) | LZ4 block. No other body starts with
 these bytes. Compressed bodies, and objects in a ``row``, came with format 2 of the translog. Format 3 added the kind
 ``series`` (:mod:`cratepy.storage.translog.series_records`). The kind ``references`` is only sent to replicas.
+
+A record is compressed if it has at least 4 kB and 128 bytes a row, and if that saves a quarter. Narrower rows load too
+fast for compression to pay. Zstandard would save another third in twice the time, during which the shard's write lock
+is held. Limits on translogs and messages count uncompressed bytes, so that they still bound memory and replays.
 """
 
 from __future__ import annotations

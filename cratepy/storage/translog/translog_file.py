@@ -17,6 +17,10 @@ shortened. ``close`` writes an empty record, so that after a clean stop every re
 The newest file has preallocated space after its records (:data:`TRANSLOG_RESERVE_BYTES_MAX`). If the file grew,
 every fsync would commit the file system's journal and wait for the data of other recently written files. Zeros are not
 a record, so the log ends there as at a torn tail. Older files end with their last record (:meth:`TranslogWriter.seal`).
+
+Small records whose clients wait for the sync anyway are held in memory, and the committer writes them in one call. That
+saves the event loop a system call for each row. Any other write to the log writes them first, which keeps the order.
+Records are held back only for preallocated space, so a full disk still rejects a row before it gets a sequence number.
 """
 
 from __future__ import annotations

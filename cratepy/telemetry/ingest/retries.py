@@ -3,6 +3,17 @@
 That needs the sender's own ids, or times that show that an equal request cannot hold new records. Other records get
 generated ids, because losing a line is worse than storing it twice. Nothing here may depend on the node or its clock.
 See docs/architecture/logs.md#repeated-requests.
+
+Only a time that a logger or a shipper has set shows that an equal request is a retry. One that was read from a line or
+from a field like ``date`` does not, and nothing from the node's clock is hashed. Two different requests hide each other
+only if their latest times lie in the same second and 74 bits of their digests agree. The hash ends with BLAKE2, so a
+user cannot construct the ids of another.
+
+The ids of a request share a prefix, which takes about 10 bytes. It begins with the sender's time, so a lookup skips
+nearly all blocks. The digest also chooses the one shard of a partition that gets the request. The row at position n
+gets the n-th of the request's ids that routes there. With another number of shards, a row could thus get the id of
+another row and be lost. That number is therefore hashed too, at the price that a retry is not recognized after a user
+has changed it.
 """
 
 from __future__ import annotations

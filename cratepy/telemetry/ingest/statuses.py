@@ -1,8 +1,19 @@
 """Decides whether an error is the fault of an agent's data, and which HTTP status tells the agent so.
 
 An agent drops its data after most statuses below 500. Only data that is itself wrong may get one of those. Everything
-that time or an operator can mend gets 503, the only status that all agents retry. For what each sender retries, see
-docs/architecture/ingest.md#statuses.
+that time or an operator can mend gets 503, the only status that all agents retry.
+
+These rules are from the senders' sources:
+
+- Telegraf 1.37 for InfluxDB 1 retries 5xx, unless the message has a phrase such as "partial write".
+- Telegraf 1.37 for InfluxDB 2 retries 401, 403, 429 and 5xx.
+- The Collector's OTLP exporter 0.165 retries 429, 502, 503 and 504.
+- Prometheus 3, and the Collector's exporters for it and for InfluxDB, retry 5xx.
+- QuestDB's client retries 500, 503, 504 and some others from 500 on.
+
+Limits and unfinished upgrades mark their errors (``CrateError.obstacle``) instead of having their own classes, which
+would reach older nodes as internal errors. The handler node sets the mark, so it does not depend on the master's
+version.
 """
 
 from __future__ import annotations

@@ -3,6 +3,12 @@
 A period only chooses spans. Whatever is then said about a trace is read by its id without any bound on time, so a job
 of three hours is whole even if one of its spans was found in the last minute. The filters of blocks make that cheap.
 Times are in microseconds, and durations in nanoseconds.
+
+Jaeger's API chooses spans by their starts. The console also wants a long job that has just ended, so it first asks for
+the earliest such span, and widens its condition only if there is one.
+
+Dependencies join the spans of a range with their parents. The few traces whose parents lie outside it are then read by
+id. Percentiles come from sketches, so one scan gives both the steps of a chart and their total.
 """
 
 from __future__ import annotations

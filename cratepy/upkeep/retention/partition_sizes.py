@@ -3,6 +3,14 @@
 A drop cannot be undone, so a size is never more than what stays on the disk. It covers the live rows in the fully
 merged segments of the primaries. It leaves out the translog and the other segments, which shrink to a fraction, and the
 shards whose primary does not report. If those other segments could matter, retention has them merged first.
+
+Rejected alternatives:
+
+- Prometheus counts its write-ahead log, which bounds the disk more closely. Here each shard has a translog of up to 512
+  MB, whose rows shrink to a fraction, so a burst of writes would drop days of history for nothing.
+- Pausing for some time after a rewrite would miss loads and restores, and no time is long enough for every backlog. An
+  estimate of the merged size would be wrong whenever the data changes.
+- A share of the disk has no meaning for a table whose shards move between nodes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""Chooses how far retention goes in a relation that rollups read. It may stop short of the retention period."""
+"""Chooses how far retention goes in a relation that rollups read. It may stop short of the retention period.
+
+A view's own period moves its *start*, before which readers get nothing. It hands over only its expired rows to the
+rollups above it. Rows that the table still has stay live for them, so backfills reach them, and a longer period brings
+buckets back.
+
+There is an exception if the view's retention began under an earlier version. The rollups above it then get no rows from
+before the start that the view had in that version. This ends once a round of retention finds no such rows in the table.
+It never ends if the view itself reads another rollup.
+"""
 
 from __future__ import annotations
 

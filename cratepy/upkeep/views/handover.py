@@ -6,6 +6,35 @@ takes the rows out of what the rollups read, so no query sees a row in both plac
 
 If anything fails, nothing has changed. Only a rollup whose owner may not hold back retention is left out instead
 (:mod:`cratepy.upkeep.views.expiry_waits`).
+
+A view can hold back the retention or DROP of a table only if its owner has DDL on that table, and so could stop
+retention anyway. If the owner may only read the table, retention goes on when the handover fails, and the rollup loses
+the expiring rows. Such a rollup is never dropped with its source, because it may hold the only copy of some history.
+Retention also waits if the owner is missing or may no longer read the table, which only an administrator can cause. A
+lost race against another refresh, a restart and an election are no failures of the rollup, so retention tries again for
+up to ``VIEW_READERS_WAIT_S``.
+
+A swap, a restore or an INSERT from a restored copy can bring back rows that were already counted. The rollups then skip
+the rows before their boundaries. The table's late rows are handed over first, because nothing could tell them apart
+afterwards. The master deletes the skipped rows only if they are older than the table's retention period. Otherwise the
+seal stays, and refuses writes to their times until they are gone.
+
+A subscriber repeats the last removal that its publisher has recorded, because marking each delete would need a new
+format of tombstones.
+
+Rejected alternatives: Telling late rows apart by sequence numbers would let inserts go on, but a resize renumbers rows,
+and an updated row would count twice. We do not refuse such swaps and restores, because they are how users recover.
+
+An exact percentile cannot be computed from parts, so retention waits until its bucket is over. That is not always
+enough, because local days never end with UTC partitions. A handover that splits a bucket therefore also stores the
+value and the row count of the whole group. If a late row arrives, the value stays, and readers get a warning.
+
+A row that the owner imports can lack partial results too, as do the expired rows of an aggregate that is added later.
+Hidden columns mark which values cannot be merged from such a row. A view gets them only when it needs them, and a dump
+carries them with the rows.
+
+Rejected alternatives: With NULL instead, one late row would cost a group its history. Refusing the row would let a view
+stop the table's writers.
 """
 
 from __future__ import annotations

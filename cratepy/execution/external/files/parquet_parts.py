@@ -1,4 +1,12 @@
-"""Divides the row groups of a Parquet file into parts that give the same table in whatever order they are written."""
+"""Divides the row groups of a Parquet file into parts that give the same table in whatever order they are written.
+
+With a primary key, the file is cut only where the statistics of a key column prove that no value is on both sides. A
+helper first compares the file's size, its footer, and its time of change or ETag. If they differ, or if it cannot open
+the file, the reader imports that range. ``sys.jobs`` counts the helpers' rows only at the end of the file.
+
+Other Parquet files are shared like text if they have nested columns. Flat batches cost as much to send as to convert,
+so the reader imports those alone.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,19 @@
 
 One node cuts the file, exactly as it does when it works alone. The writes begin in the order of the file. See
 ``docs/architecture/shared-files.md``.
+
+The reader imports the first four chunks itself. A helper may write its chunk once all chunks that are four or more
+places earlier have ended, or with ``overwrite_duplicates`` all earlier ones. The reader works alone if the table draws
+from a sequence, and imports a chunk itself if its helper lacks memory.
+
+For a table with replicas, helpers return their completed rows. The reader imports a chunk itself if its helper is lost,
+if its rows exceed 12 MiB, or if the table has changed meanwhile. It parses a chunk again to find the lines of rows that
+fail.
+
+We rejected repeating a lost helper's writes under their request ids. The reader would have to build identical batches,
+which generated ids, volatile defaults and a resize prevent. A shard also forgets request ids, while a part of a Parquet
+file can take any time. Repeating the rows by key cannot tell the helper's rows from older ones, so counts would be
+wrong.
 """
 
 from __future__ import annotations

@@ -8,6 +8,10 @@ too, or has ended. The first one to go on then takes the step for all:
     INSERT INTO disk   ── builds rows ─────────────┘                               └─ waits for its own outcomes
 
 This only saves messages. Outside a group, or once the group has waited too long, a statement takes its steps alone.
+
+A group has up to 64 tables, or 8 if memory is short or the node has many requests. It stops waiting after half a
+second, so a table that is being rewritten cannot stall the others. Rows that are merged into stored ones, and the first
+rows of a shard that is still starting, take further messages.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ needs one translog record, one fsync and one message to each replica, instead of
 still routed by the hash of their id, so nothing else knows about this choice. Consecutive single rows stay together in
 the same way, so that concurrent clients share their fsyncs. See
 docs/architecture/small-writes.md#one-shard-for-a-small-batch.
+
+To keep the shards even, a batch stays together only if it is at most a quarter of what each shard has received, and if
+its rows times the table's shards are at most 32,768. Otherwise it is cut into as few parts as meet both rules, so that
+its cost does not grow with the cluster. The shards of a table then differ by about one batch for each node that writes.
 """
 
 from __future__ import annotations
