@@ -1,7 +1,7 @@
 """Runs a loopback HTTP proxy that enforces the policy for outgoing connections on the client of one object store.
 
 The ``obstore`` library resolves names and follows redirects itself, and has no hook for either. A proxy is its only
-setting that sees every connection (docs/architecture/security.md#outgoing-connections). TLS is tunnelled, so the
+setting that sees every connection (docs/architecture/clients.md#outgoing-connections). TLS is tunnelled, so the
 library still verifies certificates. The proxy gives local processes no access that they do not already have.
 """
 

@@ -1,7 +1,7 @@
 """Runs a node's audit log: follows the settings ``audit.*``, creates ``sys.audit_log``, and writes the entries to it.
 
 Each node writes its own entries with ordinary INSERTs, as the superuser. An entry leaves the queue only once its write
-is acknowledged. See docs/architecture/security.md#the-audit-log.
+is acknowledged. See docs/architecture/clients.md#the-audit-log.
 """
 
 from __future__ import annotations

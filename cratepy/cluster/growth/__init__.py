@@ -2,7 +2,7 @@
 
 `loads.py` turns the nodes' counters into loads, `sizing.py` turns a load into a number of shards, `pacing.py` watches a
 resize, `future_records.py` notes senders whose clocks are ahead, and `planner.py` makes commands of all that.
-See docs/decisions/0142-shards-follow-the-load.md.
+See docs/architecture/replication.md#resizing.
 
 The load is counted in rows, series and bytes, which shards know anyway. Processor time would include queries, but
 cannot be attributed to shards. Only decisions enter the cluster state, so a new master measures for a minute before it

@@ -3,7 +3,7 @@
 Objects name their owners. That is safe because a user who is dropped owns nothing under their name afterwards: DROP
 USER is refused for most kinds of object, and the others get the user's :attr:`Role.dropped_name` as their owner.
 
-See docs/architecture/security.md#dropped-users.
+See docs/architecture/clients.md#dropped-users.
 
 For example, after ``DROP USER ann`` and ``CREATE USER ann``, the new user has another id and does not own the old one's
 views. Dropped tokens, and the *denials* (DENY) on dropped relations, are remembered in ``state.revocations``, so that a

@@ -1,6 +1,6 @@
 """Refuses a command that would take a schema beyond its limit on shards.
 
-See docs/architecture/security.md#limits-of-schemas.
+See docs/architecture/clients.md#limits-of-schemas.
 
 Only growth is refused, so a full schema can still drop, expire and rewrite. A table that is being replaced counts once,
 with its larger size, so that the switch is never refused. Configured replicas count, so a node that joins can take a

@@ -2,7 +2,7 @@
 
 The step cannot be undone, because a node that lacks the format may not join afterwards
 (:mod:`cratepy.cluster.state.features`). For the reasons for its conditions, see
-docs/architecture/segments.md#changing-the-format.
+docs/architecture/storage.md#changing-the-format.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Any client that reaches the transport port receives a certificate and can test g
 therefore derived with scrypt, so that each guess costs as much as the derivation at node start.
 
 Earlier versions derived the key with HKDF, which can be guessed thousands of times faster. Such legacy nodes are still
-supported (docs/architecture/security.md#authentication-between-nodes). A server presents the legacy certificate only
+supported (docs/architecture/clients.md#authentication-between-nodes). A server presents the legacy certificate only
 while the cluster has legacy nodes (:class:`LegacyNodeTracker`). A client speaks only after the server has proven that
 it knows the secret, so it trusts both certificates and presents one that both versions trust.
 """

@@ -2,7 +2,7 @@
 
 A check that has one second must not wait behind the megabytes of a recovery, and neither should a lookup by key. The
 three *wires* open and end together, so a peer is either connected or not. A node of an earlier version has one wire
-for everything. docs/architecture/transport.md says which frames may overtake which.
+for everything. docs/architecture/coordination.md#messages-between-nodes says which frames may overtake which.
 """
 
 from __future__ import annotations

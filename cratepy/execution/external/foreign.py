@@ -1,7 +1,7 @@
 """Reads foreign tables through asyncpg, on an asyncio loop separate from trio. Each scan has its own connection.
 
 CrateDB supports neither asyncpg's cursors nor its type introspection
-(docs/architecture/security.md#outgoing-connections). Rows are therefore read with DECLARE and FETCH
+(docs/architecture/clients.md#outgoing-connections). Rows are therefore read with DECLARE and FETCH
 (``foreign_cursor``), and asyncpg converts no values.
 """
 

@@ -6,7 +6,7 @@ never waits for others to arrive.
 
 Each request keeps its own job and gets the items of its own rows, once they are durable. If the group fails as a whole
 before anything is written, each request runs again alone, so an error reaches only the request that caused it. See
-docs/architecture/small-writes.md#a-few-rows.
+docs/architecture/writes.md#small-writes.
 
 A request waits for the previous batch for at most 50 ms. Statements with ``now()``, a sequence or ON CONFLICT DO UPDATE
 are not combined, because their rows depend on the statement.

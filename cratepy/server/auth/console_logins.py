@@ -2,7 +2,7 @@
 
 The secret of a login has two halves. One is in a cookie, which no script can read. The other is in a *key*, which the
 console keeps and sends as a header. The cookie alone would not do, because a browser sends it to every port of a host.
-See docs/architecture/security.md#logins-of-the-console.
+See docs/architecture/clients.md#credentials.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@
 
 A stream's window is opened beyond its first 64 KiB only once the node's account of clients' memory has room for the
 whole message. The connection's task therefore never stops reading because of one call, and a slow call loses its memory
-without harm to the others. See docs/architecture/ingest.md#grpc.
+without harm to the others. See docs/architecture/telemetry.md#decoding-within-memory.
 """
 
 from __future__ import annotations

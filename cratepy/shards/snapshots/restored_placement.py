@@ -5,7 +5,7 @@ Such a setting is a *misfit*: ``fit_to_nodes`` removes it and returns a warning.
 
 The settings are tried one at a time with the allocation deciders, first the cluster's and then each table's. One is
 left out if a new shard's primary could not be placed under it. For a snapshot of another cluster, losing a replica is
-enough. See docs/architecture/repositories.md#restores.
+enough. See docs/architecture/lifecycle.md#restores.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Collects the entries of the audit log on one node. :mod:`cratepy.statements.audit_writer` writes them to the table.
 
-See docs/architecture/security.md#the-audit-log.
+See docs/architecture/clients.md#the-audit-log.
 
 No user's table can have the log's name. One rule in ``Access.may`` protects it: the only permission is DQL, and only a
 grant on the table itself gives that. The settings ``audit.*``, limits on shards and rollups could get around

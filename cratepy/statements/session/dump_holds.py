@@ -6,7 +6,7 @@ has them in neither. In the opposite order it has them twice.
 There are two independent protections, which both start in ``DumpHolds.begin_statement``. A *hold* in the cluster state
 asks the master to postpone retention, but is no guarantee (``model.cluster.dump_holds``). So the session also notes
 when each rollup last took over rows, and fails a read of the rollup or its source once that has changed. See
-docs/architecture/dumps.md#dumps-and-retention.
+docs/architecture/clients.md#dumps-and-retention.
 """
 
 from __future__ import annotations

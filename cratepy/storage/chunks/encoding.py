@@ -1,4 +1,4 @@
-"""Encodes one column of one block (a column chunk) as bytes. See docs/architecture/formats/encodings.md.
+"""Encodes one column of one block (a column chunk) as bytes. See docs/architecture/formats/segment.md#encodings.
 
 For each block, the encoder picks the smallest encoding that can still be read row by row without decoding the block.
 This module knows nothing about files or compression.

@@ -5,7 +5,7 @@
   Decimals  floats as Runs of integers with a power of ten for each run, and corrections where that is not exact
 
 All integer arithmetic wraps around, so no input overflows. The estimates in here decide only how small the result is.
-docs/architecture/formats/packing.md specifies the format.
+docs/architecture/formats/segment.md#packed-chunks specifies the format.
 
 Sources: Afroozeh, Kuffó and Boncz, "ALP: Adaptive Lossless floating-Point Compression", 2023, for decimals; Parquet's
 BYTE_STREAM_SPLIT for the planes.

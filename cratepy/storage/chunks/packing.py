@@ -3,7 +3,7 @@
 Packing is a layer below the encodings. Unpacking gives the sections of an ordinary chunk, so dictionary codes, cell
 readers and everything else that reads an encoding work on packed chunks too. Sections of numbers are packed by
 :mod:`cratepy.storage.chunks.packed_numbers`, and other bytes as zstd pages, so that one string costs one page.
-docs/architecture/formats/packing.md specifies the format.
+docs/architecture/formats/segment.md#packed-chunks specifies the format.
 
 A new segment is not packed by default, because it is soon merged. The exception is the first one of a partition of
 logs, which may stay the only one. The default codec packs a chunk if that leaves at most 80 % of it, and

@@ -4,7 +4,7 @@ A *mark* records the shard's sequence number and row count at an earlier moment.
 column, not the moments of writing: deleting yesterday's row today is a change at yesterday's time. They are reported as
 *spans*, ranges that may also include unchanged times. ``Shard.find_changes`` puts these parts together.
 
-Rollups use this (``docs/architecture/rollups.md``). Nothing here is on disk, and writes do not call it.
+Rollups use this (``docs/architecture/lifecycle.md#rollups``). Nothing here is on disk, and writes do not call it.
 
 - A new row has a higher sequence number than the mark, so block statistics find it.
 - If every operation since the mark has added a row, nothing was removed. The row counts prove that.

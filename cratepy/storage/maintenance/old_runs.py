@@ -6,7 +6,7 @@ rows skip most blocks, while long ones compress better. Start at ``list_joins``.
 A run is *old* when its time is ``RUN_OLD_MS`` behind the table's newest rows. Ages come from the data and not from a
 clock, so a table that is no longer written keeps its last hours in short runs, and all copies choose alike.
 
-See docs/architecture/segments.md#old-runs.
+See docs/architecture/storage.md#order-of-rows.
 
 A query from some time until now reads at most five times its span. Runs are joined eight at a time, and once more when
 the day is complete, which bounds how often a row is rewritten. This applies only if the sort key has a time after its

@@ -3,7 +3,8 @@
   magic (8) | format (u32) | size of the contents (u32) | their crc32c (u32) | contents | pages
 
 The contents are a msgpack map that leads to the pages. A reader checks and unpacks only the pages that it needs, and
-keeps them in the node's cache of indexes. docs/architecture/formats/directory.md specifies the format.
+keeps them in the node's cache of indexes. docs/architecture/formats/indexes.md#the-directory-of-series specifies the
+format.
 
 For example, a sorted list with the pages [2 5] [8 9] has the ``firsts`` [2 8], so a search for 9 reads only the second.
 """

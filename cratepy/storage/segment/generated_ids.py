@@ -3,7 +3,7 @@
 A generated id is a prefix for each process and a counter, so counters rise with ``_seq_no``. Listing them in that order
 keeps the differences small however the block is sorted. A digest id (:mod:`cratepy.model.cluster.digest_ids`) has the
 same form with a prefix for each request, so a block can have as many prefixes as rows.
-docs/architecture/formats/ids.md specifies the encodings COUNTERS and DIGESTS.
+docs/architecture/formats/segment.md#ids specifies the encodings COUNTERS and DIGESTS.
 
 Each difference is predicted as ``step`` times the difference of ``_seq_no``, and only the error (*residual*) is stored.
 The counters 100, 104, 108 at sequence numbers 0, 1, 2 have the step 4 and residuals of 0, which take no bytes.

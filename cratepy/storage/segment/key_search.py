@@ -3,7 +3,7 @@
 The bounds of the key columns exclude blocks, so keys that are newer than all of a segment's read nothing of it. A block
 that remains is searched by bisection if it is sorted by the key, and otherwise through a hash index, which is built on
 demand and kept in the node's cache of indexes. A run whose blocks overlap first asks its index of series
-(:mod:`cratepy.storage.segment.series_index`). See docs/architecture/segments.md#finding-a-row.
+(:mod:`cratepy.storage.segment.series_index`). See docs/architecture/storage.md#finding-a-row.
 
 Start at ``KeySearch.find``. A *box* is the min/max of each key column in a block or run, which is its *holder*. The key
 ("b", 25) lies outside the box [("a", "c"), (10, 20)], so that block is not read.

@@ -1,7 +1,7 @@
 """Decides how each block of a segment stores its object columns: as texts, or as shapes and sub-columns.
 
 Repeated objects are stored as a dictionary of texts, which writing never parses. Varying objects are split
-(:mod:`cratepy.storage.segment.object_shapes`). See docs/architecture/segments.md#objects.
+(:mod:`cratepy.storage.segment.object_shapes`). See docs/architecture/storage.md#objects.
 
 Splitting turns ``{"ms":12}`` and ``{"ms":31}`` into the *shape* ``{"ms":null}`` and a sub-column with 12 and 31.
 

@@ -7,7 +7,7 @@ once (0.3 µs per row and sub-column, without the GIL). If a value does not have
 in Python instead, as are wide, sparse objects.
 
 A block need not store a sub-column, because scans extract it on demand (:mod:`cratepy.storage.segment.object_keys`).
-See docs/architecture/segments.md#objects. IGNORED objects and arrays of arrays of objects have no sub-columns.
+See docs/architecture/storage.md#objects. IGNORED objects and arrays of arrays of objects have no sub-columns.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A query whose window holds a whole stretch needs only its summary. For example, the values ``5 9 2 4`` have the first
 value 5, the last 4, the least 2, the greatest 9 and the sum 20, and a reset has taken 9 away.
-See docs/architecture/formats/directory.md#summaries.
+See docs/architecture/formats/indexes.md#summaries.
 """
 
 from __future__ import annotations

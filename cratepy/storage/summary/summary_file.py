@@ -1,7 +1,7 @@
 """Writes and reads the ``summary`` file of a shard copy.
 
 The file is derived from the segments, and no manifest lists it. It is never synced or sent to another node. One that is
-missing, damaged or of other segments is ignored and made again. See docs/architecture/storage.md#summaries.
+missing, damaged or of other segments is ignored and made again. See docs/architecture/storage.md#idle-copies.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ Elasticsearch and JSON lines. ``protobuf/`` reads the encoding that several of t
 A new decoder takes its memory from an ``Allowance``, and gives each record to a ``RecordCollector``
 (``fixed_tables.py``), which builds its batches. :mod:`cratepy.protocols.decoding` defines allowances and batches, and
 :mod:`cratepy.protocols.log_reader` finds the time, the severity and the fields of a log record. ``series_cache.py``
-spares a decoder of metrics the labels of the series that it has seen before. See docs/architecture/ingest.md.
+spares a decoder of metrics the labels of the series that it has seen before. See docs/architecture/telemetry.md.
 
 A decoder does no I/O. It counts a bad record as refused, and goes on with the others::
 

@@ -6,5 +6,5 @@ protocols share:
     endpoint ─► calls ─► forecast, trials ─► writer ─► tables, blocks ─► statements, merges
     statuses    memory   may it be deferred?           fit the table     INSERT in the user's session
 
-``tuples.py`` is the shortcut for a few rows. See docs/architecture/ingest.md.
+``tuples.py`` is the shortcut for a few rows. See docs/architecture/telemetry.md.
 """

@@ -2,7 +2,7 @@
 
 That needs the sender's own ids, or times that show that an equal request cannot hold new records. Other records get
 generated ids, because losing a line is worse than storing it twice. Nothing here may depend on the node or its clock.
-See docs/architecture/logs.md#repeated-requests.
+See docs/architecture/telemetry.md#repeated-requests.
 
 Only a time that a logger or a shipper has set shows that an equal request is a retry. One that was read from a line or
 from a field like ``date`` does not, and nothing from the node's clock is hashed. Two different requests hide each other

@@ -3,7 +3,7 @@
 Each refresh tags its rows with a new *generation* number. If a row for 10:20 reaches the source of an hourly rollup,
 the bucket 10:00 is inserted again under that number, and a later refresh deletes its old rows. Start at
 ``_write_once``. *Expired* rows keep the aggregates of source rows that retention removes. See
-docs/architecture/rollups.md.
+docs/architecture/lifecycle.md#rollups.
 
 The caller holds the view's *claim*, the exclusive right to refresh it, and publishes the progress that it gets. Until
 then no reader sees the new rows, so a refresh can stop at any point.

@@ -142,7 +142,7 @@ def test_a_block_of_one_float_survives(kind: pa.DataType) -> None:
 
 
 def unpack_as_specified(stored: bytes) -> bytes:
-    """Unpack a chunk value by value, as docs/architecture/formats/packing.md says, without the code under test."""
+    """Unpack a chunk value by value, as docs/architecture/formats/segment.md says, without the code under test."""
 
     def page(data: bytes, size: int) -> bytes:
         return data if len(data) == size else pa.decompress(data, size, "zstd", asbytes=True)  # type: ignore[no-any-return]

@@ -1,7 +1,7 @@
 """Shares the chunks of a large file among nodes, which parse them and write or return their rows.
 
 One node cuts the file, exactly as it does when it works alone. The writes begin in the order of the file. See
-``docs/architecture/shared-files.md``.
+``docs/architecture/writes.md#shared-imports-and-exports``.
 
 The reader imports the first four chunks itself. A helper may write its chunk once all chunks that are four or more
 places earlier have ended, or with ``overwrite_duplicates`` all earlier ones. The reader works alone if the table draws

@@ -1,4 +1,6 @@
-"""Divides the export of a table among the nodes that hold its shards. See ``docs/architecture/shared-files.md``.
+"""Divides the export of a table among the nodes that hold its shards.
+
+See ``docs/architecture/writes.md#shared-imports-and-exports``.
 
 In a directory, the handler node creates the temporary files, and the others only append to them. That fails on a node
 which sees another directory. The handler node checks their sizes and renames them. For a bucket, each node writes to

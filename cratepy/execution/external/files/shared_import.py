@@ -1,4 +1,7 @@
-"""Adds to an import what its reader and its helpers need to share a file. See ``docs/architecture/shared-files.md``."""
+"""Adds to an import what its reader and its helpers need to share a file.
+
+See ``docs/architecture/writes.md#shared-imports-and-exports``.
+"""
 
 from __future__ import annotations
 

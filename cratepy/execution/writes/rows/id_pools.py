@@ -4,7 +4,7 @@ The ids of a table without a primary key are arbitrary, and so are the shards of
 needs one translog record, one fsync and one message to each replica, instead of that many for every shard. Rows are
 still routed by the hash of their id, so nothing else knows about this choice. Consecutive single rows stay together in
 the same way, so that concurrent clients share their fsyncs. See
-docs/architecture/small-writes.md#one-shard-for-a-small-batch.
+docs/architecture/writes.md#small-writes.
 
 To keep the shards even, a batch stays together only if it is at most a quarter of what each shard has received, and if
 its rows times the table's shards are at most 32,768. Otherwise it is cut into as few parts as meet both rules, so that

@@ -3,7 +3,7 @@
 The tags of a series are the same in each of its rows, so most objects of metrics have been seen before. Such an object
 is neither decoded, checked nor encoded again. Entries belong to one version of a column, and only objects that
 :mod:`~cratepy.execution.writes.rows.known_objects` recognizes are kept. A column whose objects fill the cache without
-repeating goes without it for a while. See docs/architecture/life-of-a-write.md#the-write-program.
+repeating goes without it for a while. See docs/architecture/writes.md#the-write-program.
 """
 
 from __future__ import annotations

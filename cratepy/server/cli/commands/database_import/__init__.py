@@ -1,7 +1,7 @@
 """``cratepy import-postgres`` and ``cratepy import-cratedb``: one importer with two sources.
 
 ``importing`` has the steps that all imports share. The packages ``postgres`` and ``cratedb`` each read their source's
-catalog, and copy and compare its rows. docs/architecture/dumps.md explains the design.
+catalog, and copy and compare its rows. docs/architecture/clients.md#dumps explains the design.
 
 The source is left as it was. Each query of PostgreSQL has its own read-only transaction with SET LOCAL, and no named
 statement, because a pool hands the session to the application next. If a rule of a table refuses the source's values,
