@@ -563,7 +563,7 @@ class _Node:
             _log_address(psql_log, host, self._ports.psql)
 
     def _reload_transport_security(self) -> None:
-        self._cluster.transport.security = _transport_security(self._config)
+        self._cluster.transport.handshakes.security = _transport_security(self._config)
 
     def _make_tls_getter(self, protocol: str, *, is_wanted: bool) -> Callable[[], ClientTls | None]:
         """Return a function that gives the protocol's current TLS configuration. It gives None if TLS is off."""

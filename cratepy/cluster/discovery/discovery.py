@@ -31,8 +31,9 @@ from cratepy import limits
 from cratepy.cluster.discovery.addresses import parse_address
 from cratepy.cluster.discovery.seed_names import SeedNames
 from cratepy.cluster.discovery.seeds import Seeds
+from cratepy.cluster.transport.handshakes import REACHED_ITSELF, HandshakeRefused
 from cratepy.cluster.transport.network import Address
-from cratepy.cluster.transport.transport import REACHED_ITSELF, HandshakeRefused, Transport
+from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
 from cratepy.model.cluster.state import NodeInfo
 

@@ -3,7 +3,7 @@ one.
 
 :class:`OutgoingConnection` numbers requests and streams, waits for replies and credits, and fails everything in flight
 as soon as the connection breaks. :class:`IncomingConnection` runs request handlers, sends their replies and receives
-streams. Choosing peers and reconnecting is left to :mod:`cratepy.cluster.transport.transport`.
+streams. Reconnecting is left to :mod:`cratepy.cluster.transport.peers`.
 
 A request handler may be a synchronous function, which needs no task. Its reply is sent before the next frame is read
 or, if it returns a :class:`~cratepy.runtime.future.Future`, when that completes. A coroutine

@@ -9,19 +9,16 @@ A connection is opened on demand: when the first message is sent to a peer, or w
 Until that attempt has ended the peer is presumed to be reachable, and messages wait. From then on the connection is
 kept.
 
-A connection starts with a handshake (protocol version, cluster name, node ids), and both sides log the reason for a
-refusal. With a :class:`TransportSecurity`, TLS comes first, so an unauthenticated peer can send nothing else. Lost
-connections to peers are reopened with bounded back-off. A request to the local node calls the handler directly.
+:mod:`handshakes` opens and accepts the connections, and :mod:`peers` reopens lost ones. A request to the local node
+calls the handler directly.
 """
 
 from __future__ import annotations
 
-import errno
 import inspect
 import logging
 import math
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from types import NoneType
 from typing import Any, Final
@@ -32,74 +29,30 @@ import trio
 from cratepy import limits
 from cratepy.cluster.transport.cluster_secret import LegacyNodeTracker
 from cratepy.cluster.transport.connections import Action, Handler, IncomingConnection, OutgoingConnection, report_bug
-from cratepy.cluster.transport.handshake_slots import HandshakeSlots
+from cratepy.cluster.transport.handshakes import Handshakes
 from cratepy.cluster.transport.network import Address, Listener, Network, TcpNetwork
+from cratepy.cluster.transport.peers import Peer, PeerConnector, run_callbacks
 from cratepy.cluster.transport.progress import PROGRESS_INTERVAL_S, Progress
-from cratepy.cluster.transport.security import SecureChannel, TransportSecurity
+from cratepy.cluster.transport.security import TransportSecurity
 from cratepy.cluster.transport.streams import StreamReceiver as StreamReceiver
 from cratepy.cluster.transport.streams import StreamRegistry, local_stream, refused_stream
 from cratepy.cluster.transport.streams import StreamSender as StreamSender
-from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
-from cratepy.cluster.transport.wire import Wire, WireBroken
-from cratepy.cluster.transport.wire_set import WIRE_COUNT, ArrivingWires, WireSet
+from cratepy.cluster.transport.wire import Wire
 from cratepy.errors import Condition, CrateError, PeerUnavailable, RequestTimeout
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
-from cratepy.protocols.node.frames import FrameError, Kind
-from cratepy.protocols.node.messages import Hello, Refused, Welcome, decode_body, rejection_reason
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.future import Future
-from cratepy.runtime.tasks import run_in_turns
 from cratepy.support.decoders import make_msgpack_decoder
 
 logger = logging.getLogger(__name__)
 
-#: The time for connecting to another node, and for the handshake with it.
-TRANSPORT_CONNECT_TIMEOUT_S: Final = 3.0
-TRANSPORT_HANDSHAKE_TIMEOUT_S: Final = 10.0
 #: One-way requests that wait for the first connection to a peer.
 TRANSPORT_UNSENT_MAX: Final = 256
-#: Unauthenticated transport connections. Above this number the oldest is closed.
-TRANSPORT_STRANGERS_MAX: Final = 256
-#: A connection is dropped if sent bytes stay unacknowledged for this long.
-TRANSPORT_SILENCE_S: Final = 10.0
-#: The first and the longest delay between attempts to reconnect to a peer.
-RECONNECT_FIRST_S: Final = 0.05
-RECONNECT_MAX_S: Final = 1.0
 _encode = msgspec.msgpack.Encoder().encode
 #: The polling interval while waiting for a peer to connect.
 _CONNECTED_POLL_S = 0.01
 #: The interval between heartbeats, and between checks for expired streams, expired requests and legacy nodes.
 _SWEEP_S = 5.0
-#: The reason with which a process refuses its own connection.
-REACHED_ITSELF = "it is this node's own address"
-
-
-class HandshakeRefused(Condition):
-    """Raised when either side refuses a connection during the handshake. The message gives the reason."""
-
-
-class _Peer:
-    """A node whose address the transport knows."""
-
-    def __init__(self, node_id: str, address: Address) -> None:
-        self.node_id = node_id
-        self.address = address
-        #: The protocol level that the node is said to have, or 0 if only a handshake can tell.
-        self.protocol_level = 0
-        self.connection: OutgoingConnection | None = None
-        #: The scope of the task that keeps the node connected, or None while no connection has been needed.
-        self.scope: trio.CancelScope | None = None
-        self.retry_now = trio.Event()
-        #: Set once the first connection attempt has succeeded or failed. Until then, requests wait for it.
-        self.was_tried = trio.Event()
-        #: The action and payload of each one-way request that waits for that attempt.
-        self.unsent: list[tuple[str, bytes]] = []
-        #: The last logged reason for which the peer refused a connection.
-        self.refusal = ""
-
-    @property
-    def is_untried(self) -> bool:
-        return not self.was_tried.is_set()
 
 
 class Transport:
@@ -128,33 +81,33 @@ class Transport:
         self.port = 0
         self._network = TcpNetwork() if network is None else network
         self._bind_host = bind_host
-        #: Secures new connections. It is replaced when the certificate is renewed.
-        self.security = security
         self._legacy_nodes = LegacyNodeTracker(clock)
-        #: Nodes of another cluster are refused, so that their votes and states cannot affect this one.
-        self._cluster_uuid = cluster_uuid
-        #: Connections that have not finished their handshake.
-        self._unauthenticated = UnauthenticatedConnections()
-        self._handshakes = HandshakeSlots()
         self._bind_ports = bind_ports
         self._clock = clock
         self._actions: dict[str, Action] = {}
         self._batched_actions: dict[str, Action] = {}
         self._decoders: dict[type, msgspec.msgpack.Decoder[Any]] = {}
-        self._peers: dict[str, _Peer] = {}
+        self._peers: dict[str, Peer] = {}
         #: The open connections from other nodes, with the id of each node.
         self._incoming: dict[IncomingConnection, str] = {}
-        self._arriving = ArrivingWires()
-        self._last_connection = 0
         #: The slow transfers that this node takes part in.
         self.progress = Progress()
         self._delay_reported_at = -math.inf
         self._streams = StreamRegistry()
-        self._on_connect: list[Callable[[str], None]] = []
-        self._on_disconnect: list[Callable[[str], None]] = []
         self._on_incoming_closed: list[Callable[[str], None]] = []
-        self._on_stream_lost: list[Callable[[str, str], None]] = []
-        self._nursery: trio.Nursery | None = None
+        self.handshakes = Handshakes(
+            node_id=node_id,
+            ephemeral_id=self.ephemeral_id,
+            cluster_name=cluster_name,
+            cluster_uuid=cluster_uuid,
+            security=security,
+            network=self._network,
+            legacy_nodes=self._legacy_nodes,
+            batched_actions=self._batched_actions,
+        )
+        self._connector = PeerConnector(
+            self.handshakes, clock=clock, is_connected=self.is_connected, on_progress=self._on_progress
+        )
 
     # --- setting up --------------------------------------------------------------------------------------------------
 
@@ -183,14 +136,14 @@ class Transport:
 
     def on_connect(self, callback: Callable[[str], None]) -> None:
         """Register a callback that gets the node id whenever a connection to a peer has been opened."""
-        self._on_connect.append(callback)
+        self._connector.on_connect.append(callback)
 
     def on_disconnect(self, callback: Callable[[str], None]) -> None:
         """Register a callback that gets the node id whenever the connection to a peer has broken.
 
         Requests in flight have failed by then.
         """
-        self._on_disconnect.append(callback)
+        self._connector.on_disconnect.append(callback)
 
     def on_incoming_closed(self, callback: Callable[[str], None]) -> None:
         """Register a callback that gets the node id whenever the last connection that a peer has opened is closed.
@@ -205,7 +158,7 @@ class Transport:
         Only the sender can know this. The receiver never hears of a stream whose first frame was lost, and it does not
         notice the end of a connection on which it sends nothing.
         """
-        self._on_stream_lost.append(callback)
+        self._connector.on_stream_lost.append(callback)
 
     async def run(self, *, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
         """Accept connections and keep peers connected until cancelled.
@@ -215,16 +168,16 @@ class Transport:
         listener = self._network.listen(self._bind_host, self._bind_ports)
         try:
             async with trio.open_nursery() as nursery:
-                self._nursery = nursery
+                self._connector.nursery = nursery
                 self.port = listener.port
                 for peer in self._peers.values():
                     if peer.scope is not None:
-                        self._start_connecting(peer)
+                        self._connector.start(peer)
                 nursery.start_soon(self._sweep)
                 task_status.started(self.port)
                 await self._accept(listener, nursery)
         finally:
-            self._nursery = None
+            self._connector.nursery = None
             listener.close()
 
     # --- requests ----------------------------------------------------------------------------------------------------
@@ -506,11 +459,11 @@ class Transport:
             return
         peer = self._peers.get(node_id)
         if peer is None:
-            peer = self._peers[node_id] = _Peer(node_id, address)
+            peer = self._peers[node_id] = Peer(node_id, address)
         peer.protocol_level = protocol_level
         has_moved, peer.address = peer.address != address, address
         if has_moved and peer.connection is None and peer.scope is not None:
-            self._start_connecting(peer)
+            self._connector.start(peer)
         elif not protocol_level or node_id in self._incoming.values():
             self.keep_connected(node_id)
 
@@ -520,7 +473,7 @@ class Transport:
         if peer is not None:
             if peer.scope is not None:
                 peer.scope.cancel()
-            self._on_unreachable(peer)
+            self._connector.report_unreachable(peer)
 
     async def resolve(self, host: str) -> Sequence[str]:
         """Return all IP addresses of a host name. Raise OSError on failure."""
@@ -534,20 +487,20 @@ class Transport:
         for known in self._peers.values():
             if known.address == address and known.connection is not None:
                 return known.node_id
-        connection = await self._open(address, target_id="")
-        peer = self._peers.setdefault(connection.peer_id, _Peer(connection.peer_id, address))
+        connection = await self.handshakes.open(address, target_id="")
+        peer = self._peers.setdefault(connection.peer_id, Peer(connection.peer_id, address))
         if peer.connection is not None:
             connection.wires.close("already connected")
         else:
             peer.address = address
-            self._start_connecting(peer, connection)
+            self._connector.start(peer, connection)
         return peer.node_id
 
     def keep_connected(self, node_id: str) -> None:
         """Open a connection to the peer unless one was asked for before, and keep it open from now on."""
         peer = self._peers.get(node_id)
         if peer is not None and peer.scope is None:
-            self._start_connecting(peer)
+            self._connector.start(peer)
 
     def retry_now(self, node_id: str) -> None:
         """Connect to the peer immediately if it is not connected, skipping any back-off."""
@@ -555,166 +508,7 @@ class Transport:
         if node_id in self._peers:
             self._peers[node_id].retry_now.set()
 
-    def _start_connecting(self, peer: _Peer, connection: OutgoingConnection | None = None) -> None:
-        """Start the task that keeps a peer connected, beginning with ``connection`` if there is one.
-
-        It replaces the peer's earlier task, and requests wait for its first attempt.
-        """
-        if peer.scope is not None:
-            peer.scope.cancel()
-        peer.scope = trio.CancelScope()
-        if not peer.is_untried:
-            peer.was_tried = trio.Event()
-        if self._nursery is not None:
-            self._nursery.start_soon(self._reconnect_until_cancelled, peer, peer.scope, connection)
-
-    async def _reconnect_until_cancelled(
-        self, peer: _Peer, scope: trio.CancelScope, connection: OutgoingConnection | None
-    ) -> None:
-        """Keep a connection to the peer open, reconnecting with back-off, until ``scope`` is cancelled."""
-        with scope:
-            backoff_s = RECONNECT_FIRST_S
-            while True:
-                if connection is None:
-                    connection = await self._try_open(peer)
-                if scope.cancel_called:
-                    break  # The peer was removed while connecting, or a concurrent attempt has succeeded.
-                if connection is None:
-                    self._on_unreachable(peer)
-                else:
-                    backoff_s = RECONNECT_FIRST_S
-                    await self._serve(peer, connection)
-                    connection = None
-                peer.retry_now = trio.Event()
-                with trio.move_on_after(backoff_s * (0.5 + self._clock.random())):
-                    await peer.retry_now.wait()
-                backoff_s = min(backoff_s * 2, RECONNECT_MAX_S)
-        if connection is not None:
-            connection.wires.close("the peer was removed")
-
-    async def _serve(self, peer: _Peer, connection: OutgoingConnection) -> None:
-        """Run an outgoing connection until it breaks, and call the connect and disconnect callbacks."""
-        peer.connection = connection
-        connection.wires.on_progress = partial(self._on_progress, connection)
-        peer.was_tried.set()
-        for action, payload in peer.unsent:
-            connection.notify(action, payload)
-        peer.unsent.clear()
-        self._run_callbacks(self._on_connect, peer.node_id)
-        try:
-            await connection.run()
-        finally:
-            peer.connection = None
-            logger.info("connection to node %s ended: %s", peer.node_id, connection.wires.reason)
-            for key in connection.unconfirmed_streams:
-                for callback in self._on_stream_lost:
-                    callback(peer.node_id, key)
-            self._run_callbacks(self._on_disconnect, peer.node_id)
-            if self.is_connected(peer.node_id):
-                # A new connection opened before this disconnect was reported. The last callback must reflect that.
-                self._run_callbacks(self._on_connect, peer.node_id)
-
-    @staticmethod
-    def _run_callbacks(callbacks: Sequence[Callable[[str], None]], node_id: str) -> None:
-        for callback in callbacks:
-            callback(node_id)
-
-    async def _try_open(self, peer: _Peer) -> OutgoingConnection | None:
-        """Connect to a peer, or return None if it is unreachable or refuses the handshake."""
-        try:
-            connection = await self._open(peer.address, target_id=peer.node_id)
-        except OSError:
-            return None
-        except HandshakeRefused as refused:
-            if str(refused) != peer.refusal:  # log each reason once, since the attempt is repeated
-                logger.warning("node %s at %s:%d: %s", peer.node_id, *peer.address, refused)
-            peer.refusal = str(refused)
-            return None
-        peer.refusal = ""
-        return connection
-
-    def _on_unreachable(self, peer: _Peer) -> None:
-        """Fail the requests that wait for the first connection to a peer, and report its unsent messages as lost."""
-        peer.was_tried.set()
-        if peer.unsent:
-            peer.unsent.clear()
-            self._run_callbacks(self._on_disconnect, peer.node_id)
-
-    # --- handshakes --------------------------------------------------------------------------------------------------
-
-    async def _open(self, address: Address, *, target_id: str) -> OutgoingConnection:
-        """Open a connection to the address and perform the handshake. Raise OSError or HandshakeRefused on failure."""
-        number = self._number_connection()
-        wires = {0: await self._connect_wire(address)}
-        try:
-            async with self._handshakes.acquire():
-                with _fail_after(TRANSPORT_HANDSHAKE_TIMEOUT_S, address):
-                    welcome = await self._initiate_handshake(wires[0], target_id, number, 0)
-                    if welcome.has_separate_wires:
-                        await self._open_other_wires(wires, address, welcome.node_id, number)
-        except BaseException as error:
-            for wire in wires.values():
-                wire.close("handshake failed")
-            if not isinstance(error, (WireBroken, FrameError)):
-                raise
-            hint = "" if self.security else "; if there is a node with a [cluster.secret], this one needs the same"
-            raise HandshakeRefused(f"no cratepy transport answers there: {error}{hint}") from error
-        age_s = welcome.earlier_node_age_s
-        self._legacy_nodes.record_sighting(age_s)
-        return OutgoingConnection(
-            WireSet([wires[position] for position in sorted(wires)], is_opener=True),
-            peer_id=welcome.node_id,
-            ephemeral_id=welcome.ephemeral_id,
-            is_legacy=age_s is None,
-            messages=welcome.messages,
-            batched_actions=self._batched_actions,
-        )
-
-    def _number_connection(self) -> int:
-        """Return a new number, by which the peer recognizes the wires that belong together."""
-        self._last_connection += 1
-        return self._last_connection
-
-    async def _connect_wire(self, address: Address) -> Wire:
-        with _fail_after(TRANSPORT_CONNECT_TIMEOUT_S, address):
-            return Wire(await self._network.connect(address))
-
-    async def _open_other_wires(self, wires: dict[int, Wire], address: Address, target_id: str, number: int) -> None:
-        """Open the remaining wires of a connection concurrently, add them to ``wires``, and raise the first error."""
-
-        async def open_wire(position: int) -> None:
-            wires[position] = await self._connect_wire(address)
-            await self._initiate_handshake(wires[position], target_id, number, position)
-
-        await run_in_turns(range(1, WIRE_COUNT), open_wire, tasks=WIRE_COUNT - 1)
-
-    async def _initiate_handshake(self, wire: Wire, target_id: str, number: int, position: int) -> Welcome:
-        """Perform the opening side of the handshake and return the peer's Welcome.
-
-        Raise HandshakeRefused if it refuses.
-        """
-        if self.security is not None:
-            await wire.start_tls(SecureChannel(self.security.client, is_server=False))
-        hello = Hello(
-            cluster_name=self.cluster_name,
-            node_id=self.node_id,
-            ephemeral_id=self.ephemeral_id,
-            target_id=target_id,
-            cluster_uuid=self._cluster_uuid(),
-            earlier_node_age_s=self._legacy_nodes.age_s,
-            connection=number,
-            wire=position,
-        )
-        wire.send(Kind.HELLO, 0, _encode(hello))
-        frames = await wire.read()
-        if frames[0].kind is Kind.REFUSED:
-            raise HandshakeRefused(f"refused: {decode_body(frames[0].body, Refused).reason}")
-        if len(frames) != 1 or frames[0].kind is not Kind.WELCOME:
-            raise FrameError(f"unexpected {frames[0].kind.name} frame in reply to the handshake")
-        welcome = decode_body(frames[0].body, Welcome)
-        wire.decoder.body_bytes_max = limits.TRANSPORT_FRAME_BYTES_MAX
-        wire.detect_silence(TRANSPORT_SILENCE_S)
-        return welcome
+    # --- incoming connections----------------------------------------------------------------------------------------
 
     async def _accept(self, listener: Listener, nursery: trio.Nursery) -> None:
         """Accept connections until cancelled, and serve each in its own task."""
@@ -724,100 +518,35 @@ class Transport:
     async def _serve_incoming(self, wire: Wire) -> None:
         """Serve an accepted connection. Any process can open one, so an error closes only that connection."""
         try:
-            await self._shake_hands_and_serve(wire)
+            await self._accept_and_serve(wire)
         except Exception:
             logger.exception("a connection to the transport port ended unexpectedly")
             wire.close("an internal error")
 
-    async def _shake_hands_and_serve(self, wire: Wire) -> None:
+    async def _accept_and_serve(self, wire: Wire) -> None:
         """Perform the TLS and protocol handshakes on an accepted connection, then serve it until it closes."""
-        hello: Hello | None = None
-        wires: WireSet | None = None
-        with trio.move_on_after(TRANSPORT_HANDSHAKE_TIMEOUT_S) as scope:
-            forget = self._unauthenticated.add(scope, at_most=TRANSPORT_STRANGERS_MAX)
-            try:
-                if self.security is not None:
-                    context = self.security.select_server_context(allow_legacy=self._legacy_nodes.are_expected)
-                    await wire.start_tls(SecureChannel(context, is_server=True))
-                hello = await self._accept_handshake(wire)
-                if hello is not None and not hello.wire:  # The task of the first wire serves all of them.
-                    wires = await self._collect_wires(hello, wire)
-            except (WireBroken, FrameError) as error:
-                hello = None
-                logger.debug("a connection ended in the handshake: %s", error)
-            finally:
-                forget()
-                if hello is None:
-                    wire.close("no handshake")
-        if hello is not None and wires is not None:
-            incoming = IncomingConnection(
-                wires,
-                peer_id=hello.node_id,
-                actions=self._actions,
-                streams=self._streams,
-                progress=self.progress,
-                now=self._clock.monotonic,
-            )
-            wires.on_progress = partial(self._on_progress, incoming)
-            self._incoming[incoming] = hello.node_id
-            self.retry_now(hello.node_id)  # Whatever the peer sends is likely to need a message in return.
-            try:
-                await incoming.run(partial(self._report_incoming_closed, hello.node_id))
-            finally:
-                del self._incoming[incoming]
+        # The connection in the other direction opens while the further wires arrive.
+        accepted = await self.handshakes.accept(wire, on_hello=self.keep_connected)
+        if accepted is None:
+            return
+        peer_id, wires = accepted
+        incoming = IncomingConnection(
+            wires,
+            peer_id=peer_id,
+            actions=self._actions,
+            streams=self._streams,
+            progress=self.progress,
+            now=self._clock.monotonic,
+        )
+        wires.on_progress = partial(self._on_progress, incoming)
+        self._incoming[incoming] = peer_id
+        self.retry_now(peer_id)  # Whatever the peer sends is likely to need a message in return.
+        try:
+            await incoming.run(partial(self._report_incoming_closed, peer_id))
+        finally:
+            del self._incoming[incoming]
 
     def _report_incoming_closed(self, node_id: str) -> None:
         # The end of a short-lived probe beside the peer's lasting connection means nothing.
         if all(incoming.wires.reason for incoming in self._incoming if incoming.peer_id == node_id):
-            self._run_callbacks(self._on_incoming_closed, node_id)
-
-    async def _collect_wires(self, hello: Hello, first: Wire) -> WireSet:
-        """Return all wires of an accepted connection, once they have arrived."""
-        if not hello.connection:
-            return WireSet([first], is_opener=False)
-        self.keep_connected(hello.node_id)  # The connection in the other direction opens meanwhile.
-        return await self._arriving.collect((hello.ephemeral_id, hello.connection), first)
-
-    async def _accept_handshake(self, wire: Wire) -> Hello | None:
-        """Perform the accepting side of the handshake. Return the peer's Hello, or None after refusing the peer.
-
-        Raise WireBroken or FrameError on failure.
-        """
-        frames = await wire.read()
-        if len(frames) != 1 or frames[0].kind is not Kind.HELLO:
-            raise FrameError(f"expected a HELLO frame, got {frames[0].kind.name}")
-        hello = decode_body(frames[0].body, Hello)
-        reason = rejection_reason(
-            hello, cluster_name=self.cluster_name, node_id=self.node_id, cluster_uuid=self._cluster_uuid()
-        )
-        if reason is not None:
-            if hello.ephemeral_id == self.ephemeral_id:
-                reason = REACHED_ITSELF
-            else:
-                logger.warning("refused a connection from node %s: %s", hello.node_id, reason)
-            wire.send(Kind.REFUSED, 0, _encode(Refused(reason)))
-            return None
-        wire.decoder.body_bytes_max = limits.TRANSPORT_FRAME_BYTES_MAX
-        wire.detect_silence(TRANSPORT_SILENCE_S)
-        self._legacy_nodes.record_sighting(hello.earlier_node_age_s)
-        if hello.wire:
-            self._arriving.add((hello.ephemeral_id, hello.connection), hello.wire, wire)
-        welcome = Welcome(
-            cluster_name=self.cluster_name,
-            node_id=self.node_id,
-            ephemeral_id=self.ephemeral_id,
-            earlier_node_age_s=self._legacy_nodes.age_s,
-            messages=PROTOCOL_LEVEL,
-            has_separate_wires=bool(hello.connection),
-        )
-        wire.send(Kind.WELCOME, 0, _encode(welcome))
-        return hello
-
-
-@contextmanager
-def _fail_after(timeout_s: float, address: Address) -> Iterator[None]:
-    """Cancel a step of connecting to the address after the timeout, and raise TimeoutError."""
-    with trio.move_on_after(timeout_s) as scope:
-        yield
-    if scope.cancelled_caught:
-        raise TimeoutError(errno.ETIMEDOUT, f"no connection to {address[0]}:{address[1]} in time")
+            run_callbacks(self._on_incoming_closed, node_id)

@@ -14,13 +14,14 @@ import pytest
 import trio
 
 from cratepy.cluster.transport.cluster_secret import from_secret
+from cratepy.cluster.transport.handshakes import HandshakeRefused
 from cratepy.cluster.transport.security import (
     SecurityError,
     TransportSecurity,
     from_files,
     is_loopback,
 )
-from cratepy.cluster.transport.transport import HandshakeRefused, Transport
+from cratepy.cluster.transport.transport import Transport
 from cratepy.runtime.clock import SystemClock
 from tests.named_limits import limits
 

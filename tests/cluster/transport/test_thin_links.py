@@ -17,6 +17,7 @@ from cratepy.cluster.discovery.discovery import PEERS_ACTION
 from cratepy.cluster.driver import ACTION, LEAVE_ACTION
 from cratepy.cluster.health.broken_links import COMPLAINT_ACTION, DECISION_ACTION
 from cratepy.cluster.health.peer_reports import QUERY_ACTION, REPORT_ACTION
+from cratepy.cluster.transport.handshakes import Handshakes
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import PeerUnavailable, RequestTimeout
 from cratepy.protocols.node import frames
@@ -271,7 +272,7 @@ def test_the_failure_of_one_wire_replaces_the_whole_connection(
 
 
 def test_a_peer_with_one_wire_gets_only_the_frames_that_earlier_versions_know(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Transport, "_number_connection", lambda _: 0)
+    monkeypatch.setattr(Handshakes, "_number_connection", lambda _: 0)
     monkeypatch.setattr(frames, "_KINDS", {int(kind): kind for kind in frames.Kind if kind <= frames.Kind.PONG})
 
     async def check(nodes: Nodes) -> None:

@@ -16,7 +16,8 @@ import trio
 import trio.testing
 
 from cratepy.cluster.transport import connections
-from cratepy.cluster.transport.transport import HandshakeRefused, Transport
+from cratepy.cluster.transport.handshakes import HandshakeRefused
+from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import (
     DuplicateKey,
     InternalError,
@@ -510,7 +511,7 @@ def test_a_connected_peer_is_not_reported_as_lost_when_two_attempts_succeed_toge
         a.on_connect(lambda _: told.append(True))
         a.on_disconnect(lambda _: told.append(False))
         address = a.peers["b"]
-        open_really = a._open
+        open_really = a.handshakes.open
         waiting: list[trio.Event] = []
 
         async def open_together(target: tuple[str, int], *, target_id: str) -> Any:
@@ -524,7 +525,7 @@ def test_a_connected_peer_is_not_reported_as_lost_when_two_attempts_succeed_toge
                 await waiting[-1].wait()
             return connection
 
-        monkeypatch.setattr(a, "_open", open_together)
+        monkeypatch.setattr(a.handshakes, "open", open_together)
         for _ in range(30):
             a.forget_peer("b")
             await trio.testing.wait_all_tasks_blocked()

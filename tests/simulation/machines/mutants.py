@@ -10,7 +10,7 @@ from cratepy.cluster.health import broken_links, monitor
 from cratepy.cluster.health.disk_limits import SYNC_SLOW_S
 from cratepy.cluster.health.monitor import HealthMonitor
 from cratepy.cluster.save_heartbeats import SaveHeartbeats
-from cratepy.cluster.transport.transport import Transport
+from cratepy.cluster.transport.handshakes import Handshakes
 from cratepy.shards.replication.history_guard import HistoryGuard
 from cratepy.storage.core.write_lock import WriteLock
 
@@ -18,7 +18,7 @@ from cratepy.storage.core.write_lock import WriteLock
 MACHINE_MUTANTS: Final[dict[str, tuple[str, tuple[Any, str, Any]]]] = {
     "one clock decides what is old": ("wrong clock", (ClusterTime, "expiry_ms", lambda self: self._clock.wall_ms())),
     "a primary trusts its own disk": ("reverted disk", (HistoryGuard, "needs_comparison", lambda *_: False)),
-    "checks wait behind bulk data": ("thin link", (Transport, "_number_connection", lambda _: 0)),
+    "checks wait behind bulk data": ("thin link", (Handshakes, "_number_connection", lambda _: 0)),
     "no node leaves for a broken link": ("broken link", (broken_links, "choose_node_to_leave", lambda *_: None)),
     "no node leaves for its disk": ("slow disk", (HealthMonitor, "_is_disk_unfit", lambda *_, **__: False)),
     "a disk is not compared with the others": ("slow storage", (monitor, "find_sync_limit_s", lambda *_: SYNC_SLOW_S)),
