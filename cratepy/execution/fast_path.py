@@ -27,8 +27,8 @@ from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Pe
 from cratepy.execution.references.service import ForeignKeys
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import Rows, rows_of_batch, try_run_in_python
-from cratepy.execution.scan.inline_searches import InlineSearches
 from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.scan.searches.top_k import InlineSearches
 from cratepy.execution.statement_views import needs_pin
 from cratepy.execution.writes.admission import WriteAdmission
 from cratepy.execution.writes.routing.pending import Outcome, PendingWrite, resolve_outcome

@@ -73,9 +73,9 @@ from cratepy.execution.references.skipped_rows import write_valid_items
 from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
 from cratepy.execution.routing_retry import Recompile, RoutingRetrier
 from cratepy.execution.row_statements import RowStatements
-from cratepy.execution.scan.inline_searches import InlineSearches
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
+from cratepy.execution.scan.searches.top_k import InlineSearches
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.short_fragments import ShortFragments
 from cratepy.execution.statement_views import StatementViews

@@ -118,7 +118,7 @@ def _link_namesakes(file: PurePosixPath, folder: PurePosixPath, sources: Sources
             # For storage/text/search.py, test_search.py in another folder may be about another kind of search.
             rank = Rank.SUBJECT if PurePosixPath(test).parent == folder else Rank.SAME_FOLDER
             yield Link(test, rank, f"is named after {file.name}")
-        elif f"_{file.parent.name}" in test_name:  # test_large_scans.py for execution/scan/top_k.py
+        elif f"_{file.parent.name}" in test_name:  # test_large_scans.py for execution/scan/sources.py
             yield Link(test, Rank.NEAR_USER, f"is named after the folder {file.parent.name}")
     mentioning = [test for test in sources.tests if file.stem in sources.texts[test]]
     if len(mentioning) <= _MENTIONS_MAX:

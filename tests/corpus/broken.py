@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from cratepy.execution.rows import executor
-from cratepy.execution.scan import inline_searches, key_reads, top_k
+from cratepy.execution.scan import key_reads
+from cratepy.execution.scan.searches import top_k
 from cratepy.model.settings.access_paths import AccessPath
 from cratepy.server.cli import main
 from tests.corpus.executors import BothExecutors
@@ -23,7 +24,7 @@ from tests.corpus.executors import BothExecutors
 PLACES: Final = {
     AccessPath.KEY_READS: ((key_reads.KeyReads, "read_nowait"), (key_reads.KeyReads, "read")),
     AccessPath.FEW_ROWS: ((executor, "_rows_of"),),
-    AccessPath.LEADING_ROWS: ((top_k.TopKSearch, "merge_rows"), (inline_searches, "_merge_hits")),
+    AccessPath.LEADING_ROWS: ((top_k.TopKSearch, "merge_rows"), (top_k, "_merge_hits")),
 }
 
 

@@ -74,8 +74,8 @@ from cratepy.execution.promql.fragments import SeriesFragment, list_stale_shards
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.programs import Leaf, has_series, leaves
 from cratepy.execution.scan.reduction import reduce_scans
-from cratepy.execution.scan.sources import LocalSources, Shards, read_leaf
-from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
+from cratepy.execution.scan.searches.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
+from cratepy.execution.scan.sources import LocalSources, Shards, local_shards, read_leaf
 from cratepy.execution.short_fragments import ShortFragments
 from cratepy.execution.statement_totals import NodeTotals
 from cratepy.model.catalog.system_tables import TABLES_OF_LOCKS, TABLES_OF_TOTALS
@@ -393,7 +393,8 @@ class PhaseExecution:
 
     def _start_search(self, best: TopKPlan) -> TopKSearch | None:
         """Read the first shards of a top-k search, if it can do without the engine. Call this on a worker thread."""
-        search = create_top_k_search(best, self._phase, self._context, self._list_sources(), self._services.clock)
+        shards = local_shards(best.scan, self._phase, self._list_sources())
+        search = create_top_k_search(best, shards, self._context, self._services.clock)
         if search is not None:
             search.read_sequentially()
         return search

@@ -102,7 +102,7 @@ def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
             # The directories have left so few rows of `DISTINCT ON (host)` that ranking them would not pay.
             return list(blocks)
     if not orders or scan.has_peers:
-        return None  # With peers, the nodes first compare their sort keys (:mod:`top_k`).
+        return None  # With peers, the nodes first compare their sort keys (:mod:`pre_execution`).
     return _search_first_rows(scan, orders)
 
 

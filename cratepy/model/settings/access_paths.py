@@ -208,7 +208,7 @@ class AccessPath(StrEnum):
     LEADING_ROWS = (
         "leading_rows", _READS, _ANY_SESSION,
         "execution.scan.leading_rows, storage.series.series_groups, execution.scan.late_materialization, "
-        "execution.scan.top_k, execution.distributed.partition_rounds",
+        "execution.scan.searches.top_k, execution.distributed.partition_rounds",
         "The first rows in an order, overall or in each group: ORDER BY with LIMIT, also by `_score` or by time "
         "bucket, `min`, `max`, `min_by`, `max_by` and DISTINCT ON. Also any one row of each group of series, for "
         "DISTINCT.",

@@ -1,7 +1,8 @@
 """Implements the fast path for the most common search: the top k rows of one MATCH, in a shard with a single view.
 
-Other requests go through :mod:`cratepy.storage.text.searching`, which would give the same results. A
-:class:`ShortSearch` may run on any thread.
+:mod:`cratepy.execution.scan.searches.top_k` chooses where such a search runs, and merges the hits of the shards. Other
+requests go through :mod:`cratepy.storage.text.searching`, which would give the same results. A :class:`ShortSearch` may
+run on any thread.
 
 This path avoids temporary objects and extra calls. After a search has read a megabyte of postings the CPU caches are
 cold, and the first use of each Python object or function takes ten times as long as usual.

@@ -9,12 +9,11 @@ import pytest
 import trio
 
 from cratepy.errors import ShardFailed
-from cratepy.execution.scan.sources import LocalSources
-from cratepy.execution.scan.top_k import TopKSearch, as_top_k_plan, create_top_k_search
+from cratepy.execution.scan.searches.top_k import TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.model.catalog.full_text import IndexedSource
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter, SortKey
-from cratepy.model.plan.plans import Phase, ShardSource, StatementContext
+from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item, Limit, Project, Relation, Scan, ScanColumn, Sort, TextMatch, TopKLimit
 from cratepy.runtime.clock import Clock
 from cratepy.shards.lifecycle.workers import Workers
@@ -90,13 +89,8 @@ def create_search(
 ) -> TopKSearch | None:
     plan = as_top_k_plan(relation)
     assert plan is not None
-    source = ShardSource("n", "u", tuple(range(len(shards))))
-    phase = Phase(id=0, nodes=("n",), relation=relation, output=None, shards=(source,))
     context = StatementContext(job_id="j", handler_id="n", user="crate", text="", now_ms=0, parameters=parameters)
-    opened: Any = {("u", number): shard for number, shard in enumerate(shards)}
-    nothing: Any = None
-    sources = LocalSources(node_id="n", shards=opened, engine=None, system_tables=nothing, view=nothing)
-    return create_top_k_search(plan, phase, context, sources, FakeClock() if clock is None else clock)
+    return create_top_k_search(plan, shards, context, FakeClock() if clock is None else clock)
 
 
 def rows(relation: Relation, *shards: Shard, parameters: tuple[object, ...] = ()) -> list[tuple[object, ...]] | None:

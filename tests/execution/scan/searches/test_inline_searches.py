@@ -11,9 +11,7 @@ import msgspec
 import pytest
 
 from cratepy.errors import ShardFailed
-from cratepy.execution.scan.inline_searches import InlineSearches
-from cratepy.execution.scan.sources import LocalSources
-from cratepy.execution.scan.top_k import as_top_k_plan, create_top_k_search
+from cratepy.execution.scan.searches.top_k import InlineSearches, as_top_k_plan, create_top_k_search
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexedSource
 from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SortKey
 from cratepy.model.plan.plans import Phase, QueryPlan, ShardSource, StatementContext
@@ -83,10 +81,7 @@ def search_inline(plan: QueryPlan, shards: list[Shard], *parameters: object) -> 
 def on_threads(plan: QueryPlan, shards: list[Shard], *parameters: object) -> list[tuple[Any, ...]]:
     best = as_top_k_plan(plan.phases[0].relation)
     assert best is not None
-    opened: Any = {("u", number): shard for number, shard in enumerate(shards)}
-    nothing: Any = None
-    sources = LocalSources(node_id="n", shards=opened, engine=None, system_tables=nothing, view=nothing)
-    search = create_top_k_search(best, plan.phases[0], context(*parameters), sources, FakeClock())
+    search = create_top_k_search(best, shards, context(*parameters), FakeClock())
     assert search is not None
     search.read_sequentially()
     return search.merge_rows()
