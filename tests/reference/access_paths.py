@@ -1,4 +1,4 @@
-"""Generates the tables of docs/architecture/access-paths.md from the records of the access paths."""
+"""Generates the tables of access paths in docs/architecture/indexes.md from their records."""
 
 from __future__ import annotations
 
@@ -8,27 +8,30 @@ from pathlib import Path
 
 from cratepy.model.settings.access_paths import FORMER_NAMES, AccessPath
 
-PAGE = Path(__file__).parents[2] / "docs/architecture/access-paths.md"
+PAGE = Path(__file__).parents[2] / "docs/architecture/indexes.md"
 
 
 def build_page() -> str:
-    """Return the page with the current rows below the header of each table."""
-    paths = [
-        (
-            f"`{path}`",
-            ", ".join(path.serves) + ("" if path.supports_transactions else ", without transactions"),
-            path.description,
-            re.sub(r"[\w.]+", r"`\g<0>`", path.modules),
-            path.when_closed,
-        )
-        for path in AccessPath
-    ]
+    """Return the page with the current rows in each table. Workloads and savings are entered by hand, and are kept."""
+    page = PAGE.read_text(encoding="utf-8")
+    old_rows = re.findall(r"^\| `(\w+)` \| (.*?) \| .* \| (\d+ %) \|$", page, re.MULTILINE)
+    measured = {name: (workload, saving) for name, workload, saving in old_rows}
+    paths = []
+    for path in AccessPath:
+        workload, saving = measured.get(path.value, ("", ""))
+        paths.append((f"`{path}`", workload, _summarize(path.description), saving))
     former = [(f"`{name}`", f"`{path}`" if path else "Nothing") for name, path in sorted(FORMER_NAMES.items())]
-    return _replace_rows(_replace_rows(PAGE.read_text(encoding="utf-8"), "Name", paths), "Former name", former)
+    return _replace_rows(_replace_rows(page, "Path", paths), "Former name", former)
 
 
 def write_page() -> None:
     PAGE.write_text(build_page(), encoding="utf-8")
+
+
+def _summarize(description: str) -> str:
+    """Return the first sentence, without its links."""
+    first_sentence = description.partition(". ")[0]
+    return re.sub(r"\[(.*?)\]\(.*?\)", r"\1", first_sentence)
 
 
 def _replace_rows(page: str, first_heading: str, rows: Sequence[tuple[str, ...]]) -> str:

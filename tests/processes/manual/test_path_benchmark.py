@@ -14,7 +14,7 @@ from cratepy.model.settings.access_paths import AccessPath
 from harness.processes import Cluster
 
 pytestmark = pytest.mark.processes
-_PAGE = Path(__file__).parents[3] / "docs/architecture/access-paths.md"
+_PAGE = Path(__file__).parents[3] / "docs/architecture/indexes.md"
 
 
 def test_every_path_has_a_workload() -> None:
