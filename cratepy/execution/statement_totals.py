@@ -2,6 +2,10 @@
 
 The totals are bounded in entries and bytes. To make room, the tenth that has lately taken the least time is dropped, so
 a flood of one-off statements does not displace the costly ones.
+
+Nothing is stored, so the counts end with the process. Failed statements are left out, because they would distort the
+means. Scans count their rows when they choose their blocks, so ``rows_read`` is too high if the engine stops one early.
+Counting the rows that reach the engine would hide the scans that test a million rows by themselves and pass on one.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Enforces the rule that an inferred type never changes a value.
 
 Every ingestion path calls :func:`keep_value` before it stores a value under an inferred type. Declared types use the
-casts of :mod:`cratepy.types.casts` instead. See docs/architecture/types.md#inferred-types.
+casts of :mod:`cratepy.types.casts` instead. See docs/architecture/engine.md#inferred-types.
 
 A *raw value* is a decoded JSON value (None, bool, int, float, str, list, dict) or a ``Decimal``. Its Python type is
 significant: ``"5"`` is a string, not a number. Formats in which everything is text go through :func:`read_text` first.

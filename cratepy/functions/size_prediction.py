@@ -6,6 +6,9 @@ wraps a row function, and first consults ``PREDICTIONS`` for the result and ``WO
 Most functions make at most a small multiple of what their arguments hold together, and need no entry here.
 ``tests/costs/test_function_sizes.py`` calls every function of the registry with large arguments, and fails if one
 allocates more than these tables predict.
+
+Regular expressions are measured on the private parse tree of the ``regex`` package, because wherever a scanner of our
+own disagreed with that package, a pattern could bypass the limit.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 A write converts each value to the type of its key. With ``mapping.keep_conflicts``, a value that does not fit stays in
 the JSON as a *conflict*: if ``o['n']`` is a bigint, ``{"n": "abc"}`` is stored whole, and ``o['n']`` reads as NULL.
 Sub-columns and subscripts both read through this module, and therefore agree.
+
+The NULL has to last. The writer refuses a row whose conflicting value would not read as NULL, and a value such as
+``"NaN"`` must not appear when the key widens later. RESET stores ``false`` instead of removing the setting, which tells
+readers that older rows may hold conflicts.
 """
 
 from __future__ import annotations

@@ -16,6 +16,9 @@ A piece of work is a :class:`Turn`:
                 paused
 
 Use all of this on the event loop, unless a docstring says otherwise.
+
+Among the work of one user, new work alternates with the oldest paused work, so that only one slow query grows to its
+full size in memory. A pause lasts at most a second, because the sleeping thread may hold a lock that others need.
 """
 
 from __future__ import annotations

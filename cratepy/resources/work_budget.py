@@ -6,6 +6,14 @@ work on a thread. It must therefore be safe to repeat the work after any announc
 
 The unit is an estimated nanosecond, which is about what unpacking or processing a byte takes. Nothing is timed, so work
 is treated in the same way on every machine and in the simulator. See docs/decisions/0110-one-work-budget.md.
+
+Outside a budget, these announcements do nothing:
+
+- ``spend_work`` comes before work that every execution does.
+- ``spend_bytes`` comes before work that fills a cache, such as unpacking a chunk.
+- ``expect_work`` comes before many pieces whose sum can be estimated, so as to leave before the first.
+- ``spend_steps`` counts the steps of a walk over a plan.
+- ``leave_event_loop`` comes before work that is long, or whose duration is unknown.
 """
 
 from __future__ import annotations

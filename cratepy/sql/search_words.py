@@ -9,7 +9,10 @@ terms without their values, and has only three ways to use one:
 - :meth:`SearchWords.read` reveals the value, and so ties the plan to it.
 
 Another text fits the plan if it parses to the same terms and gives the same answers. See
-docs/architecture/plan-cache.md#searches-of-logs.
+docs/architecture/compiler.md#plan-templates.
+
+A list of the kinds of words, kept beside the analyzer, would silently give wrong rows once the analyzer made one more
+distinction. Running the plan with the words as parameters would make every index handle terms that are not known yet.
 """
 
 from __future__ import annotations

@@ -11,6 +11,9 @@ the position of their point, so that the methods taught at school work on whole 
 
 Nothing here raises an error. A number that is NULL, too long or undefined is *unknown*, and so is every result that is
 computed from it. :mod:`cratepy.types.decimal_conversion` converts from and to Arrow.
+
+A fixed scale for quotients would let Arrow compute them, but would change stored results, and would match neither
+PostgreSQL nor CrateDB.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Such a value holds no trailing zeros, so that equal numbers are equal in every representation. The analyzer derives a
 *display scale* from the expression (``sql.analyze.expression.scales``), and zeros are appended where the value becomes
 text. No digit is ever removed, so a display scale cannot change a value.
+
+A scale in each value would need another column for every numeric. A scale in each type would make equal numbers differ
+in type, which adds casts to comparisons and changes the stored columns of rollups.
 """
 
 from __future__ import annotations

@@ -1,12 +1,16 @@
 """Converts what clients and files send to the type of a column or a parameter, by value or by column.
 
 Every protocol and import ends here, in the casts that the registry has for the target type. A caller may first rewrite
-spellings of its own, but converts nothing itself. See docs/architecture/types.md#one-record-for-each-type.
+spellings of its own, but converts nothing itself. See docs/architecture/engine.md#types.
 
 A *raw value* is a decoded JSON value or a Decimal. A column of them becomes an array of ``stored_type``, with NULL and
 an error for each bad row. The length of a string or a vector is left to the writer, unless it is an array's element.
 
 For an integer column, ``convert_values`` turns ``[1, "2", "x"]`` into [1, 2, NULL] and an error for the last row.
+
+Arrow's CSV and JSON readers are an exception, and parse numbers themselves, because reading strings first would slow
+every load. Files also accept further spellings, which the casts must not learn: an import could then turn ``01-02-24``
+into the year 1.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ All arrays here have the type ``string``. As in :mod:`cratepy.types.array_casts`
 function is not sure of that row, so its caller must use the row function. A key or an element that does not exist is
 the empty string, which is no JSON text. For example, the key ``a`` of ``{"a": 1}``, ``{}`` and ``{oops`` is ``1``, the
 empty string and NULL.
+
+A constant key is read by a typed decoder, which skips all other values without building them. Arrow's JSON reader would
+need one type for each key in all rows, and rounds numbers. A regular expression cannot tell the depth of a key.
 """
 
 from __future__ import annotations

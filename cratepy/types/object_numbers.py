@@ -3,6 +3,9 @@
 Under a typed key, a NUMERIC is a string and a REAL is the double of the same value. So ``{"tax": "1.50", "price":
 19.989999771118164}`` means ``{"tax": 1.50, "price": 19.99}``, but only together with its type. Every value that leaves
 its type behind is converted here: for a client, for a text, or for a key without a declared type.
+
+If the numbers were stored as clients see them, equal objects would have different texts, and every decoder would need
+decimals, or an update of one key would round the others.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ later years. A rule is expanded for 400 years, after which the calendar repeats.
 
 Local times are resolved as in PostgreSQL (its manual, appendix B.2). A time that the clocks skip uses the offset from
 before the change, and a time that occurs twice uses the offset from after it.
+
+Python's ``zoneinfo`` converts one value at a time, and Arrow's kernels neither read POSIX rules nor resolve gaps as
+PostgreSQL does.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Finds the rows that a client already has in the result of a second execution of its query.
 
 What the client gets in the end must be a correct result of that second execution: the same rows, and in an order that
-the query allows (docs/architecture/life-of-a-query.md#losing-a-node). Rows are compared by 128-bit hashes of their SQL
+the query allows (docs/architecture/queries.md#losing-a-node). Rows are compared by 128-bit hashes of their SQL
 values.
 
 For example, a client has the rows 1 and 2 of ``ORDER BY x`` when a node fails. If the second execution gives 1, 2, 3,

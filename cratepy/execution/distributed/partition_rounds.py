@@ -10,6 +10,9 @@ and the newest time buckets of a GROUP BY are found in rounds too.
 
 With 20 local daily partitions, ``ORDER BY ts DESC LIMIT 10`` reads the newest day. While it lacks rows, it reads the
 next 3, the next 12, and then the rest. Start at ``plan_rounds``.
+
+If each node ordered its own shards instead, all nodes would open their newest one, and idle shards would have to wake
+to report their bounds.
 """
 
 from __future__ import annotations

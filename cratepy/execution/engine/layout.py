@@ -3,6 +3,10 @@
 A *partition* here is one of DataFusion's parallel streams. With four threads, a fragment usually gets four, or eight if
 it has a join. If it runs out of memory, it is run again in another ``ExecutionMode``, with a single partition. Start at
 ``choose_session_config``.
+
+The parallel attempt has a pool that cannot spill, because DataFusion 55 can hang when a repartitioning spills from two
+inputs at once (apache/datafusion issue 24883). The engine uses sort-merge joins only with several partitions, so that
+attempt has two. A merge join of strings needs a pool of about 64 MiB.
 """
 
 from __future__ import annotations

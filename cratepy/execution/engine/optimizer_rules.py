@@ -3,6 +3,9 @@
 Our planner has already pushed down filters, limits and sorts, ordered the joins and removed subqueries, so a DataFusion
 rule stays on only for a stated reason. A test compares these lists with the installed version. The reasons for this
 design are in docs/architecture/engine.md#optimizer-rules.
+
+Without ``push_down_filter``, correlated subqueries would run as cross products, and without ``push_down_limit`` the
+engine would drop the sorts of subqueries. A physical optimizer of our own would need a compiled extension.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 The engine also skips row groups and pages by their statistics. Two kinds of column are hidden from that pruning:
 floats, whose statistics ignore NaN, and timestamps finer than microseconds, for which the scan's own ranges are used
 instead.
+
+This is used only if the selected columns are no larger than the memory pool, because the engine keeps half of what it
+reads until the query ends, outside the pool. If the engine fails on a file, the reader of COPY FROM reads it again and
+reports where it is corrupt.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ of the global result are read and sent. (Abadi and others, "Materialization Stra
 
 For ``SELECT * FROM logs ORDER BY ts DESC LIMIT 10``, the sort reads only ``ts``, and the other columns are read for ten
 rows. Start at ``reduce_to_top_k``.
+
+If the handler node fetched the top rows in a second phase instead, segments would have to stay open between two
+requests, and survive a failover.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Cached plans, prepared statements and plan templates give every execution the same relation object, and the program is
 kept on that object. It is made from the relation alone, and knows no shard, cluster state, user or parameter. It is
 therefore valid for as long as the plan is, and a new plan gets a new program. For the reasons, see
-docs/architecture/small-queries.md#bound-programs.
+docs/architecture/queries.md#bound-programs.
 """
 
 from __future__ import annotations

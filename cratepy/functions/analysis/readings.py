@@ -4,6 +4,8 @@ An index gives each token one position, so it cannot hold readings of different 
 each other would lose some phrases and invent others, such as ``new pizza``. The index therefore holds the first reading
 of the whole text, and then each other reading with its neighbouring words as a passage of its own. A query looks for
 any of its readings.
+
+The price is that the words near another reading are counted more than once, which raises their score.
 """
 
 from __future__ import annotations

@@ -11,6 +11,9 @@ values.
 A key has the type of its value, with 0.0 in place of -0.0 and one positive NaN in place of all others. The key of an
 object also has its fields in sorted order, because their order does not affect equality. The key of an
 interval has as many months, and then days, as its length allows. Keys are never stored or sent to another node.
+
+Normalizing floats where they are made would slow every operator and reader, and stored segments already hold NaNs of
+both signs.
 """
 
 from __future__ import annotations

@@ -1,10 +1,14 @@
 """Determines which types of a table were inferred from values, and which of them may still be widened.
 
 A column that was created by inserting 1 is an inferred bigint. Inserting 1.5 *widens* it to double precision, unless
-``find_widening_obstacle`` objects. See docs/architecture/types.md#inferred-types.
+``find_widening_obstacle`` objects. See docs/architecture/engine.md#inferred-types.
 
 A column, or an object key at any depth, is identified by the column's definition and a path of ``Keys``: ``("a", "b")``
 for ``o['a']['b']``. Arrays add nothing to a path: the keys of an array of objects are those of its elements.
+
+The mark that a type was inferred belongs to the column and not to ``DataType``, because otherwise every union of two
+similar objects would need a cast. Columns from versions without the mark count as declared, since a program may rely on
+their casts.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Determines whether a table keeps values that conflict with the types of its object keys.
 
-See docs/architecture/types.md#kept-conflicts.
+See docs/architecture/engine.md#kept-conflicts.
 """
 
 from __future__ import annotations

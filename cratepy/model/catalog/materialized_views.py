@@ -82,7 +82,7 @@ class MaterializedView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     has_postgres_output: bool = False
     #: True for a rollup whose query means what it does outside the view, whatever the two fields above say. One of an
     #: earlier version reads undeclared keys as integers or characters, and has stored those results
-    #: (docs/architecture/types.md#comparing-values).
+    #: (docs/architecture/engine.md#comparing-values).
     has_exact_values: bool = False
     #: False if the view cannot be read, because it has not been filled yet or was refreshed WITH NO DATA.
     is_populated: bool = False

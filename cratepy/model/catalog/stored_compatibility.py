@@ -15,7 +15,10 @@ rules that have changed since 0.4.0, revision 3 those since 0.5.0, and revision 
 
 A third, ``/* unknown keys are null */``, marks a view that names a key which its object does not have yet.
 
-See docs/architecture/types.md#compatibility.
+See docs/architecture/engine.md#compatibility.
+
+A field in each definition would need new syntax in dumps, which PostgreSQL could not restore. Translating the text
+cannot work, because most differences depend on the types of operands.
 """
 
 from __future__ import annotations

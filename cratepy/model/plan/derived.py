@@ -5,6 +5,9 @@ cache has to be sized or swept for that, because the plan cache bounds the plans
 ``__dict__``, which is not sent to other nodes, compared, or copied by ``replace``.
 
 Any thread may call these functions. At worst, two threads compute the same value.
+
+One object that holds all derived values would have to be passed to every scan, and a received fragment has no
+statement.
 """
 
 from __future__ import annotations

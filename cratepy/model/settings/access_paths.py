@@ -6,7 +6,22 @@ is sent with the statement, so it applies on every node.
 
 :func:`run_path` checks that setting, tries the path, and notes for the statement whether the path was taken or why it
 declined. EXPLAIN ANALYZE, sys.jobs_log and the metrics show those notes. The functions here may be called on any
-thread. See docs/architecture/access-paths.md, whose table is generated from :class:`AccessPath`.
+thread. See docs/architecture/indexes.md#access-paths, whose table is generated from :class:`AccessPath`.
+
+EXPLAIN ANALYZE has to show what a client's query does, so no path may look at ``is_profiled``. A query never waits for
+the notes of other nodes, so those of a node whose rows a LIMIT no longer needed are missing.
+
+To add a path:
+
+1. Add its record to ``AccessPath``, which says whether it supports transactions, and run ``make reference``.
+2. Call ``run_path`` with a function that returns its result, ``Declined`` with a reason for users, or None if the
+   statement has nothing to do with the path. Use ``take_path`` for a mere decision. If the outcome is known only later,
+   call ``may_try`` first and then ``note_path``.
+3. If it helps only large inputs, ask ``pays``, which ``force_optimizations = on`` overrides for tests.
+4. Add a record with ``takes`` to the corpus, and a workload to ``benchmarks/access_paths/workloads.py``. Enter that
+   workload and its saving in the manual's table.
+
+To remove a path, move its name to ``FORMER_NAMES``, so that settings which name it keep working.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@
 
 The result is built from the parser's own tokens, so no spelling of a string or comment can slip through. The options of
 a command may be bare words, as in ``WITH (password = hunter2)``, so a command is cut off where its options begin.
+
+The shapes of plan templates would not do, because they keep the literals on which a plan depends. A hash of the plan
+would change with the index whose effect the user wants to see.
 """
 
 from __future__ import annotations

@@ -9,6 +9,9 @@ materialized, as a WITH query is, with the aggregates of all of its readers::
 
 Both aggregations become scans of one result with the columns shop, sum(x) and count(*). The same is done for window
 functions, and for rollups, whose changed buckets are aggregated when they are read.
+
+Sharing must not add an error, so a query that fails because of its shared sums runs once more with a plan that shares
+nothing.
 """
 
 from __future__ import annotations

@@ -3,7 +3,10 @@
 Each index has an *allowance* on each node. A row adds to it, and the processor time of the row is taken from it. An
 index that uses it up has *failed*: all work on it stops, and :mod:`cratepy.shards.lifecycle.invalid_indexes` records
 that in the cluster state. Whoever causes a computation owns it, and can set other terms with :func:`owning`.
-See docs/architecture/sorted-indexes.md#limits-of-expressions.
+See docs/architecture/indexes.md#sorted-indexes.
+
+A limit on the whole build would refuse large tables, and counting calls instead of processor time would miss regular
+expressions. CREATE INDEX cannot refuse a costly expression, because the cost depends on the values.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ The tokens of a range of rows are spelled out as one string of bytes, exactly as
 
 A word, a phrase and a pattern of ``search`` are then substrings. This works for the analyzer ``logs``, which drops no
 token, and gives no scores. Any other search has the buffer written as a segment first.
+
+A temporary index of the buffer at every refresh would index each line twice, and cost a commit each time.
 """
 
 from __future__ import annotations

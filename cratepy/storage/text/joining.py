@@ -6,6 +6,9 @@ each source with one live document, and with enough deleted ones after its real 
 Empty segments make up the eight. The merge itself takes the live documents from the ``.del`` files, which are true.
 
 The number and the order of the merged rows are checked afterwards.
+
+With several tantivy segments in one of ours, merges would only copy files. But 1,000 lines a second would leave over
+2,000 of them a day, each with six memory maps.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 tantivy is right about exact phrases, and about the slop between two different words. With more words, its answer
 depends on their frequencies in the segment and on whether it computes scores. There it only selects candidates, whose
 positions we read and check ourselves.
+
+An exact phrase for each placement of the words would need 671 phrases for four words with a slop of 5.
 """
 
 from __future__ import annotations

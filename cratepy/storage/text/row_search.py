@@ -2,6 +2,9 @@
 
 Rows are numbered through the stored rows of all segments: after a segment of 100 rows, row 7 of the next one has the
 number 107. Sets of rows are bitmaps of these numbers. All answers are those of one refresh.
+
+tantivy cannot search among a given set of rows. Filter columns in its index would make every write slower and cover
+only comparisons, and marking the rejected rows as deleted would make each search write files.
 """
 
 from __future__ import annotations

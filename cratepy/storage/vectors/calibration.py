@@ -1,6 +1,8 @@
 """Measures how many candidates the searches of a graph need, by comparing some of them with exact searches.
 
 No fixed number suits all data: embeddings of sentences need about a hundred, and random vectors need thousands.
+
+The test uses stored vectors, so queries of quite another kind can have a lower recall.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 The engine keeps a hash table for each group of a DISTINCT aggregate, which takes kilobytes and tens of microseconds.
 It also keeps an object for each group of a covariance, and to pick an interval or an array. It collects lists for all
 groups at once, but they hold every row, so they are used only if the groups may be many and their rows fit in memory.
+
+A branch of the plan for each DISTINCT aggregate would instead read the input once for each, and join the results.
 """
 
 from __future__ import annotations

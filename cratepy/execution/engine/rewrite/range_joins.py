@@ -1,7 +1,14 @@
 """Chooses the joins with inequalities that search a sorted side instead of testing all pairs, and chooses that side.
 
 The plan that nodes exchange has ordinary joins, so each node decides by the rows that it really has. The rules are in
-docs/architecture/range-joins.md. Start at ``rewrite_range_joins``.
+docs/architecture/queries.md#joins-on-ranges. Start at ``rewrite_range_joins``.
+
+An inner join indexes its smaller side. An outer, semi or anti join streams the side whose rows it keeps. If the other
+side is too large, or for a full join, the pairs are found for the distinct values of one side and joined back to it.
+That side is read twice, so it must have no limit and no volatile call.
+
+``a.n < b.n AND a.t < 100 / b.n`` must not fail for a row with ``b.n = 0`` that has no partner. The index therefore does
+without a bound that fails, and the written condition raises the error if a pair reaches it.
 """
 
 from __future__ import annotations

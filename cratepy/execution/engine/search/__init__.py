@@ -1,1 +1,1 @@
-"""Searches a sorted side of a join, for ASOF joins and for joins on ranges. See docs/architecture/range-joins.md."""
+"""Searches a sorted side of a join, for ASOF joins and for joins on ranges. See docs/architecture/queries.md#joins-on-ranges."""

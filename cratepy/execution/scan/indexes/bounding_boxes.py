@@ -1,6 +1,9 @@
 """Decides a radius, ``within`` or ``intersects`` between a column and a constant, and an OR of such conditions.
 
 For ``distance(position, $1) < 500``, only the points in the box around that circle get the exact test.
+
+Nothing is stored, so the first search after a restart or a merge reads the whole column. Stored cells, as in CrateDB's
+``geohash``, would need a new format and a rebuild of existing tables.
 """
 
 from __future__ import annotations

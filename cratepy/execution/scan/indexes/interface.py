@@ -12,6 +12,19 @@ for every row that is kept. Nothing evaluates it again, and a column that only d
 
 A set of conditions is a mask with one bit for each. In ``WHERE host = 'a' AND x > 5``, the mask 0b01 stands for
 ``host = 'a'``, and 0b11 for the whole filter.
+
+An index also has to follow these rules:
+
+- Only narrow. Keep the parts in their order, and do not change what you were given.
+- Raise no error of the data, because a value on which a condition fails may occur only in deleted rows. Leave such a
+  condition undecided, and a volatile one too.
+- Announce work with ``spend_work`` before you do it, because a short scan runs on the event loop.
+- Put no value or name of the statement into a reason, which other users can read.
+- Get a constant with ``evaluate_expression``. The plan cache turns most literals into parameters.
+- Build what ``compute_cached`` keeps from all rows of the block, since other scans get it too.
+
+Choose the earliest of the four kinds that has what you need. Opening a block costs more than ruling it out, a search
+for the newest rows never lists most shards, and a small query must not wait for the engine.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 ``é`` may be one character or two, an apostrophe straight or curly, and a word may hide a soft hyphen. A user cannot see
 which, so a search must not depend on it. ASCII never changes.
+
+Unicode's normal form KC would not do, because it turns ``Acme™`` into ``AcmeTM``. For logs, respelling makes no new
+ASCII word, because the word filters of existing segments would rule that word out.
 """
 
 from __future__ import annotations

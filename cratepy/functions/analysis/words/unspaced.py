@@ -1,4 +1,8 @@
-"""Splits the scripts that have no spaces between their words, by a dictionary or into pairs of characters."""
+"""Splits the scripts that have no spaces between their words, by a dictionary or into pairs of characters.
+
+Only Thai uses ICU's dictionaries, because its alphabet is so small that pairs would find most rows. For all scripts,
+ICU would cost a Python object for each word, and would split Chinese and Japanese unlike CrateDB.
+"""
 
 from __future__ import annotations
 

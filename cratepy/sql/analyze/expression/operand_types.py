@@ -5,7 +5,11 @@ For an integer column, ``id = '1.5'`` compares numerics, because no integer hold
 
 Every construct that brings values together asks :func:`fit_operands`: comparisons, IN, ANY and ALL, CASE, arrays,
 VALUES, set operations, and the functions whose arguments share a type, such as ``coalesce`` and ``lag``. For the
-reasons, see docs/architecture/types.md#comparing-values.
+reasons, see docs/architecture/engine.md#comparing-values.
+
+A parameter is never narrowed, because one plan serves all its values. An untyped one beside an integer is described as
+that integer type, because drivers choose their encoders by the description, and some refuse to send decimals for keys.
+Replacing a value that the column cannot hold by NULL would spare a cast, but NOT and ``<>`` would then be wrong.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ A WITH query is materialized where a reader could notice a second evaluation:
 * it is read twice, and its rows depend on the order in which its input arrives (LIMIT, ``row_number()``, …);
 * it is read twice, and is declared MATERIALIZED or belongs to a statement with several writing steps. Other clients
   may write between two evaluations, and rows that one step deletes have to be those that another one has copied.
+
+The handler node keeps the rows. If they stayed on the nodes that computed them, the loss of any such node would lose
+rows that earlier steps have already used.
 """
 
 from __future__ import annotations

@@ -11,6 +11,9 @@ The runtime filters then apply it like any other join. It is the semijoin reduct
 
 A phase waits only for the other side of a join above it, and each join passes keys in one direction. The phases
 therefore never wait for each other in a circle.
+
+Filtering by hashes in the sender would work for computed keys too, but only after all columns of all rows have been
+read.
 """
 
 from __future__ import annotations

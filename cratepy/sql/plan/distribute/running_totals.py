@@ -8,6 +8,9 @@ their ranges. Each then puts a *carry row* with the total of the earlier ranges 
 
 Counts and row numbers are running sums of ones. For ``sum(x) OVER ()``, the rows stay where they are, and each is
 joined to the total of all nodes.
+
+The ranges come from samples of the rows, because statistics would give one node most rows if the keys are skewed or
+filtered. Reading the table again for the totals would need no buffer, but could see other rows after a refresh.
 """
 
 from __future__ import annotations

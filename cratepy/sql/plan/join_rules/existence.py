@@ -2,6 +2,9 @@
 
 Those are semi and anti joins, EXISTS, ANY and ALL as values, and ``LEFT JOIN … WHERE b.id IS NULL``. A *mark* is the
 answer to that question as a value of each left row.
+
+The subquery is not always grouped. If the outer rows are few or unique, the join is linear anyway, and the groups would
+need memory for every key of a large table.
 """
 
 from __future__ import annotations

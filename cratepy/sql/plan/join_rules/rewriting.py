@@ -2,6 +2,10 @@
 
 A rule returns None, or an operator with the same rows, which may have further columns. The rules run after reads by key
 and lookups have been split off, so they see how small those inputs are and cannot hide a key from them.
+
+Volatile conditions are left alone. A key within an OR is computed for all rows, so a join stays as it is if that key
+can fail and another term might guard it. A rewrite that needs an input twice is skipped if that input is volatile, has
+a LIMIT, or reads files or foreign tables.
 """
 
 from __future__ import annotations

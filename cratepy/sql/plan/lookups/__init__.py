@@ -2,5 +2,5 @@
 
 ``tracing`` finds the scans that a key may reach, and ``parts`` collects what runs first. ``sql.plan.key_leaves`` uses
 both for the rows that a statement names by key, and ``joins`` for all others. ``pages`` makes an input small by
-applying a LIMIT early, and ``sizes`` estimates what pays. See docs/architecture/lookup-joins.md.
+applying a LIMIT early, and ``sizes`` estimates what pays. See docs/architecture/queries.md#lookup-joins.
 """

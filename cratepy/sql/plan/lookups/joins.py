@@ -12,6 +12,9 @@
 The joins stay as they are, so a condition may keep rows that have no partner. Keys therefore come from single tables
 where they can, whatever the order of the joins. Each step is then one scan, which needs neither the engine nor streams.
 Start at ``split_lookups``.
+
+Compiling the rest once the keys are known would take several times as long as the lookups. Runtime filters remain for
+large joins, because they test up to a million keys far faster than such a list does.
 """
 
 from __future__ import annotations
