@@ -3,8 +3,7 @@
 It takes a relation tree, one :class:`FragmentInput` per scan or exchange leaf, and the statement's context. The result
 is a :class:`~cratepy.execution.engine.stream.FragmentStream` if its size is large or unknown, a list of batches
 (``run_small``), or one batch (``evaluate``). A fragment has a DataFusion session to itself while it needs one; the
-memory pool and the spill directory belong to the node. docs/architecture/engine.md has the facts and measurements about
-DataFusion behind this design.
+memory pool and the spill directory belong to the node. docs/architecture/engine.md explains this design.
 """
 
 from __future__ import annotations
