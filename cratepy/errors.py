@@ -599,6 +599,24 @@ class SchemaAlreadyExists(CrateError):
     code, sqlstate, label = 40910, "42P06", "SchemaAlreadyExists"
 
 
+class DatabaseAlreadyExists(CrateError):
+    """CREATE DATABASE names a database that exists."""
+
+    code, sqlstate, label = 40910, "42P04", "DatabaseAlreadyExists"
+
+
+class DatabaseUnknown(CrateError):
+    """CREATE DATABASE has made no database of this name, or it has been dropped."""
+
+    code, sqlstate, label = 4045, "3D000", "DatabaseUnknown"
+
+
+class DatabaseInUse(CrateError):
+    """A session has tried to drop the database to which it is connected."""
+
+    code, sqlstate, label = 4000, "55006", "DatabaseInUse"
+
+
 class RepositoryAlreadyExists(CrateError):
     code, sqlstate, label = 4095, "42710", "RepositoryAlreadyExistsException"
 

@@ -46,7 +46,7 @@ from cratepy.model.plan.relations import PartitionColumn
 from cratepy.model.plan.statement_tally import StatementShape
 from cratepy.model.plan.statistics import Statistics, no_statistics
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
-from cratepy.model.settings.session_settings import CATALOG_TYPES, DUMP, DUMP_MODE, TRANSACTIONS
+from cratepy.model.settings.session_settings import CATALOG_TYPES, DATABASE, DUMP, DUMP_MODE, TRANSACTIONS
 from cratepy.plan_analysis.older_forms import fold_to_milliseconds
 from cratepy.sql.analyze.analyzer import analyze
 from cratepy.sql.analyze.catalog import CatalogView, list_rollups
@@ -106,6 +106,7 @@ def compile_text(
         session.user,
         has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres" or needs_postgres_types(text),
         is_ingest=session.is_ingest,
+        database=str(session.settings.get(DATABASE, "")),
     )
     catalog.sees_blob_content = session.sees_blob_parts
     if (maintained := state.tables.get(session.maintained_uuid)) is not None:

@@ -235,6 +235,8 @@ def _list_command_needs(command: commands.Command) -> Iterator[_Need]:
             yield Capability.LOG_WORDS, "The tokenizer logs"
         case commands.PutObjects(objects=[Receiver(has_newer_options=True)]):
             yield Capability.RECEIVER_OPTIONS, "A receiver with labels, headers or certificates"
+        case commands.CreateSchema(is_database=True) | commands.DropSchema(is_database=True):
+            yield Capability.DATABASES, "CREATE DATABASE and DROP DATABASE"
         case commands.ForgetDeletions():
             yield Capability.REPOSITORY_IDENTITIES, "FORGET DELETIONS"
         case commands.CreateToken() | commands.DropToken():

@@ -13,6 +13,7 @@ _DORMANT = "schedule = '1 day', enabled = false"
 _PEER = "'crate://127.0.0.1:$PORT?user=u'"
 SETUP = (
     "CREATE SCHEMA vault",
+    "CREATE DATABASE annex",
     "CREATE TYPE own.grade AS ENUM ('high')",
     "CREATE SEQUENCE own.numbers",
     f"CREATE FUNCTION own.stamp() {_BODY} 'function stamp() {{ return \"s\" }}'",
@@ -229,6 +230,8 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         f"{_RESTORE} UDFS",
         f"{_RESTORE} TABLE own.decoy WITH ({WAIT}, schema_rename_replacement = 'vault')",
     ),
+    "DDL annex": ("DROP DATABASE [IF EXISTS] annex",),
+    "DDL made": ("CREATE DATABASE made",),
     "DDL": (
         "CREATE SCHEMA [IF NOT EXISTS] made",
         "CREATE ANALYZER made (TOKENIZER standard)",

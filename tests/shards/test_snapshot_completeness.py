@@ -64,6 +64,9 @@ NOT_RESTORED = {
         "TableDefinition: resize rewrite is_staging replacement_uuid unverified",
         "MaterializedView: claim",
     ),
+    "A database comes back as a schema, which may be merged with one that DROP DATABASE must not delete.": (
+        "ClusterState: databases",
+    ),
     "The restore sets it.": (
         "TableDefinition: restored_from",
         "Counter: is_restored",

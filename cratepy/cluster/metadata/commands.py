@@ -18,6 +18,7 @@ from cratepy.cluster.metadata import (
     cold_moves,
     cold_owners,
     cold_releases,
+    databases,
     expiry,
     materialized_views,
     resizes,
@@ -451,6 +452,8 @@ def _without_views(state: ClusterState, dropped: Collection[str]) -> ClusterStat
 
 
 def _create_schema(state: ClusterState, command: CreateSchema) -> ClusterState:
+    if command.is_database:
+        return databases.create_database(state, command.name)
     if command.name in _RESERVED_SCHEMAS:
         raise SQLParseError(f"Schema '{command.name}' is reserved")
     if may_recreate_schema(state, command.name):
@@ -464,8 +467,16 @@ def _create_schema(state: ClusterState, command: CreateSchema) -> ClusterState:
 
 def _drop_schema(state: ClusterState, command: DropSchema) -> ClusterState:
     for name in command.names:
-        state = _drop_one_schema(state, name, command)
+        state = _drop_database(state, name, command) if command.is_database else _drop_one_schema(state, name, command)
     return state
+
+
+def _drop_database(state: ClusterState, name: str, command: DropSchema) -> ClusterState:
+    if command.if_exists and name not in state.databases:
+        return state
+    databases.check_droppable(state, name)
+    state = _drop_one_schema(state, name, replace(command, if_exists=True))  # DROP SCHEMA may have emptied it.
+    return replace(state, databases=tuple(known for known in state.databases if known != name))
 
 
 def _drop_one_schema(state: ClusterState, name: str, command: DropSchema) -> ClusterState:

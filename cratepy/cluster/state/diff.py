@@ -89,6 +89,7 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     cold_owners: dict[str, ColdOwner] | None = None
     former_repositories: dict[str, FormerRepository] | None = None
     unfilled_tables: tuple[str, ...] | None = None
+    databases: tuple[str, ...] | None = None
     transactional_tables: tuple[str, ...] | None = None
     dump_holds: dict[str, tuple[DumpHold, ...]] | None = None
     publications: dict[str, Publication] = {}
@@ -139,6 +140,7 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         views=_changed_entries(old.views, new.views),
         removed_views=_removed_keys(old.views, new.views),
         schemas=_if_changed(old.schemas, new.schemas),
+        databases=_if_changed(old.databases, new.databases),
         settings_persistent=_if_changed(old.settings_persistent, new.settings_persistent),
         settings_transient=_if_changed(old.settings_transient, new.settings_transient),
         analyzers=_changed_entries(old.analyzers, new.analyzers),
@@ -203,6 +205,7 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
         tables=_patch_tables(old.tables, change),
         views=_patch_dict(old.views, change.views, change.removed_views),
         schemas=old.schemas if change.schemas is None else change.schemas,
+        databases=old.databases if change.databases is None else change.databases,
         settings_persistent=(
             old.settings_persistent if change.settings_persistent is None else change.settings_persistent
         ),

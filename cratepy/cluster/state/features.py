@@ -305,6 +305,7 @@ FEATURES: Final = (
         ),
     ),
     StateFeature(Capability.TEXT_SEARCH, "the types tsvector, tsquery and regconfig", _uses_text_search_types),
+    StateFeature(Capability.DATABASES, "databases", lambda state: bool(state.databases)),
     StateFeature(Capability.RETENTION_BY_SIZE, "retention by size", _limits_sizes),
     StateFeature(
         Capability.SERIES_PLACEMENT,
@@ -347,6 +348,7 @@ def find_reader_level(record: ClusterState | StateDiff) -> int:
             former_repositories=record.former_repositories or {},
             transactional_tables=record.transactional_tables or (),
             undo_logs=record.undo_logs,
+            databases=record.databases or (),
         )
     return max(
         (int(feature.capability) for feature in FEATURES if feature.marks_log and feature.is_in(record)), default=0

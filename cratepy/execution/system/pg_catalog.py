@@ -69,8 +69,8 @@ def _pg_namespace(view: SystemView) -> Iterator[Row]:
 def _pg_database(view: SystemView) -> Iterable[Row]:
     return (
         {
-            "oid": DATABASE_OID,
-            "datname": CATALOG_NAME,
+            "oid": DATABASE_OID if name == CATALOG_NAME else schema_oid(name),
+            "datname": name,
             "datdba": SUPERUSER_OID,
             "encoding": 6,
             "datcollate": "C.UTF-8",
@@ -80,7 +80,8 @@ def _pg_database(view: SystemView) -> Iterable[Row]:
             "datconnlimit": -1,
             "datlocprovider": "c",
             "dattablespace": 1663,
-        },
+        }
+        for name in (CATALOG_NAME, *view.state.databases)
     )
 
 

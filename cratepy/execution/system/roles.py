@@ -26,12 +26,12 @@ MASK: Final = "********"
 _SUPERUSER: Final = Role(name=SUPERUSER, is_user=True)
 
 
-def restrict_to_user(user: str, local: LocalView, *, keeps_commit_table: bool = False) -> LocalView:
+def restrict_to_user(user: str, local: LocalView, *, keeps_commit_table: bool = False, database: str = "") -> LocalView:
     """Return the node's view filtered to the tables, shards, jobs and sessions that the user may see.
 
     A user without the AL privilege sees only their own jobs, operations and sessions, and an empty operations log.
     """
-    access = Access(local.state.roles, user)
+    access = Access(local.state.roles, user, database=database)
     state = filter_visible(local.state, access, keeps_commit_table=keeps_commit_table)
     if state is local.state:
         return local

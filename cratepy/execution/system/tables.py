@@ -56,11 +56,12 @@ from cratepy.execution.system.view import (
     select_all,
 )
 from cratepy.functions.catalog.pg_functions import is_dumping
-from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.names import CATALOG_NAME, RelationName
 from cratepy.model.catalog.system_tables import XMIN, YES_OR_NO_COLUMNS
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ScanColumn
+from cratepy.model.settings.session_settings import DATABASE
 from cratepy.types.arrow import arrow_type, to_arrow
 from cratepy.types.data_types import TEXT
 
@@ -137,7 +138,8 @@ class SystemTables:
         """
         provider = PROVIDERS.get(table)
         shown = replace(local, state=self._show_current_types(local.state)) if table in _COLUMN_CATALOGS else local
-        shown = restrict_to_user(context.user, shown, keeps_commit_table=table.schema == "sys")
+        database = str(context.settings.get(DATABASE, ""))
+        shown = restrict_to_user(context.user, shown, keeps_commit_table=table.schema == "sys", database=database)
         if is_dumping(context) and table.schema == "pg_catalog":
             shown = replace(shown, state=add_history_tables(shown.state, local.state, context.user))
             if table.name == "pg_proc":
@@ -155,6 +157,8 @@ class SystemTables:
         )
         provided = () if provider is None else provider(view)
         rows = list(adapt_for_dump(table, view, provided) if is_dumping(context) else provided)
+        if database and table.schema == "information_schema":
+            rows = [_rename_catalog(row, database) for row in rows]
         fields = [pa.field(f"c{column.id}", arrow_type(column.type)) for column in columns]
         if not columns:
             return pa.RecordBatch.from_struct_array(pa.array([{}] * len(rows), type=pa.struct([])))
@@ -162,6 +166,11 @@ class SystemTables:
             rows = [{XMIN: local.state.version, **row} for row in rows]
         arrays = [to_arrow(_list_values(rows, column), column.type) for column in columns]
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))
+
+
+def _rename_catalog(row: Row, database: str) -> Row:
+    """Return a row with the session's database in columns such as ``table_catalog``."""
+    return {key: database if "catalog" in key and value == CATALOG_NAME else value for key, value in row.items()}
 
 
 def _list_values(rows: Sequence[Row], column: ScanColumn) -> list[Any]:

@@ -457,16 +457,17 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
 )
 
-#: The most recently built catalogs, by user and whether they serve a dump. Their version is the cluster state.
-_CATALOG_CACHE: Final = Cache[tuple[str, bool], CatalogFacts](CacheName.CATALOGS, limits.CATALOGS_CACHED_MAX)
+#: The latest catalogs, by user, database and whether they serve a dump. Their version is the cluster state.
+_CATALOG_CACHE: Final = Cache[tuple[str, str, bool], CatalogFacts](CacheName.CATALOGS, limits.CATALOGS_CACHED_MAX)
 
 
-def visible_catalog(state: ClusterState, user: str, *, is_dump: bool = False) -> CatalogFacts:
+def visible_catalog(state: ClusterState, user: str, *, is_dump: bool = False, database: str = "") -> CatalogFacts:
     """Return the catalog objects of a cluster state that the user may see. Recent results are cached."""
-    if (facts := _CATALOG_CACHE.get((user, is_dump), state)) is not None:
+    if (facts := _CATALOG_CACHE.get((user, database, is_dump), state)) is not None:
         return facts
-    visible = filter_visible(state, Access(state.roles, user))
-    history = list_history_tables(state, Access(state.roles, user)) if is_dump else ()
+    access = Access(state.roles, user, database=database)
+    visible = filter_visible(state, access)
+    history = list_history_tables(state, access) if is_dump else ()
     carriers = map(make_carrier, visible.objects_of_kind(RuleGroup) if is_dump else ())
     made = CatalogFacts(
         (*(table.definition for table in visible.tables.values() if table.definition.is_relation), *history),
@@ -477,4 +478,4 @@ def visible_catalog(state: ClusterState, user: str, *, is_dump: bool = False) ->
         (*(known for known in visible.objects.values() if isinstance(known, ForeignTable | UserFunction)), *carriers),
         {key: counter.last for key, counter in state.counters.items() if counter.is_taken},
     )
-    return _CATALOG_CACHE.put((user, is_dump), made, state)
+    return _CATALOG_CACHE.put((user, database, is_dump), made, state)

@@ -23,6 +23,7 @@ from cratepy.model.catalog.names import CATALOG_NAME, SUPERUSER
 from cratepy.model.catalog.oids import DATABASE_OID, role_oid
 from cratepy.model.catalog.roles import Access, Permission, Role, would_escape_denial
 from cratepy.model.plan.plans import StatementContext
+from cratepy.model.settings.session_settings import DATABASE
 from cratepy.types.pg_types import is_procedure, procedure_oid
 
 #: For each kind of object, PostgreSQL's privileges and the permission that each maps to. None means every role has it.
@@ -82,7 +83,7 @@ def _make_has_privilege(kind: str, object_parts: int = 1) -> Callable[..., bool]
     def has_privilege(context: StatementContext, *arguments: Any) -> bool:
         *who, named = arguments[:-object_parts]
         user = _resolve_role(context, who[0]) if who else context.user
-        if kind == "database":
+        if kind == "database" and named != context.settings.get(DATABASE):
             _check_database_exists(named)
         elif kind == "function":
             _check_function_exists(named)

@@ -11,6 +11,8 @@ from cratepy.errors import InvalidColumnName, InvalidRelationName, Obstacle, SQL
 from cratepy.limits import IDENTIFIER_BYTES_MAX
 
 DEFAULT_SCHEMA: Final = "doc"
+#: The default schema of PostgreSQL.
+PUBLIC_SCHEMA: Final = "public"
 SYSTEM_SCHEMAS: Final = frozenset({"sys", "information_schema", "pg_catalog", "blob"})
 #: The default of ``SHOW search_path``. As in PostgreSQL, pg_catalog implicitly comes first.
 DEFAULT_SEARCH_PATH: Final = ("pg_catalog", "doc")

@@ -13,13 +13,14 @@ Inserting is governed by both INSERT and DML. On one object, a denial of either 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import cached_property
 from typing import Final, Literal, get_args
 
 import msgspec
 
 from cratepy.errors import MissingPrivilege, RelationUnknown, RoleUnknown, SchemaUnknown
 from cratepy.model.catalog.named_tokens import ConsoleLogin, NamedToken
-from cratepy.model.catalog.names import AUDIT_LOG, COMMIT_TABLE, SUPERUSER, RelationName
+from cratepy.model.catalog.names import AUDIT_LOG, CATALOG_NAME, COMMIT_TABLE, SUPERUSER, RelationName
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.temporary_schemas import belongs_to, is_temporary
 
@@ -185,12 +186,16 @@ class Access:
 
     ``is_ingest`` marks a statement that an ingest endpoint has written. With the privilege INSERT, such a statement may
     also create a table and complete a stored row.
+
+    ``database`` is set for a session that has connected to a database of CREATE DATABASE. Not even the superuser then
+    has a privilege on the objects of another schema.
     """
 
-    def __init__(self, roles: Mapping[str, Role], user: str, *, is_ingest: bool = False) -> None:
+    def __init__(self, roles: Mapping[str, Role], user: str, *, is_ingest: bool = False, database: str = "") -> None:
         self.user = user
+        self.database = database
         self.is_ingest = is_ingest
-        self.is_superuser = user == SUPERUSER
+        self.is_superuser = user == SUPERUSER and not database
         self._roles = roles
         #: A cache by role name: for each privilege key, True if it is granted and False if it is denied.
         self._privileges_by_role: dict[str, dict[tuple[str, str, str], bool]] = {}
@@ -204,6 +209,8 @@ class Access:
         """
         if self.is_superuser or (permission == "DQL" and schema in OPEN_SCHEMAS):
             return True
+        if self.database:
+            return not self._is_outside(permission, schema) and self._unconfined.may(permission, schema, relation)
         if is_temporary(schema):
             return permission != "AL" and any(belongs_to(schema, name) for name in self.roles())
         if relation == AUDIT_LOG.name and schema == AUDIT_LOG.schema:
@@ -211,6 +218,26 @@ class Access:
         if relation == COMMIT_TABLE.name and schema == COMMIT_TABLE.schema:
             return permission == "DDL" and self.may("AL")  # That is for REROUTE, the only statement that can name it.
         return self._decide(permission, schema, relation) is True
+
+    def without_database(self) -> Access:
+        """Return the privileges that the user has in a session without a database."""
+        return self._unconfined if self.database else self
+
+    @cached_property
+    def _unconfined(self) -> Access:
+        return Access(self._roles, self.user, is_ingest=self.is_ingest)
+
+    def _is_outside(self, permission: Permission, schema: str) -> bool:
+        """Return True if the permission would reach the objects of a schema other than the session's database."""
+        if not schema:
+            return bool(self.database) and permission not in ("AL", *NODE_PERMISSIONS)
+        return bool(self.database) and schema not in (self.database, "sys") and not is_temporary(schema)
+
+    def describe_unknown_schema(self, schema: str) -> SchemaUnknown:
+        """Return the error for a schema that the user cannot see."""
+        is_outside = self._is_outside("DQL", schema)
+        hint = f". The database '{self.database}' has only the schema of that name" if is_outside else ""
+        return SchemaUnknown(f"Schema '{schema}' unknown{hint}")
 
     def is_denied(self, permission: Permission, schema: str = "", relation: str = "") -> bool:
         """Return True if a DENY decides the permission on this object, as opposed to a GRANT or no privilege at all."""
@@ -260,6 +287,8 @@ class Access:
         """
         if self.is_superuser or schema in OPEN_SCHEMAS:
             return True
+        if self._is_outside("DQL", schema):
+            return False
         if any(self.may(permission, schema, relation) for permission in (*PERMISSIONS, "INSERT")):
             return True
         return not relation and any(on.schema == schema for on in self._granted_relations)
@@ -274,7 +303,11 @@ class Access:
         if schema and not self.sees(schema, relation):
             if relation and self.sees(schema):
                 raise RelationUnknown(f"Relation '{RelationName(schema, relation)}' unknown").as_refusal()
-            raise SchemaUnknown(f"Schema '{schema}' unknown").as_refusal()
+            raise self.describe_unknown_schema(schema).as_refusal()
+        if self._is_outside(permission, schema):
+            raise MissingPrivilege(
+                f"The statement would reach beyond the database '{self.database}'. Connect to '{CATALOG_NAME}' for it"
+            )
         if permission == "INSERT" and not self.may("DML", schema, relation):
             permission = "DML"  # Clients know CrateDB's message.
         raise MissingPrivilege(f"Missing '{permission}' privilege for user '{self.user}'")

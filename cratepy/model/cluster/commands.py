@@ -245,12 +245,15 @@ class SealRows(msgspec.Struct, frozen=True, tag_field="$", tag="seal_rows", kw_o
 class CreateSchema(msgspec.Struct, frozen=True, tag_field="$", tag="create_schema", kw_only=True):
     name: str
     if_not_exists: bool = False
+    is_database: bool = False
 
 
 class DropSchema(msgspec.Struct, frozen=True, tag_field="$", tag="drop_schema", kw_only=True):
     names: tuple[str, ...]
     if_exists: bool = False
     cascade: bool = False
+    #: True for DROP DATABASE, which refuses an ordinary schema and changes nothing in other schemas.
+    is_database: bool = False
 
 
 class AlterTableSettings(msgspec.Struct, frozen=True, tag_field="$", tag="alter_settings", kw_only=True):

@@ -175,6 +175,8 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     views: dict[str, ViewDefinition] = {}
     #: Schemas made by CREATE SCHEMA; ``doc`` and the system schemas always exist.
     schemas: tuple[str, ...] = ()
+    #: The schemas that CREATE DATABASE has made.
+    databases: tuple[str, ...] = ()
     settings_persistent: dict[str, SettingValue] = {}
     settings_transient: dict[str, SettingValue] = {}
     #: The analyzers of CREATE ANALYZER, by name.

@@ -43,6 +43,7 @@ def filter_visible(state: ClusterState, access: Access, *, keeps_commit_table: b
         tables=tables,
         views={key: view for key, view in state.views.items() if access.sees(view.name.schema, view.name.name)},
         schemas=tuple(filter(access.sees, state.schemas)),
+        databases=tuple(filter(access.without_database().sees, state.databases)),
         sequences={
             key: sequence for key, sequence in state.sequences.items() if access.sees(*sequence.privilege_target)
         },

@@ -26,7 +26,7 @@ from cratepy.model.catalog.catalog_objects import (
 )
 from cratepy.model.catalog.cold_tier import INGEST_COLD_REPOSITORY
 from cratepy.model.catalog.foreign_keys import list_enforced_keys
-from cratepy.model.catalog.names import SUPERUSER, RelationName
+from cratepy.model.catalog.names import SUPERUSER, RelationName, quote_identifier
 from cratepy.model.catalog.retention import COLD_REPOSITORY
 from cratepy.model.catalog.roles import Access, Permission
 from cratepy.model.catalog.schema import ForeignKey, TableDefinition
@@ -195,6 +195,12 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
         case commands.DropView() | commands.DropMaterializedViews():
             _require_on_all(access, "DDL", command.names)
             _authorize_dependent_views(command.names, state, access, cascade=command.cascade)
+        case commands.CreateSchema(is_database=True):
+            _authorize_database(command.name, access.without_database())
+        case commands.DropSchema(is_database=True):
+            for schema in command.names:
+                _authorize_database(schema, access.without_database())
+                _authorize_drop_schema(schema, state, access.without_database(), cascade=True)
         case commands.CreateSchema():
             access.require("DDL")
             _require_on_all(access, "DDL", (RelationName(command.name, ""),))
@@ -445,6 +451,13 @@ def _authorize_swap(command: commands.SwapTables, state: ClusterState, access: A
             _refuse_hidden_views((name for name, _ in broken), access)
     if command.drops_source:
         _authorize_dependent_views((command.source,), state, access, cascade=False)
+
+
+def _authorize_database(name: str, access: Access) -> None:
+    """Require DDL on the schema of a database, which need not exist."""
+    if not access.may("DDL", name):
+        grant = f"GRANT ALL ON SCHEMA {quote_identifier(name)} TO {quote_identifier(access.user)}"
+        raise MissingPrivilege(f"Missing 'DDL' privilege for user '{access.user}' on the database. It needs {grant}")
 
 
 def _authorize_drop_schema(schema: str, state: ClusterState, access: Access, *, cascade: bool) -> None:

@@ -184,6 +184,8 @@ DUMP_SNAPSHOT: Final = "dump snapshot"
 RESTORE: Final = "restore"
 #: The entry in the settings of a session whose transactions the script of a dump has switched off.
 HAD_TRANSACTIONS: Final = "had transactions"
+#: The database of CREATE DATABASE to which the session has connected. SET cannot change it, as it folds names.
+DATABASE: Final = "Database"
 TIME_ZONE: Final = "timezone"
 TEXT_SEARCH_CONFIG: Final = "default_text_search_config"
 SIMILARITY_THRESHOLD: Final = "pg_trgm.similarity_threshold"

@@ -181,6 +181,8 @@ def _apply_parameters(message: StartupMessage, session: Session) -> None:
     # returns it and psql sends it by default, so it means the catalog and not a schema.
     if database and database != CATALOG_NAME:
         session.settings.set("search_path", [quoted_name(database)])
+    if database in session.services.cluster.state.databases:
+        session.settings.use_database(database)
     parameters.pop("replication", None)
     if parameters.get("application_name") == "postgres_fdw":
         # It sends parts of PostgreSQL's own queries, and does not check the rows that it gets.

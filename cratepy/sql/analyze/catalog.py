@@ -164,6 +164,7 @@ class CatalogView:
         *,
         has_postgres_types: bool = False,
         is_ingest: bool = False,
+        database: str = "",
     ) -> None:
         self._has_postgres_types = has_postgres_types
         #: True for ``catalog_spelling = postgres``. Stored SQL never has it, so that it means the same to all sessions.
@@ -190,7 +191,7 @@ class CatalogView:
         #: The message of an error for a missing privilege that the statement has turned into a notice.
         self.tolerated_refusal = ""
         self.search_path = search_path
-        self.access = Access(state.roles, user, is_ingest=is_ingest)
+        self.access = Access(state.roles, user, is_ingest=is_ingest, database=database)
 
     def maintain(self, table: TableDefinition) -> None:
         """Make this the catalog of a refresh that fills a table, which is a materialized view or its staging table."""
@@ -260,7 +261,7 @@ class CatalogView:
 
     def find(self, parts: tuple[str, ...]) -> CatalogRelation | None:
         """Return the relation with this possibly qualified name, or None if the user can see none."""
-        schema, name = split_name(parts)
+        schema, name = split_name(parts, self.access.database)
         if schema == PG_TEMP:
             schema = self._find_temporary_schema(name) or schema
         is_hidden = False
@@ -282,7 +283,7 @@ class CatalogView:
 
     def candidates(self, parts: tuple[str, ...]) -> list[RelationName]:
         """Return the fully qualified names that a name may refer to, in search path order."""
-        schema, name = split_name(parts)
+        schema, name = split_name(parts, self.access.database)
         if schema == PG_TEMP:
             schema = self._find_temporary_schema(name) or schema
         return [RelationName(place, name) for place in ((schema,) if schema else self._effective_search_path())]
@@ -347,7 +348,7 @@ class CatalogView:
 
         Return None if no such one is visible.
         """
-        schema, name = split_name(parts)
+        schema, name = split_name(parts, self.access.database)
         named = [sequence for sequence in self.state.all_sequences() if sequence.name.name == name]
         places = (schema,) if schema else self._effective_search_path()
         found = [sequence for place in places for sequence in named if sequence.name.schema == place]
@@ -405,9 +406,9 @@ class CatalogView:
 
     def _describe_unknown(self, parts: tuple[str, ...]) -> CrateError:
         """Return the error for a relation that does not exist, which is the same for one that is hidden."""
-        schema, name = split_name(parts)
+        schema, name = split_name(parts, self.access.database)
         if not self.access.is_superuser and not self.access.sees(schema or self.current_schema):
-            return SchemaUnknown(f"Schema '{schema or self.current_schema}' unknown")
+            return self.access.describe_unknown_schema(schema or self.current_schema)
         if schema is None:
             return RelationUnknown(f"Relation '{name}' unknown{self._suggestion(self._effective_search_path(), name)}")
         if schema not in self._index.schemas:
@@ -442,7 +443,7 @@ class CatalogView:
 
     def new_name(self, parts: tuple[str, ...]) -> RelationName:
         """Return the qualified name for a new relation, in the current schema unless the name has one."""
-        schema, name = split_name(parts)
+        schema, name = split_name(parts, self.access.database)
         return RelationName(schema if schema is not None else self.current_schema, name)
 
     def new_relation(self, parts: tuple[str, ...]) -> RelationName:
@@ -505,7 +506,7 @@ class CatalogView:
                 return f". Maybe you meant one of: {', '.join(several)}"
 
 
-def split_name(parts: tuple[str, ...]) -> tuple[str | None, str]:
+def split_name(parts: tuple[str, ...], database: str = "") -> tuple[str | None, str]:
     """Split a qualified name into its schema (None if absent) and its relation name."""
     match parts:
         case (name,):
@@ -513,7 +514,7 @@ def split_name(parts: tuple[str, ...]) -> tuple[str | None, str]:
         case (schema, name):
             return schema, name
         case (catalog, schema, name):
-            if catalog != CATALOG_NAME:
+            if catalog not in (CATALOG_NAME, database or CATALOG_NAME):
                 raise SQLParseError(f"Unexpected catalog name: {catalog}. Only available catalog is {CATALOG_NAME}")
             return schema, name
         case _:

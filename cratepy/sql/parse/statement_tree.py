@@ -149,6 +149,16 @@ class CreateSchemaNode(msgspec.Struct, frozen=True, kw_only=True):
     if_not_exists: bool = False
 
 
+class CreateDatabaseNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    options: tuple[tuple[str, str], ...] = ()
+
+
+class DropDatabaseNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    if_exists: bool = False
+
+
 class AnalyzerComponent(msgspec.Struct, frozen=True):
     """A tokenizer or filter of an analyzer. If the statement defines the name itself, the settings include ``type``."""
 
@@ -878,6 +888,8 @@ DdlStatement = (
     | CreateMaterializedViewNode
     | RefreshMaterializedViewNode
     | CreateSchemaNode
+    | CreateDatabaseNode
+    | DropDatabaseNode
     | DropNode
     | CreateAnalyzerNode
     | DropAnalyzerNode

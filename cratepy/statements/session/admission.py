@@ -19,12 +19,14 @@ from cratepy.errors import (
     BLOCK_ABORTED,
     ActiveTransaction,
     CrateError,
+    DatabaseUnknown,
     InFailedTransaction,
     MissingPrivilege,
     ReadOnlyTransaction,
     UnsupportedFeature,
 )
 from cratepy.execution.bound_statement import BoundStatement
+from cratepy.model.cluster.commands import CreateSchema, DropSchema
 from cratepy.model.cluster.partitions import full_definition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan import plans
@@ -74,6 +76,9 @@ def admit(
     if session.token is not None or session.roles.current.role is not None:
         _check_credentials(session, compiled)
     settings = session.settings
+    if settings.database and settings.database not in session.services.cluster.state.databases:
+        if not isinstance(compiled.plan, _PLANS_WITHOUT_PRIVILEGES):
+            raise DatabaseUnknown(f'database "{settings.database}" has been dropped')
     if settings.is_read_only and bound.is_change:
         raise ReadOnlyTransaction(f"cannot execute {compiled.tag.removesuffix(' 0')} in a read-only transaction")
     if settings.is_read_only and bound.locks_rows:
@@ -143,6 +148,8 @@ def settle(
 def _check_transaction(session: Session, compiled: CompiledStatement, bound: BoundStatement) -> None:
     """Raise a CrateError if the transaction has failed, or cannot give a statement what that asks for."""
     session.transaction.check()
+    if session.transaction_status != "I" or session.is_in_script or session.transaction.has_drafts:
+        _refuse_database_change(compiled.plan)
     if session.transaction_status != "I":
         session.transaction.check_block()
         plan = compiled.plan
@@ -160,6 +167,15 @@ def _check_transaction(session: Session, compiled: CompiledStatement, bound: Bou
     has_begun = session.transaction_status != "I" or transaction.started_ms
     if (has_begun or (transaction.expects_statements and bound.is_change)) and not transaction.is_in_schema_change:
         session.transaction_block.copied.record(bound.data_flow)
+
+
+def _refuse_database_change(plan: plans.Plan) -> None:
+    """Raise ActiveTransaction for CREATE DATABASE and DROP DATABASE, which no rollback undoes."""
+    match plan:
+        case plans.CommandPlan(command=CreateSchema(is_database=True)):
+            raise ActiveTransaction("CREATE DATABASE cannot run inside a transaction block")
+        case plans.CommandPlan(command=DropSchema(is_database=True)):
+            raise ActiveTransaction("DROP DATABASE cannot run inside a transaction block")
 
 
 def _needs_warning(session: Session, compiled: CompiledStatement) -> bool:

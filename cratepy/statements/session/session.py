@@ -106,6 +106,7 @@ from cratepy.model.settings.session_settings import (
     CATALOG_TYPES,
     CLIENT_ENCODING,
     COMPATIBILITY,
+    DATABASE,
     DEFAULT_ISOLATION,
     DEFAULT_READ_ONLY,
     DUMP,
@@ -188,6 +189,7 @@ _PLANNING_SETTINGS: Final = frozenset(
         FORCE_OPTIMIZATIONS,
         TRANSACTIONS,
         HAD_TRANSACTIONS,
+        DATABASE,
         PROFILE,
         UNENFORCED,
         VIEW_READS,
@@ -1141,7 +1143,12 @@ class Session:
             backend_pid=self.backend_pid,
             drawn=self.sequence_values,
             traceparent=self.traceparent,
-            catalog=visible_catalog(services.cluster.state, self.user, is_dump=self.settings.dump_mode == DUMP)
+            catalog=visible_catalog(
+                services.cluster.state,
+                self.user,
+                is_dump=self.settings.dump_mode == DUMP,
+                database=self.settings.database,
+            )
             if compiled.reads_catalog
             else None,
             is_background=bool(self.maintained_uuid),

@@ -15,7 +15,7 @@ import msgspec
 
 from cratepy.errors import SettingUnknown, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.cut_keys import WarningText
-from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
+from cratepy.model.catalog.names import DEFAULT_SCHEMA, DEFAULT_SEARCH_PATH, PUBLIC_SCHEMA
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath
@@ -24,6 +24,7 @@ from cratepy.model.settings.ignored_session_settings import explain_ignored_valu
 from cratepy.model.settings.session_settings import (
     CLIENT_ENCODING,
     COMPATIBILITY,
+    DATABASE,
     DEFAULT_ISOLATION,
     DEFINITIONS,
     DUMP,
@@ -82,6 +83,7 @@ _DUMP_MODE_SETTINGS: Final = {
 _SAVED_INITIAL: Final[tuple[str, ...]] = (TIME_ZONE, COMPATIBILITY, CLIENT_ENCODING)
 #: Stands in a search path for the schema that is named after the current user.
 _USER_SCHEMA: Final = "$user"
+_DEFAULT_SCHEMAS: Final = (PUBLIC_SCHEMA, DEFAULT_SCHEMA)
 
 
 class SavedSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -129,6 +131,8 @@ class SessionSettings:
         self._overridden: dict[str, str | None] = {}
         #: The schemas of the session's temporary tables. They come first in the search path.
         self.temporary_schemas: tuple[str, ...] = ()
+        #: The database of CREATE DATABASE to which the session is confined, if there is one.
+        self.database = ""
         #: True if the search path has ``$user``, and the schema that this stands for, if there is one.
         self.has_user_in_path = False
         self._user_schema: str | None = None
@@ -369,6 +373,11 @@ class SessionSettings:
         self.temporary_schemas = tuple(names)
         self._on_change()
 
+    def use_database(self, name: str) -> None:
+        """Confine the session to a database, for which ``public`` and ``doc`` then stand in the search path."""
+        self.database = name
+        self._on_change()
+
     def resolve_user_schema(self, user: str, schemas: Collection[str]) -> None:
         """Let ``$user`` in the search path stand for the user's schema, if that is one of the existing schemas.
 
@@ -446,6 +455,8 @@ class SessionSettings:
                 found[name] = text
         if self._zone_name != found.get(TIME_ZONE, UTC.name):
             found[TIME_ZONE] = self._zone_name
+        if self.database:
+            found[DATABASE] = self.database
         return found
 
     def _on_change(self) -> None:
@@ -461,6 +472,8 @@ class SessionSettings:
             path = tuple(filter(None, (self._user_schema if name == _USER_SCHEMA else name for name in path)))
             if path == ("pg_catalog",):
                 path = DEFAULT_SEARCH_PATH
+        if self.database:
+            path = tuple(dict.fromkeys(self.database if name in _DEFAULT_SCHEMAS else name for name in path))
         self.search_path = (*self.temporary_schemas, *path)
         date, _, order = self._values.get("datestyle", "ISO").partition(", ")
         self.zone = session_zone(self._zone_name)

@@ -53,6 +53,7 @@ from cratepy.sql.analyze.ddl import materialized_views, table_definitions, text_
 from cratepy.sql.analyze.ddl.alter_tables import AlterPlan, alter_table, swap_tables
 from cratepy.sql.analyze.ddl.blob_tables import create_blob_table
 from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
+from cratepy.sql.analyze.ddl.databases import create_database, drop_database
 from cratepy.sql.analyze.ddl.dependent_keys import check_may_drop, plan_drop_tables
 from cratepy.sql.analyze.ddl.foreign import analyze_foreign_ddl
 from cratepy.sql.analyze.ddl.owners import change_owner
@@ -94,6 +95,10 @@ def analyze_ddl(context: Context, node: statement_tree.DdlStatement) -> tuple[An
             return wrap_plan(materialized_views.refresh_view(context, node), "REFRESH")
         case statement_tree.CreateSchemaNode():
             return _create_schema(context, node)
+        case statement_tree.CreateDatabaseNode():
+            return wrap_plan(create_database(context, node), "CREATE")
+        case statement_tree.DropDatabaseNode():
+            return wrap_plan(drop_database(context, node), "DROP")
         case statement_tree.DropNode():
             return _drop(context, node)
         case statement_tree.CreateAnalyzerNode():

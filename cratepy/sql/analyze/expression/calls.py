@@ -37,7 +37,7 @@ from cratepy.functions.scalar.text.java_format import keep_earlier_exponents
 from cratepy.model.plan.advisory_calls import ADVISORY_CALLS
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, strip_casts
 from cratepy.model.plan.relations import Item
-from cratepy.model.settings.session_settings import DUMP
+from cratepy.model.settings.session_settings import DATABASE, DUMP
 from cratepy.plan_analysis.row_order import ORDERED_AGGREGATES
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyze.context import Stored
@@ -151,6 +151,8 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         a.context.require(node)
     node = order_json_options(order_named_arguments(node))
     match name.removeprefix("pg_catalog."), node.arguments:
+        case "current_database" | "current_catalog", () if DATABASE in a.context.session.settings:
+            return Literal(a.context.session.settings[DATABASE], TEXT)
         case "date_part", (_, _):
             return analyze_date_part(a, node)
         case "pg_get_viewdef", (tree.CastNode(tree.StringLiteral(oid)),) if a.context.dump_mode == DUMP:

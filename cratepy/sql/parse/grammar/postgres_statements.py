@@ -32,7 +32,6 @@ _UNSUPPORTED_OBJECTS: Final = {
     "domain": "use the base type with a CHECK",
     "extension": "all functions are built in",
     "trigger": "use a generated column",
-    "database": "use a schema",
 }
 
 

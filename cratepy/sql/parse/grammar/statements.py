@@ -15,6 +15,7 @@ from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.alter_table import parse_alter_table
 from cratepy.sql.parse.grammar.analyzers import parse_create_analyzer, parse_drop_analyzer
 from cratepy.sql.parse.grammar.copy_statements import parse_copy
+from cratepy.sql.parse.grammar.databases import parse_create_database, parse_drop_database
 from cratepy.sql.parse.grammar.dml import (
     parse_delete,
     parse_insert,
@@ -160,6 +161,8 @@ def _parse_create(cursor: Cursor) -> Statement:
         return statement_tree.CreateViewNode(name=name, query=query, text=text, or_replace=or_replace, options=options)
     if not or_replace and cursor.take_words("materialized", "view"):
         return parse_create_materialized_view(cursor)
+    if not or_replace and cursor.take("database"):
+        return parse_create_database(cursor)
     if not or_replace and cursor.take("schema"):
         if_not_exists = cursor.take_words("if", "not", "exists")
         return statement_tree.CreateSchemaNode(name=parse_qualified_name(cursor), if_not_exists=if_not_exists)
@@ -324,6 +327,8 @@ def _parse_drop(cursor: Cursor) -> Statement:
         return statement_tree.DropNode(
             kind="table", names=(_qualify_blob_name(parse_qualified_name(cursor)),), if_exists=if_exists
         )
+    if cursor.take("database"):
+        return parse_drop_database(cursor)
     if cursor.take("analyzer"):
         return parse_drop_analyzer(cursor)
     if cursor.take("repository"):
