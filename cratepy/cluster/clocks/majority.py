@@ -1,12 +1,13 @@
 """Concludes the time of the cluster from the clocks of its machines. All functions are pure.
 
-The *witnesses* are the voting machines. With fewer than three of those, all machines are witnesses, because a cluster
-of two has a single voter. If three witnesses show 12:00, 12:01 and next year, a majority has reached 12:01.
+The time of the cluster is the latest one that a majority of the voting machines has reached. If three clocks show
+12:00, 12:01 and next year, that is 12:01. So a minority of wrong clocks can neither make data expire early, nor keep it
+from expiring.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from cratepy.cluster.coordination.clock_reports import ClockReport, Verdict, WrongClock
@@ -16,6 +17,9 @@ from cratepy.support.stored_times import CLOCK_TOLERANCE_MS
 
 #: The wrong clocks that a verdict names. It travels with every check, so it has to stay small.
 WRONG_CLOCKS_NAMED_MAX: Final = 10
+#: It takes three clocks to outvote a wrong one. With fewer voting machines, the clocks of all machines count, because a
+#: cluster of two has a single voter.
+_VOTERS_MIN: Final = 3
 
 
 def judge_clocks(
@@ -27,50 +31,82 @@ def judge_clocks(
     ``earlier`` is the last verdict, advanced to the present.
     """
     machines = {node.id: get_machine_id(node) for node in state.nodes.values()}
-    heard = {machines[node_id]: report for node_id, report in reports.items() if node_id in machines}
-    # The first process speaks for its machine. Another one may be new, and then knows of no jump.
-    heard.update({machine: reports[machine] for machine in heard if machine in reports})
+    heard = _choose_machine_reports(reports, machines)
     clocks = {machine: report for machine, report in heard.items() if report is not None}
-    witnesses = {machines.get(voter, voter) for voter in state.coordination.committed_config}
-    if len(witnesses) < 3:
-        witnesses.update(machines.values())
-    majority = len(witnesses) // 2 + 1
-    votes = [report for machine, report in clocks.items() if machine in witnesses]
-    if not votes or len(witnesses & heard.keys()) < majority:
+    voters = {machines.get(node_id, node_id) for node_id in state.coordination.committed_config}
+    if len(voters) < _VOTERS_MIN:
+        voters.update(machines.values())
+    majority = len(voters) // 2 + 1
+    votes = [report for machine, report in clocks.items() if machine in voters]
+    if not votes or len(voters & heard.keys()) < majority:
         return None
-    needed = min(majority, len(votes))
-    expiry_ms = sorted(vote.wall_ms - vote.unproven_ms for vote in votes)[-needed]
-    times = sorted(vote.wall_ms for vote in votes)
+
+    # In ascending times, `quorum` clocks have reached the one at the index `-quorum`.
+    quorum = min(majority, len(votes))
+    times_ms = sorted(vote.wall_ms for vote in votes)
+    reached_ms = times_ms[-quorum]
+    proven_times_ms = sorted(vote.wall_ms - vote.unproven_ms for vote in votes)
+    expiry_ms = proven_times_ms[-quorum]
     if earlier is not None:
         # A machine that returns doubts the time for which it was off, but the cluster has seen that time pass.
-        expiry_ms = max(expiry_ms, min(earlier.expiry_ms, times[-needed]))
-    agreed_ms = _find_agreed_time(times, needed, earlier)
-    wall_ms = times[-needed] if agreed_ms is None else agreed_ms
+        seen_ms = min(earlier.expiry_ms, reached_ms)
+        expiry_ms = max(expiry_ms, seen_ms)
 
-    wrong = []
-    names = {get_machine_id(node): get_machine_name(node) for node in state.nodes.values()}
-    for machine in sorted(clocks, key=names.__getitem__):
-        # Without an agreement, any of the clocks may be the wrong one.
-        others = (times[0], times[-1]) if agreed_ms is None else (agreed_ms,)
-        ahead_ms = max((clocks[machine].wall_ms - other_ms for other_ms in others), key=abs)
-        if abs(ahead_ms) > CLOCK_TOLERANCE_MS:
-            wrong.append(WrongClock(names[machine], ahead_ms))
+    agreed_ms = _find_agreed_time(times_ms, quorum, earlier)
+    # Without an agreement any clock may be the wrong one, so each is compared with the slowest and the fastest.
+    references_ms = (times_ms[0], times_ms[-1]) if agreed_ms is None else (agreed_ms,)
+    wrong = _list_wrong_clocks(state, clocks, references_ms)
     return Verdict(
         expiry_ms=expiry_ms,
-        wall_ms=wall_ms,
+        wall_ms=reached_ms if agreed_ms is None else agreed_ms,
         is_agreed=agreed_ms is not None,
         is_alone=len(votes) == 1,
         wrong=tuple(wrong[:WRONG_CLOCKS_NAMED_MAX]),
     )
 
 
-def _find_agreed_time(times: list[int], needed: int, earlier: Verdict | None) -> int | None:
-    """Return the time on which enough of the ascending clocks agree. In a tie, one that has kept its course wins."""
-    if len(times) < 2:
+def _choose_machine_reports(
+    reports: Mapping[str, ClockReport | None], machines: Mapping[str, str]
+) -> dict[str, ClockReport | None]:
+    """Return one report for each machine that has sent any. ``machines`` has the machine of each node."""
+    heard = {machines[node_id]: report for node_id, report in reports.items() if node_id in machines}
+    # A machine has the id of its first process, whose report is preferred. Another one may be new, and then knows of no
+    # jump of the clock.
+    for machine in heard:
+        if machine in reports:
+            heard[machine] = reports[machine]
+    return heard
+
+
+def _find_agreed_time(times_ms: Sequence[int], quorum: int, earlier: Verdict | None) -> int | None:
+    """Return the time on which a quorum of the ascending clocks agrees, or None. A single clock is no agreement.
+
+    Without such a quorum, a clock wins that continues the last agreed time. If two clocks showed 12:00 a minute ago,
+    and now show 12:01 and 15:00, the result is 12:01.
+    """
+    if len(times_ms) < 2:
         return None
-    middle_ms = times[-needed]
-    if sum(abs(time_ms - middle_ms) <= CLOCK_TOLERANCE_MS for time_ms in times) >= needed:
-        return middle_ms
+    reached_ms = times_ms[-quorum]
+    agreeing = [time_ms for time_ms in times_ms if abs(time_ms - reached_ms) <= CLOCK_TOLERANCE_MS]
+    if len(agreeing) >= quorum:
+        return reached_ms
     if earlier is None or not earlier.is_agreed:
         return None
-    return next((time_ms for time_ms in times if abs(time_ms - earlier.wall_ms) <= CLOCK_TOLERANCE_MS), None)
+    for time_ms in times_ms:
+        if abs(time_ms - earlier.wall_ms) <= CLOCK_TOLERANCE_MS:
+            return time_ms
+    return None
+
+
+def _list_wrong_clocks(
+    state: ClusterState, clocks: Mapping[str, ClockReport], references_ms: Sequence[int]
+) -> list[WrongClock]:
+    """Return the machines whose clocks are too far from any of the reference times, in the order of their names."""
+    names = {get_machine_id(node): get_machine_name(node) for node in state.nodes.values()}
+    wrong = []
+    for machine in sorted(clocks, key=names.__getitem__):
+        offsets_ms = [clocks[machine].wall_ms - reference_ms for reference_ms in references_ms]
+        ahead_ms = max(offsets_ms, key=abs)
+        if abs(ahead_ms) > CLOCK_TOLERANCE_MS:
+            wrong.append(WrongClock(names[machine], ahead_ms))
+    return wrong

@@ -38,7 +38,7 @@ from cratepy.telemetry.alerts.profiles import Profile
 from cratepy.telemetry.alerts.queries import Answer, has_metrics, run_query
 from cratepy.telemetry.alerts.recorders import Recorders, list_names
 from cratepy.telemetry.alerts.series import ALERTS_METRIC, Values, describe_alerts, write_series
-from cratepy.telemetry.alerts.timing import Turn
+from cratepy.telemetry.alerts.timing import ScheduledEvaluation
 from cratepy.telemetry.alerts.transitions import (
     FoundAlerts,
     LabelSet,
@@ -124,24 +124,24 @@ class Evaluation:
         self.tables = set(before.tables)
         self.is_private = before.is_private
 
-    async def run(self, turns: Mapping[str, Turn]) -> None:
-        """Evaluate the rules whose turn it is, and end the alerts of those that are gone or paused."""
+    async def run(self, schedule: Mapping[str, ScheduledEvaluation]) -> None:
+        """Evaluate the rules that are due, and end the alerts of those that are gone or paused."""
         for key, gone in self._before.rules.items():
             if key not in self._rules:
                 await trio.to_thread.run_sync(self._end_alerts, gone)
-        self._failed_metrics -= {self._rules[key].name for key in turns}
+        self._failed_metrics -= {self._rules[key].name for key in schedule}
         # The delay of a healthy day does not make a rule look late, but a backlog does.
         shown_ms = min(self._wall_ms, self._now_ms + 2 * limits.RULE_DELAY_MS)
-        for key, turn in turns.items():
-            if turn.is_ahead:
-                await self._look_ahead(key, turn)
+        for key, scheduled in schedule.items():
+            if scheduled.is_ahead:
+                await self._look_ahead(key, scheduled)
                 continue
             if self._must_write_before(self._rules[key]):
                 await self._write()
             started = self._services.clock.monotonic()
             self.states[key] = old = self._before.rules.get(key, NO_RULE_STATE)
             try:
-                await self._evaluate(key, old, turn)
+                await self._evaluate(key, old, scheduled)
             except Exception as error:  # Not even a bug in one query may silence the other rules.
                 self._fail_with(key, error)
             self.states[key] = replace(
@@ -175,21 +175,21 @@ class Evaluation:
         for alert in gone.alerts:
             self.transitions.end(alert)
 
-    async def _evaluate(self, key: str, old: RuleState, turn: Turn) -> None:
+    async def _evaluate(self, key: str, old: RuleState, scheduled: ScheduledEvaluation) -> None:
         """Run a rule's query, decide whether the result is complete, and apply it to the rule's series or alerts."""
         profile = self._profiles[key]
         rule = profile.rule
         if is_in_future(old.answered_ms, self._wall_ms):
             redate = partial(redate_alerts, old.alerts, wall_ms=self._wall_ms, now_ms=self._now_ms)
             old = replace(old, alerts=await trio.to_thread.run_sync(redate), ahead_ms=0, seen_ahead=())
-        answer = await self._query(profile, old, turn)
+        answer = await self._query(profile, old, scheduled)
         checksum = zlib.crc32(repr((rule.query, self._group.sources)).encode())
         # PromQL leaves out a table that is dropped, closed or forbidden, where SQL fails.
         is_comparable = rule.language == "promql" and checksum == old.query_checksum
         lost = [table for table in old.tables if is_comparable and table not in answer.tables]
         doubt = f"The rule cannot read {lost[0]} any more" if lost else self._find_doubt(rule, old, answer)
         held_until_ms = self._now_ms + RULE_HOLD_MS
-        if not doubt and self._measure_gap_ms(old) <= limits.RULE_GAP_MS and not turn.hole_ms:
+        if not doubt and self._measure_gap_ms(old) <= limits.RULE_GAP_MS and not scheduled.hole_ms:
             held_until_ms = min(old.held_until_ms, held_until_ms)
         is_complete = self._now_ms >= held_until_ms and not answer.is_cut
 
@@ -198,7 +198,7 @@ class Evaluation:
             record = partial(self._record, key, rule, answer, is_complete=is_complete)
             outcome = _Outcome(has_held=await run_step(record, is_quick=len(answer.samples) <= limits.RULE_INLINE_ROWS))
         elif answer.samples or old.alerts or key in self._written:
-            outcome = await self._advance_alerts(key, old, answer, turn, is_complete=is_complete)
+            outcome = await self._advance_alerts(key, old, answer, scheduled, is_complete=is_complete)
 
         # A dropped table is forgotten once it is clear that the rule can do without it.
         cluster = self._services.cluster.state
@@ -226,7 +226,7 @@ class Evaluation:
         return elapsed_ms - self._group.options.interval_ms
 
     async def _advance_alerts(
-        self, key: str, old: RuleState, answer: Answer, turn: Turn, *, is_complete: bool
+        self, key: str, old: RuleState, answer: Answer, scheduled: ScheduledEvaluation, *, is_complete: bool
     ) -> _Outcome:
         """Start, fire and end the alerts of a rule, and queue their series."""
         profile = self._profiles[key]
@@ -237,15 +237,15 @@ class Evaluation:
         found, dropped = await self._make_alerts(key, old, answer.samples)
         final: Container[LabelSet] = ()
         # Without ``for``, the look ahead has already fired the final alerts of this time.
-        if turn.stall is not None and (profile.rule.for_ms or self._now_ms > old.ahead_ms):
+        if scheduled.stall is not None and (profile.rule.for_ms or self._now_ms > old.ahead_ms):
             if await trio.to_thread.run_sync(select_unfired, old.alerts, found):
-                final = await self._find_final(key, old, answer.samples, turn)
+                final = await self._find_final(key, old, answer.samples, scheduled)
         changes = Transitions(self._before.evaluations + 1, self._now_ms)
         advance = partial(
             changes.advance,
             is_complete=is_complete,
-            may_fire=not turn.hole_ms,
-            stale_ms=turn.hole_ms + self._group.options.interval_ms if turn.hole_ms else 0,
+            may_fire=not scheduled.hole_ms,
+            stale_ms=scheduled.hole_ms + self._group.options.interval_ms if scheduled.hole_ms else 0,
             final=final,
             elapsed_ms=gap_ms + self._group.options.interval_ms,
             skipped_ms=skipped_ms,
@@ -260,12 +260,12 @@ class Evaluation:
         self.transitions.resolved += changes.resolved
         return _Outcome(alerts, size_bytes, dropped, changes.has_held)
 
-    async def _query(self, profile: Profile, old: RuleState, turn: Turn) -> Answer:
+    async def _query(self, profile: Profile, old: RuleState, scheduled: ScheduledEvaluation) -> Answer:
         rule = profile.rule
         self._rule_tables.clear()
         # The samples of agents have long been visible, but rows and recorded series may have been written just now.
         reads_other_groups = any(recorder.group.id != self._group.id for recorder in profile.recorders)
-        is_catching_up = turn.ready_ms - self._now_ms >= self._group.options.interval_ms
+        is_catching_up = scheduled.ready_ms - self._now_ms >= self._group.options.interval_ms
         needs_refresh = rule.language == "sql" or reads_other_groups or is_catching_up
         is_refreshed = needs_refresh and not self._refreshed.issuperset(profile.tables)
         answer = await run_query(
@@ -277,7 +277,7 @@ class Evaluation:
         await self._note_tables(rule, answer, self._query_ms, is_shown=is_shown)
         return answer
 
-    async def _look_ahead(self, key: str, turn: Turn) -> None:
+    async def _look_ahead(self, key: str, scheduled: ScheduledEvaluation) -> None:
         """Fire the alerts of a waiting rule that its stalled senders cannot change. Everything else waits for them."""
         profile = self._profiles[key]
         if profile.expansion is not None:
@@ -285,19 +285,19 @@ class Evaluation:
         old = self.states[key]
         self.states[key] = replace(old, ahead_ms=self._now_ms, seen_ahead=())
         with suppress(CrateError, Condition):  # The rule reports its errors when it gets to this time itself.
-            answer = await self._query(profile, old, turn)
+            answer = await self._query(profile, old, scheduled)
             if not answer.samples:
                 return
             # An alert continues one that was seen ahead, even if a count among its labels has changed.
             known = replace(old, alerts=(*old.alerts, *old.seen_ahead)) if profile.aggregate_labels else old
             found, _ = await self._make_alerts(key, known, answer.samples)
             if not profile.is_repeatable:  # This time is not evaluated again, so what is seen now counts for good.
-                final = await self._find_final(key, known, answer.samples, turn)
+                final = await self._find_final(key, known, answer.samples, scheduled)
                 found = {labels: alert for labels, alert in found.items() if labels in final}
             seen, ripe = await trio.to_thread.run_sync(follow_ahead, profile.rule, old, found, self._now_ms)
             self.states[key] = replace(self.states[key], seen_ahead=seen)
             if ripe and profile.is_repeatable:
-                final = await self._find_final(key, known, answer.samples, turn)
+                final = await self._find_final(key, known, answer.samples, scheduled)
                 ripe = {labels: alert for labels, alert in ripe.items() if labels in final}
             if ripe:
                 alerts = await trio.to_thread.run_sync(self.transitions.fire, old.alerts, ripe)
@@ -305,10 +305,14 @@ class Evaluation:
                 self.states[key] = replace(self.states[key], alerts=alerts, size_bytes=size_bytes)
                 self.has_fired_ahead = True
 
-    async def _find_final(self, key: str, old: RuleState, samples: list[Sample], turn: Turn) -> Container[LabelSet]:
-        """Return the labels of the alerts that the missing samples of a turn's stall cannot change."""
-        if turn.stall is not None:
-            results = FinalResults(self._session, self._group, self._profiles[key], turn.stall, time_ms=self._query_ms)
+    async def _find_final(
+        self, key: str, old: RuleState, samples: list[Sample], scheduled: ScheduledEvaluation
+    ) -> Container[LabelSet]:
+        """Return the labels of the alerts that the missing samples of a stall cannot change."""
+        if scheduled.stall is not None:
+            results = FinalResults(
+                self._session, self._group, self._profiles[key], scheduled.stall, time_ms=self._query_ms
+            )
             with suppress(CrateError, Condition):
                 return (await self._make_alerts(key, old, await results.select(samples))).alerts
         return ()

@@ -39,7 +39,7 @@ from cratepy.telemetry.alerts.queries import open_session
 from cratepy.telemetry.alerts.recorders import RecorderCache
 from cratepy.telemetry.alerts.sender_watch import SenderWatch, has_majority, read_sender_wait_ms
 from cratepy.telemetry.alerts.store import StateStore
-from cratepy.telemetry.alerts.timing import Backlog, Timing, Turn, is_still_ahead
+from cratepy.telemetry.alerts.timing import Backlog, ScheduledEvaluation, Timing, is_still_ahead
 from cratepy.telemetry.alerts.transitions import LabelSet, Transitions, measure_alert, redate_alerts, to_label_set
 from cratepy.telemetry.api.api_calls import run_step
 from cratepy.telemetry.ingest.calls import IngestLoad
@@ -156,11 +156,11 @@ class GroupRunner:
         has_ended_series = not self._written.keys() <= self._sources.profiles.keys()
         if has_ended_series and now_ms >= self._changed_ms + RULE_MOVE_MS:
             await self._end_series(group, self._sources.profiles)
-        turns = await self._find_turns(group, now_ms)
-        by_time: dict[int, dict[str, Turn]] = {}
-        for key, turn in turns.items():
-            if turn.is_ready:
-                by_time.setdefault(turn.time_ms, {})[key] = turn
+        schedule = await self._schedule_rules(group, now_ms)
+        by_time: dict[int, dict[str, ScheduledEvaluation]] = {}
+        for key, scheduled in schedule.items():
+            if scheduled.is_ready:
+                by_time.setdefault(scheduled.time_ms, {})[key] = scheduled
         if not by_time:
             known = {to_label_set(alert.labels) for alert in state.built_in}
             if checksum != state.checksum or self._find_built_in(group, state).keys() != known:
@@ -170,13 +170,13 @@ class GroupRunner:
                 return None
         if by_time:
             return 0
-        waits_s = [(turn.wake_ms - now_ms) / 1000 for turn in turns.values()]
+        waits_s = [(scheduled.wake_ms - now_ms) / 1000 for scheduled in schedule.values()]
         waits_s = [wait_s if wait_s > 0 else limits.SENDER_EXCHANGE_S for wait_s in waits_s]
         if has_ended_series or state.built_in:
             waits_s.append(limits.RULE_RETRY_FIRST_S)
         return min(waits_s, default=math.inf)
 
-    async def _find_turns(self, group: RuleGroup, now_ms: int) -> dict[str, Turn]:
+    async def _schedule_rules(self, group: RuleGroup, now_ms: int) -> dict[str, ScheduledEvaluation]:
         timing = Timing(
             group=group,
             states=self._resources.services.rule_states,
@@ -186,25 +186,25 @@ class GroupRunner:
             catch_up_ms=read_sender_wait_ms(self._cluster.state) + limits.RULE_CATCH_UP_MS,
             is_overloaded=self._backlog.is_overloaded,
         )
-        turns: dict[str, Turn] = {}
-        ahead: dict[str, Turn] = {}
+        schedule: dict[str, ScheduledEvaluation] = {}
+        ahead: dict[str, ScheduledEvaluation] = {}
         for key, profile in self._sources.profiles.items():
             sources = list(self._sources.find_progress(key).values())
-            turns[key] = timing.find_turn(key, profile, sources, turns)
-            if not turns[key].is_ready and (turn := timing.find_turn_ahead(key, profile, sources)) is not None:
-                ahead[key] = turn
-            if len(turns) % limits.RULE_INLINE_ROWS == 0:
+            schedule[key] = timing.schedule_next(key, profile, sources, schedule)
+            if not schedule[key].is_ready and (scheduled := timing.schedule_ahead(key, profile, sources)) is not None:
+                ahead[key] = scheduled
+            if len(schedule) % limits.RULE_INLINE_ROWS == 0:
                 await trio.lowlevel.checkpoint()
-        behind_ms = max((turn.ready_ms - turn.time_ms for turn in turns.values()), default=0)
+        behind_ms = max((scheduled.ready_ms - scheduled.time_ms for scheduled in schedule.values()), default=0)
         self._backlog.note(now_ms=now_ms, behind_ms=behind_ms - group.options.interval_ms)
-        return turns | ahead
+        return schedule | ahead
 
-    async def _is_stall_confirmed(self, turns: Mapping[str, Turn]) -> bool:
+    async def _is_stall_confirmed(self, schedule: Mapping[str, ScheduledEvaluation]) -> bool:
         """Return False if a stalled sender may have delivered a part of its backlog while rules looked ahead."""
         await trio.sleep(3 * limits.SENDER_EXCHANGE_S)  # Its receipts may be on their way.
-        for key, turn in turns.items():
+        for key, scheduled in schedule.items():
             sources = list(self._sources.find_progress(key).values())
-            if turn.is_ahead and not is_still_ahead(self.group, self._sources.profiles[key], turn, sources):
+            if scheduled.is_ahead and not is_still_ahead(self.group, self._sources.profiles[key], scheduled, sources):
                 return False
         return True
 
@@ -336,20 +336,22 @@ class GroupRunner:
                         await self._store.commit(self.group.id, state, is_durable=False)  # For a new member.
         return self._is_in_charge()
 
-    async def _evaluate_at(self, group: RuleGroup, checksum: int, time_ms: int, turns: Mapping[str, Turn]) -> bool:
+    async def _evaluate_at(
+        self, group: RuleGroup, checksum: int, time_ms: int, schedule: Mapping[str, ScheduledEvaluation]
+    ) -> bool:
         """Evaluate some rules for a time, and commit the outcome. Return False if it had to be discarded."""
         before = self._store.get(group.id)
         resumed_ms = self._resources.watch.resumed_ms
         async with self._open_evaluation(group, before, self._sources.profiles, time_ms) as evaluation:
-            await evaluation.run(turns)
+            await evaluation.run(schedule)
         if resumed_ms != self._resources.watch.resumed_ms:
             return False  # What has failed during an outage is tried again.
-        if evaluation.has_fired_ahead and not await self._is_stall_confirmed(turns):
+        if evaluation.has_fired_ahead and not await self._is_stall_confirmed(schedule):
             return False
         built_in = self._find_built_in(group, replace(before, rules=evaluation.states))
         conclude = partial(_conclude, evaluation, before, built_in, self._clock.wall_ms())
         state = await run_step(conclude, is_quick=not evaluation.transitions.events)
-        missed = max((turn.missed for turn in turns.values()), default=0)
+        missed = max((scheduled.missed for scheduled in schedule.values()), default=0)
         has_events = state.history is not before.history
         has_events |= built_in.keys() != {to_label_set(alert.labels) for alert in before.built_in}
         if has_events and len(self._cluster.state.nodes) > 1:

@@ -4,6 +4,10 @@ The text index finds its best hits quickly, but knows nothing of the filter. So 
 tests the new ones, until no hit that is left can beat the rows that have passed. With a filter that keeps one row in
 fifty, the top ten take about 700 hits, however many there are. If the comparisons leave so few rows that scoring those
 is cheaper, that is done instead. The shards take their rounds together, so each supplies only its share.
+
+Suppose that two rows are wanted, and that a round takes the hits with the scores 9, 8, 7 and 6. No untested hit scores
+more than 6, which is the shard's *ceiling*. If the hits with 9 and 7 pass the filter, a row needs 7 to be in the
+result. That *cutoff* is above the ceiling, so the search is over. If only the hit with 9 passes, another round follows.
 """
 
 from __future__ import annotations
@@ -25,6 +29,14 @@ _SPARE_HITS: Final = 24
 _GROWTH: Final = 4
 #: Another round costs more than taking this many times the expected hits.
 _MARGIN: Final = 1.6
+#: The share of the hits that is assumed to pass an untried filter. With the margin, the first round then takes four
+#: hits for each wanted row, which is cheap and suffices for a mild filter.
+_FIRST_SELECTIVITY: Final = 0.4
+#: This is added to the number of rows that have passed, so that the selectivity is not 0 after a round without any.
+_PASSED_ROWS_SMOOTHING: Final = 0.5
+#: Testing the comparisons on all rows tells their selectivity, and so saves rounds. It may therefore cost this many
+#: times as much as listing the hits that the next round is expected to need.
+_COUNTING_COST_FACTOR: Final = 16
 
 
 def select_best(selections: Sequence[ShardSelection], count: int, *, keeps_ties: bool) -> list[BitMap]:
@@ -32,72 +44,107 @@ def select_best(selections: Sequence[ShardSelection], count: int, *, keeps_ties:
 
     Unless it ``keeps_ties``, an earlier row beats a later one with the same score, so that pages do not overlap.
     """
-    unfinished = shards = [_Rounds(selection) for selection in selections]
+    shards = [_ShardSearch(selection) for selection in selections]
+    unfinished = shards
     while unfinished:
         for shard in unfinished:
-            shard.advance(count / len(unfinished))
+            shard.run_round(count / len(unfinished))
         scores = [shard.selection.compute_scores(shard.passed) for shard in shards]
-        joined, cutoff, last_shard = np.concatenate(scores), -math.inf, 0
-        if len(joined) >= count:
-            last = np.argsort(-joined, kind="stable")[count - 1]
-            cutoff = float(joined[last])
-            last_shard = (
-                len(shards) if keeps_ties else int(np.cumsum(list(map(len, scores))).searchsorted(last, "right"))
-            )
-        unfinished = [
-            shard
-            for index, shard in enumerate(shards)
-            if shard.ceiling > cutoff or (shard.ceiling == cutoff > -math.inf and index < last_shard)
-        ]
-    pairs = zip(shards, scores, strict=True)
-    return [BitMap(compress(shard.passed, (of_shard >= cutoff).tolist())) for shard, of_shard in pairs]
+        cutoff, tie_winners = _find_cutoff(scores, count, keeps_ties=keeps_ties)
+        unfinished = []
+        for index, shard in enumerate(shards):
+            may_win_tie = shard.ceiling == cutoff and index < tie_winners
+            if shard.ceiling > cutoff or may_win_tie:
+                unfinished.append(shard)
+    best = []
+    for shard, of_shard in zip(shards, scores, strict=True):
+        reaches_cutoff = (of_shard >= cutoff).tolist()
+        best.append(BitMap(compress(shard.passed, reaches_cutoff)))
+    return best
 
 
-class _Rounds:
+def _find_cutoff(scores: Sequence[np.ndarray], count: int, *, keeps_ties: bool) -> tuple[float, int]:
+    """Return the score of the last of the ``count`` best rows, and how many shards would win a tie with that row.
+
+    ``scores`` has an array for each shard. The shards before that of the last row win a tie, or all if ties are kept.
+    While there are too few rows, the cutoff is minus infinity.
+    """
+    joined = np.concatenate(scores)
+    if len(joined) < count:
+        return -math.inf, 0
+    last_row = np.argsort(-joined, kind="stable")[count - 1]
+    cutoff = float(joined[last_row])
+    if cutoff == -math.inf:
+        return cutoff, 0  # A finished shard has this ceiling, and must not count as tied.
+    if keeps_ties:
+        return cutoff, len(scores)
+    shard_ends = np.cumsum(list(map(len, scores)))
+    return cutoff, int(shard_ends.searchsorted(last_row, "right"))
+
+
+class _ShardSearch:
     """The progress of the search in one shard."""
 
     def __init__(self, selection: ShardSelection) -> None:
         self.selection = selection
         # A neighbour's score is more than the text index knows, so all neighbours are tested.
-        self._tested = BitMap().union(*(to_bitmap(found.numbers) for found in selection.neighbours.values()))
+        neighbours = (to_bitmap(found.numbers) for found in selection.neighbours.values())
+        self._tested = BitMap().union(*neighbours)
+        #: The tested rows that pass the filter.
         self.passed = selection.filter(self._tested & selection.rows)
-        #: No untested row has a higher score.
+        #: No untested row has a higher score. It is minus infinity once no untested row can pass.
         self.ceiling = math.inf
-        self._taken = 0
+        #: The number of hits that the last round asked for.
+        self._hit_limit = 0
         #: The number of rows that pass the comparisons, once it is known.
-        self._allowed: int | None = None
+        self._compared_count: int | None = None
         self._has_more_hits = True
 
-    def advance(self, wanted: float) -> None:
+    def run_round(self, wanted: float) -> None:
         """Test enough further rows that ``wanted`` have probably passed."""
         selection, search = self.selection, self.selection.search
-        self._taken = taken = self._choose_hits(wanted)
+        self._hit_limit = limit = self._choose_hit_limit(wanted)
         best = None
         if search is not None and self._has_more_hits and not selection.rows.issubset(self._tested):
-            is_narrowed = 2 * len(selection.rows) < search.row_count and len(selection.rows) < taken
-            best = None if is_narrowed and search.estimate_cost(selection.rows) < taken else search.find_best(taken)
+            # Scoring the rows themselves can only pay if the filter has already removed most of the shard.
+            row_count = len(selection.rows)
+            has_few_rows = row_count < search.row_count / 2 and row_count < limit
+            is_scoring_cheaper = has_few_rows and search.estimate_cost(selection.rows) < limit
+            if not is_scoring_cheaper:
+                best = search.find_best(limit)
         if best is None:
-            self.passed |= selection.filter(selection.select_required(selection.rows - self._tested, with_scores=True))
+            # The index has no more hits, cannot rank them or is not worth asking, so all remaining rows are tested.
+            untested = selection.rows - self._tested
+            matching = selection.select_required(untested, with_scores=True)
+            self.passed |= selection.filter(matching)
             self.ceiling = -math.inf
             return
         hits = selection.add_scores(best)
-        self.passed |= selection.filter((hits & selection.rows) - self._tested, skipped=selection.plan.of_any_text)
+        new_hits = (hits & selection.rows) - self._tested
+        self.passed |= selection.filter(new_hits, skipped=selection.plan.of_any_text)
         self._tested |= hits
-        self._has_more_hits = len(hits) >= taken
+        self._has_more_hits = len(hits) >= limit
         # In `MATCH (…) OR price < 5`, a row that is no hit may pass with the score 0.
         self.ceiling = -math.inf if selection.plan.needs_hit else 0.0
         if self._has_more_hits:
             self.ceiling = max(self.ceiling, float(best.scores.min()))
 
-    def _choose_hits(self, wanted: float) -> int:
-        """Return how many hits the next round takes, judging by the share of the rows that pass."""
+    def _choose_hit_limit(self, wanted: float) -> int:
+        """Return how many hits the next round takes, judging by the selectivity: the share of the hits that pass."""
         selection = self.selection
-        share = (len(self.passed) + 0.5) / self._taken if self._taken else 1 if selection.is_filtered else 0.4
+        if self._hit_limit:
+            selectivity = (len(self.passed) + _PASSED_ROWS_SMOOTHING) / self._hit_limit
+        elif selection.is_filtered:
+            selectivity = 1.0  # The indexes have already decided the whole filter.
+        else:
+            selectivity = _FIRST_SELECTIVITY
         if selection.search is not None:
-            # Testing all rows tells the share, and so saves rounds. It may cost a few times as much as the next one.
-            if self._allowed is None and len(selection.rows) <= 16 * COMPARED_ROWS_PER_HIT * (
-                wanted / share + _SPARE_HITS
-            ):
-                self._allowed = selection.try_comparisons()
-            share = min(share, ((self._allowed or len(selection.rows)) + 1) / selection.search.row_count)
-        return max(_GROWTH * self._taken, int(_MARGIN * wanted / share) + _SPARE_HITS)
+            expected_hits = wanted / selectivity + _SPARE_HITS
+            affordable_rows = _COUNTING_COST_FACTOR * COMPARED_ROWS_PER_HIT * expected_hits
+            if self._compared_count is None and len(selection.rows) <= affordable_rows:
+                self._compared_count = selection.try_comparisons()
+            possible_rows = self._compared_count or len(selection.rows)
+            # One row is added, again so that the selectivity is not 0.
+            selectivity = min(selectivity, (possible_rows + 1) / selection.search.row_count)
+        needed_hits = int(_MARGIN * wanted / selectivity) + _SPARE_HITS
+        return max(_GROWTH * self._hit_limit, needed_hits)
