@@ -106,9 +106,9 @@ def test_partition_folders_become_columns(node, tmp_path):
 @pytest.mark.skipif(not shutil.which("psql"), reason="psql is not installed")
 def test_exports_are_loaded_again(node, readings, tmp_path):
     run(node, ["INSERT INTO readings VALUES ('a', 1), (NULL, 21)"], tmp_path)
-    run(node, chain.from_iterable(sql_blocks("guides/export.md")), tmp_path)
+    run(node, chain.from_iterable(sql_blocks("guides/files.md")[6:]), tmp_path)
     assert pq.read_table(tmp_path / "averages/query.parquet").num_rows == 2
-    assert run_shell(*blocks("guides/export.md", "sh"), node, tmp_path).split() == ["COPY", "2", "COPY", "2"]
+    assert run_shell(blocks("guides/files.md", "sh")[3], node, tmp_path).split() == ["COPY", "2", "COPY", "2"]
     node.sql("REFRESH TABLE readings")
     assert node.sql("SELECT count(*) FROM readings WHERE sensor IS NULL AND value = 21")["rows"] == [[4]]
 

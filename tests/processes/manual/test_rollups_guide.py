@@ -14,7 +14,7 @@ SAMPLES = HOURS * 3 * 2 + 1
 def test_a_year_of_hours_outlives_its_readings(cluster):
     create, late, stored, explain, retain, expired, daily, objects, joined, other, status = sql_blocks(
         "guides/rollups.md"
-    )
+    )[:11]
     node, notices = cluster.nodes[0], []
     with psycopg.connect(node.dsn, autocommit=True) as session:
         session.add_notice_handler(lambda notice: notices.append(notice.message_primary))

@@ -92,7 +92,7 @@ def db(node):
 
 
 def test_the_steps_of_the_guide_work(db):
-    create, change, extend = sql_blocks("guides/rollup-history.md")
+    create, change, extend = sql_blocks("guides/rollups.md")[11:]
     db.run(*create)
     db.wait("SELECT count(*) FROM readings", [(1,)])
     assert db.run(*change, *extend) == [(1, 5, 5, 5), (2, 2, None, 4), (60, 2.5, None, None)]
