@@ -452,10 +452,8 @@ class Replicator:
         """Handle a replica that has caught up: start a handover if it replaces the primary, otherwise report it as
         started.
         """
-        shard = link.group.shard
-        table = self._cluster.state.tables.get(shard.table_uuid)
-        copies = () if table is None else table.routing[shard.shard].copies
-        if any(c.allocation_id == link.allocation_id and c.replaces == shard.allocation_id for c in copies):
+        copy = self._find_copy(link)
+        if copy is not None and copy.replaces == link.group.shard.allocation_id:
             self._successors.append(link)
             self._changed.set()
         else:
@@ -481,10 +479,17 @@ class Replicator:
 
     def _is_rebalancing(self, link: ReplicaLink) -> bool:
         """Return True if the link's replica is still to replace its primary, and only to even out the nodes."""
+        copy = self._find_copy(link)
+        return copy is not None and copy.reason == REBALANCING
+
+    def _find_copy(self, link: ReplicaLink) -> ShardCopy | None:
+        """Return the cluster state's entry for the link's replica, or None if the replica or its table is gone."""
         shard = link.group.shard
         table = self._cluster.state.tables.get(shard.table_uuid)
-        copies = () if table is None else table.routing[shard.shard].copies
-        return any(copy.allocation_id == link.allocation_id and copy.reason == REBALANCING for copy in copies)
+        if table is None:
+            return None
+        copies = table.routing[shard.shard].copies
+        return next((copy for copy in copies if copy.allocation_id == link.allocation_id), None)
 
     def _report_started(self, link: ReplicaLink) -> None:
         """Ask the master to mark the link's replica as started and in-sync."""
