@@ -73,6 +73,7 @@ from cratepy.cluster.state.features import find_unknown_feature
 from cratepy.cluster.state.state_log import StateLogFull
 from cratepy.cluster.state.state_saver import Done
 from cratepy.cluster.timers import Timers
+from cratepy.cluster.transport.coordination_actions import LEAVE_ACTION, PACKET_ACTION
 from cratepy.cluster.transport.transport import Transport
 from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
 from cratepy.protocols.node.capabilities import Capability
@@ -86,8 +87,6 @@ COORDINATION_QUEUE_MAX: Final = 20_000
 COORDINATION_HELD_MAX: Final = 64
 #: The delay between attempts to write the cluster state to a full disk.
 STATE_LOG_RETRY_S: Final = 0.5
-ACTION: Final = "cluster/coordination"
-LEAVE_ACTION: Final = "cluster/leave"
 
 
 class Goodbye(msgspec.Struct, frozen=True):
@@ -188,7 +187,7 @@ class Driver:
         #: The last compressed diff and the last compressed full state, each with what it was made from.
         self._compressed: dict[type, tuple[object, Packet]] = {}
         packet_type: Any = Packet
-        transport.register(ACTION, packet_type, self._on_packet)
+        transport.register(PACKET_ACTION, packet_type, self._on_packet)
         transport.register(LEAVE_ACTION, Goodbye, self._on_goodbye)
         transport.on_connect(self._on_connect)
         transport.on_disconnect(self._on_disconnect)
@@ -518,7 +517,7 @@ class Driver:
             packet = self._pack(message)
         if isinstance(packet, Publish | PublishDiff):
             packet = self._compress(packet, target)
-        is_sent = self._transport.notify(target, ACTION, packet)
+        is_sent = self._transport.notify(target, PACKET_ACTION, packet)
         if not is_sent and isinstance(message, Publish | Commit | FollowerCheck | LeaderCheck):
             self.post(Disconnected(target))
 
@@ -585,7 +584,7 @@ class Driver:
                     state = patch(self._core.coordination_state.accepted, change)
                 except BaseMismatch:
                     wanted = FullStateRequest(change.coordination.term, change.version)
-                    self._transport.notify(arrived.source, ACTION, wanted)
+                    self._transport.notify(arrived.source, PACKET_ACTION, wanted)
                     return None
                 self._change = (state, change)
                 return Received(arrived.source, Publish(state, change.base))
@@ -593,7 +592,7 @@ class Driver:
                 accepted = self._core.coordination_state.accepted
                 if (term, version) == self._core.coordination_state.accepted_at:
                     self._transport.notify(
-                        arrived.source, ACTION, self._compress(Publish(accepted, (0, 0)), arrived.source)
+                        arrived.source, PACKET_ACTION, self._compress(Publish(accepted, (0, 0)), arrived.source)
                     )
                 return None
             case LeaderCheck() | FollowerCheck() as check:

@@ -28,7 +28,7 @@ from cratepy.cluster.coordination.messages import Event, ModeChanged, StepDown
 from cratepy.cluster.discovery.bootstrapping import Bootstrapper
 from cratepy.cluster.discovery.discovery import Discovery
 from cratepy.cluster.discovery.seeds import Seeds
-from cratepy.cluster.driver import LEAVE_ACTION, Driver, Goodbye
+from cratepy.cluster.driver import Driver, Goodbye
 from cratepy.cluster.health.monitor import HealthMonitor
 from cratepy.cluster.master_requests import KnownMaster, MasterRequests, outcome_unknown
 from cratepy.cluster.options import ClusterOptions
@@ -37,6 +37,7 @@ from cratepy.cluster.state.lost_states import keep_lost_state
 from cratepy.cluster.state.node_directory import NodeDirectory
 from cratepy.cluster.state.state_saver import StateSaver
 from cratepy.cluster.state.tools import RECOVERY_FILE, recover_from_file
+from cratepy.cluster.transport.coordination_actions import LEAVE_ACTION
 from cratepy.cluster.transport.network import Network
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import NO_MASTER, NO_MASTER_BLOCK, Condition, CrateError, NoMaster, RequestTimeout

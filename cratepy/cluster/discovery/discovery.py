@@ -31,6 +31,7 @@ from cratepy import limits
 from cratepy.cluster.discovery.addresses import parse_address
 from cratepy.cluster.discovery.seed_names import SeedNames
 from cratepy.cluster.discovery.seeds import Seeds
+from cratepy.cluster.transport.coordination_actions import PEERS_ACTION
 from cratepy.cluster.transport.handshakes import REACHED_ITSELF, HandshakeRefused
 from cratepy.cluster.transport.network import Address
 from cratepy.cluster.transport.transport import Transport
@@ -47,7 +48,6 @@ NO_MASTER_TOLD_MAX: Final = 10
 DISCOVERY_CONTACTS: Final = 5
 DISCOVERY_WIDEN_S: Final = 3.0
 
-PEERS_ACTION: Final = "cluster/peers"
 #: The first interval between two probes of an address. It backs off to ``discovery.find_peers_interval``.
 _FIRST_PROBE_INTERVAL_S: Final = 0.05
 #: How many times a node that already has a master probes a seed that does not reply.

@@ -23,8 +23,6 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_health import find_nodes_with_only_copies
 from cratepy.protocols.node.capabilities import Capability
 
-COMPLAINT_ACTION: Final = "cluster/unreachable"
-DECISION_ACTION: Final = "cluster/link_decision"
 #: Complaints and decisions are repeated every second, and count for this long.
 LINK_MESSAGE_VALID_S: Final = 2.5
 #: A link counts as broken once it has been reported for this long while both of its nodes answered the master. The

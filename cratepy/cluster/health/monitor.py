@@ -25,19 +25,13 @@ import trio
 from cratepy import limits
 from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.cluster.driver import Driver
-from cratepy.cluster.health.broken_links import (
-    COMPLAINT_ACTION,
-    DECISION_ACTION,
-    LINK_MESSAGE_VALID_S,
-    BrokenLinks,
-    Complaint,
-    LinkDecision,
-)
+from cratepy.cluster.health.broken_links import LINK_MESSAGE_VALID_S, BrokenLinks, Complaint, LinkDecision
 from cratepy.cluster.health.disk_limits import SYNC_HUNG_S, SYNC_SLOW_S, SYNC_SUSPECT_S, find_sync_limit_s
 from cratepy.cluster.health.disk_probe import DiskProbe
 from cratepy.cluster.health.peer_reports import HEALTH_REPORT_VALID_S, HealthQuery, HealthReport, PeerReports
 from cratepy.cluster.health.peer_silence import PeerSilence
 from cratepy.cluster.health.probation import Probation
+from cratepy.cluster.transport.coordination_actions import COMPLAINT_ACTION, DECISION_ACTION
 from cratepy.cluster.transport.transport import Transport
 from cratepy.model.cluster.machines import get_machine_id
 from cratepy.model.cluster.node_health import HEALTHY, Impairment, NodeHealth

@@ -11,12 +11,11 @@ from typing import Final
 
 import msgspec
 
+from cratepy.cluster.transport.coordination_actions import QUERY_ACTION, REPORT_ACTION
 from cratepy.cluster.transport.transport import Transport
 from cratepy.model.cluster.state import NodeInfo
 from cratepy.protocols.node.capabilities import Capability
 
-QUERY_ACTION: Final = "cluster/health_query"
-REPORT_ACTION: Final = "cluster/health_report"
 #: How long a report counts after it has arrived.
 HEALTH_REPORT_VALID_S: Final = 2.5
 

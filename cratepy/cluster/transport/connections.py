@@ -32,11 +32,12 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
+from cratepy.cluster.transport.coordination_actions import COORDINATION_ACTIONS
 from cratepy.cluster.transport.held_replies import HeldReplies, ReplyGroup
 from cratepy.cluster.transport.progress import PROGRESS_GAP_S, Progress
 from cratepy.cluster.transport.streams import Batch, StreamReceiver, StreamRegistry, StreamSender
 from cratepy.cluster.transport.wire import Wire, WireBroken
-from cratepy.cluster.transport.wire_set import COORDINATION_ACTIONS, SMALL_MESSAGE_BYTES_MAX, WireSet
+from cratepy.cluster.transport.wire_set import SMALL_MESSAGE_BYTES_MAX, WireSet
 from cratepy.errors import (
     Condition,
     CrateError,

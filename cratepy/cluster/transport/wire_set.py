@@ -21,18 +21,6 @@ from cratepy.protocols.node.frames import Frame, FrameError, Kind
 
 #: The wires of a connection between nodes of this version.
 WIRE_COUNT: Final = 3
-#: The actions whose requests and replies use the coordination wire.
-COORDINATION_ACTIONS: Final = frozenset(
-    {
-        "cluster/coordination",
-        "cluster/leave",
-        "cluster/peers",
-        "cluster/health_query",
-        "cluster/health_report",
-        "cluster/unreachable",
-        "cluster/link_decision",
-    }
-)
 #: A request, a reply or a stream with more bytes than this is bulk data.
 SMALL_MESSAGE_BYTES_MAX: Final = 64 * KIB
 #: How long the other wires are read after one has ended. The last replies of a node that stops may still be on them.

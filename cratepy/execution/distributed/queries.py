@@ -289,13 +289,12 @@ class QueryRunner:
                 raise
             materialized.clear()
             return await self._run_subplans(job, plan.subplans[-1].plan, context, state_version, materialized)
-        fetch = partial(self._fetch_inputs, execute, materialized)
+        fetch = partial(self._fetch_inputs, execute, materialized, state_version=state_version)
         plan = await self._freshness.prepare_query(job, plan, context, fetch)
         if plan.lookups is not None:
             if plan.tables_to_refresh:
-                fetch = partial(
-                    self._fetch_inputs, partial(execute, state_version=self._cluster.state.version), materialized
-                )
+                # The lookups follow the refresh, so they need the cluster state that this node has now.
+                fetch = partial(fetch, state_version=self._cluster.state.version)
             plan, context = await _try_lookups(plan.lookups, context, fetch) or (plan, context)
         parts = [subplan for subplan in plan.subplans if subplan.is_cut_out]
         if parts and not is_cut_worthwhile([part.plan for part in parts], self._cluster.state, context):
@@ -310,6 +309,8 @@ class QueryRunner:
         materialized: dict[int, MaterializedRows],
         query: KeyedQuery,
         context: StatementContext,
+        *,
+        state_version: int,
     ) -> StatementContext | None:
         """Add the rows of a query's inputs to ``materialized``, and return the context for its rest.
 
@@ -319,16 +320,23 @@ class QueryRunner:
         inputs = KeyInputs(query, context, materialized)
         try:
             for part in inputs:
-                if (leaf := key_read(part.plan)) is not None:
+                leaf = key_read(part.plan)
+                if leaf is not None:
                     rows = await self._key_reads.read_few(part.plan, inputs.context, inputs.list_key_values(leaf))
                     if rows is None:
                         return None
-                elif (rows := (result := await execute(part.plan, inputs.context, allow_tuple_rows=True)).rows) is None:
-                    kept = await self.keep(result, shares=len(query.steps))
-                    materialized[part.slot] = MaterializedRows(kept.result, is_by_position=True)
-                    continue
-                keep = partial(MaterializedRows.from_rows, part.plan.columns, rows)
-                materialized[part.slot] = keep() if len(rows) <= VALUES_MAX else await run_in_thread(keep)
+                else:
+                    # Any other input runs as a query, which returns tuples if it is small and batches otherwise.
+                    result = await execute(
+                        part.plan, inputs.context, state_version=state_version, allow_tuple_rows=True
+                    )
+                    rows = result.rows
+                    if rows is None:
+                        kept = await self.keep(result, shares=len(query.steps))
+                        materialized[part.slot] = MaterializedRows(kept.result, is_by_position=True)
+                        continue
+                convert = partial(MaterializedRows.from_rows, part.plan.columns, rows)
+                materialized[part.slot] = convert() if len(rows) <= VALUES_MAX else await run_in_thread(convert)
         except JobKilled:
             raise
         except CrateError:

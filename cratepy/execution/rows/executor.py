@@ -21,7 +21,7 @@ from cratepy.execution.engine.batch_sizes import BatchTooLarge
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import collect_within_limit, encode_values
-from cratepy.execution.rows.hashed_rows import ORDERED_KINDS, prepare_groups, prepare_join
+from cratepy.execution.rows.hashed_rows import PYTHON_ORDERED_KINDS, prepare_groups, prepare_join
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import declaration_of
 from cratepy.model.plan.derived import derive
@@ -277,7 +277,7 @@ def _find_sort_columns(sort: Sort) -> list[tuple[int, SortKey]] | None:
     found = [
         (indexes[key.expression.id], key)
         for key in sort.keys
-        if isinstance(key.expression, Column) and key.expression.type.kind in ORDERED_KINDS
+        if isinstance(key.expression, Column) and key.expression.type.kind in PYTHON_ORDERED_KINDS
     ]
     return found if len(found) == len(sort.keys) else None
 

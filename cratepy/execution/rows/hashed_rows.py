@@ -23,7 +23,7 @@ from cratepy.types.value_sizes import value_bytes
 _Rows = list[tuple[Any, ...]]
 
 #: Kinds whose SQL values compare and sort the same way in Python as in the engine.
-ORDERED_KINDS: Final = frozenset(
+PYTHON_ORDERED_KINDS: Final = frozenset(
     {
         TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.BOOLEAN, TypeKind.TEXT,
         TypeKind.DATE, TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.UUID,
@@ -139,7 +139,7 @@ def _are_comparable(first: Expression, second: Expression) -> bool:
 def _find_index(value: Expression, rows: Relation) -> int | None:
     """Return the index of the column that a value is, apart from a cast to a wider integer."""
     value = strip_widening(value)
-    if not isinstance(value, Column) or value.type.kind not in ORDERED_KINDS:
+    if not isinstance(value, Column) or value.type.kind not in PYTHON_ORDERED_KINDS:
         return None
     return next((index for index, column in enumerate(output_columns(rows)) if column.id == value.id), None)
 

@@ -36,6 +36,7 @@ from cratepy.functions.analysis.words.spelling import LOGS_SPELLING, STANDARD_SP
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.resources.work_budget import leave_event_loop
 from cratepy.support.records import dataclass
+from cratepy.support.regexes import escape_regex
 from cratepy.types.normal_forms import normalize
 
 SEARCH: Final = "search"
@@ -63,7 +64,11 @@ CHARACTER_CLASSES: Final = (_MARK, _NO_WORD, _GAP, r"\S")
 _GAPS: Final = re.compile(r"(\s+)")
 _GAPS_AND_WILDCARDS: Final = re.compile(r"(\s+|\*+)")
 _PUNCTUATION: Final = re.compile(r"([^\w\x80-\U0010ffff]|_)")
-_SPECIAL: Final = re.compile(r"[\\.^$*+?()\[\]{}|]")
+#: Takes apart what :meth:`SearchTerm.make_patterns` builds: a word, with a wildcard or an optional group at either
+#: side. A shard needs the word for ranking, and gets only the pattern, which is all that a plan carries.
+WORD_PATTERN_PARTS: Final = re.compile(
+    r"(?:(?P<before>\.\*)|\(.*?\)\?)?(?P<word>[^.(\[\\]+)(?:(?P<after>\.\*)|\(.*\)\?)?"
+)
 
 
 class _Word(NamedTuple):
@@ -185,7 +190,7 @@ def _spell(parts: Sequence[str], colors: str) -> str:
     def spell_piece(piece: str) -> str:
         marks = _PUNCTUATION.split(piece)
         return (f"{ESCAPE}*" if colors == ESCAPE else f"(?:{colors})*").join(
-            _SPECIAL.sub(r"\\\g<0>", mark) for mark in marks if mark
+            escape_regex(mark) for mark in marks if mark
         )
 
     gap = f"{_GAP}+" if colors == ESCAPE else rf"(?>{colors}|[\W_])+"

@@ -131,13 +131,16 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
 
 
 def _decode_text_array(array: pa.BinaryArray, data_type: DataType) -> ParameterColumn | None:
-    """Decode values in the text format in one step. Return None for other types, and for unusual or invalid values."""
+    """Decode values in the text format in one step. Return None for other types, and for unusual or invalid values.
+
+    The values stay in arrays. :func:`_items_decoder` is the general path, which takes and makes Python objects.
+    """
     try:
         texts = array.cast(pa.string())
         if data_type.kind == TypeKind.TEXT:
             return texts
         if data_type.is_timestamp:
-            found = try_cast_column(texts, TEXT, with_micros(data_type) if data_type.has_micros else data_type)
+            found = try_cast_column(texts, TEXT, _unrounded_type(data_type))
         elif data_type.kind == TypeKind.DOUBLE:
             found = texts.cast(pa.float64())
             found = None if pc.is_finite(found).false_count else found
@@ -238,6 +241,11 @@ def is_vectorized_column(data_type: DataType, declared_oid: int, column: Repeate
     return is_binary and _column_form(data_type) is not None and not column.has_null
 
 
+def _unrounded_type(data_type: DataType) -> DataType:
+    """Return the type as which a parameter's text is read. It keeps all microseconds, which a later cast rounds."""
+    return with_micros(data_type) if data_type.has_micros else data_type
+
+
 def _items_decoder(
     data_type: DataType, declared_oid: int, *, is_binary: bool
 ) -> Callable[[Sequence[bytes | None]], list[Any]]:
@@ -245,7 +253,6 @@ def _items_decoder(
     decode_value = parameter_decoder(data_type, declared_oid, is_binary=is_binary)
     is_plain = declared_oid not in (BYTEA_OID, JSONB_OID)
     form = _column_form(data_type)
-    exact = with_micros(data_type) if data_type.has_micros else data_type  # A later cast rounds a parameter.
 
     def decode_all(column: Sequence[Any]) -> Any:
         """Decode all values in one step. Return None or raise if they have to be decoded one by one."""
@@ -264,6 +271,7 @@ def _items_decoder(
             return numbers if math.isfinite(sum(numbers)) else None
         if len(column) < limits.CAST_COLUMN_VALUES_MIN:
             return None
+        exact = _unrounded_type(data_type)
         found = try_cast_column(pa.array(column, pa.binary()).cast(pa.string()), TEXT, exact)
         return None if found is None else from_arrow(found, exact)
 

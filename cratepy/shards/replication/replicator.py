@@ -542,17 +542,19 @@ class Replicator:
                 continue
             group, links = primary_state.group, primary_state.links
             lagging = group.find_lagging_replicas()
-            if any(name in links and links[name].is_slowed_by_network for name in lagging):
-                group.confirmation.extend_waits()
             awaited = group.confirmation.first_awaited
             if awaited < 0 and is_cut_off:
                 awaited = group.confirmation.last_awaited  # A refresh on a thread would also wait in vain.
+            if awaited >= 0:
+                is_same = key in before and before[key].seq_no == awaited
+                since[key] = before[key] if is_same else ReplicaWait(awaited, now, self._cluster.find_extra_patience_s)
+            # Blocked threads bound the extensions of their timeout themselves, so a thin link always earns one.
+            has_thin_link = any(name in links and links[name].is_slowed_by_network for name in lagging)
+            is_excused = awaited >= 0 and any(since[key].is_excused(link, now) for link in links.values())
+            if has_thin_link or is_excused:
+                group.confirmation.extend_waits()
             if awaited < 0:
                 continue
-            is_same = key in before and before[key].seq_no == awaited
-            since[key] = before[key] if is_same else ReplicaWait(awaited, now, self._cluster.find_extra_patience_s)
-            if any(since[key].is_excused(link, now) for link in links.values()):
-                group.confirmation.extend_waits()
             # A replica that lacks only later writes is not the one that holds this write up.
             late = [name for name in lagging if group.get_local_checkpoint(name) < awaited]
             silences = self._measure_silences(since[key], primary_state, late)

@@ -33,6 +33,7 @@ from cratepy.sql.parse.search_syntax import (
     mark_terms,
     unescape,
 )
+from cratepy.support.regexes import escape_regex
 
 #: A phrase in the curly quotes of a word processor.
 _CURLY_PHRASE: Final = re.compile(r"(?<![^\s(:=~!+-])[\u201c\u201e]([^\u201c-\u201e\"]++)[\u201c\u201d](?![^\s),}])")
@@ -67,7 +68,6 @@ _NEXT_STRING: Final = re.compile(r"\s++or\s++(?=[\"`'])")  # |= "timeout" or "re
 _PARSER_STAGE: Final = re.compile(r"(?:json|logfmt|unpack|decolorize)(?=\s*+(?:[|!]|\Z))")
 _FLAGS: Final = re.compile(r"\(\?[a-z]++\)")  # (?i)
 _LUCENE_ESCAPE: Final = re.compile(r'\\([-+=&|><!(){}\[\]^"~?:\\/])')
-_SPECIAL: Final = re.compile(r"[\\.^$*+?()\[\]{}|]")
 
 
 class FieldNames(Protocol):
@@ -98,11 +98,6 @@ class FieldNames(Protocol):
     def __contains__(self, name: object, /) -> bool: ...
     def __iter__(self) -> Iterator[str]: ...
     def __len__(self) -> int: ...
-
-
-def escape_regex(text: str) -> str:
-    """Return a regular expression that matches the text."""
-    return _SPECIAL.sub(r"\\\g<0>", text)
 
 
 def anchor_regex(regex: str) -> str:

@@ -220,12 +220,13 @@ def _find_early_subqueries(subqueries: Mapping[int, SubPlan], numbers: Set[int])
 def _find_key_condition(definition: Definition, read: _Read, early_slots: Set[int]) -> Expression | None:
     """Return what a reader requires of the keys, over the definition's columns, or None if it may want any row."""
     values = _map_keys(definition, read.scan)
-    conditions = [
-        part
-        for part in conjuncts(read.scan.filter)
-        if column_ids(part) <= values.keys() and _is_movable(part, early_slots if read.is_in_query else set())
-    ]
+    conditions = _list_movable_conditions(read.scan, values.keys(), early_slots if read.is_in_query else set())
     return substitute(conjunction(conditions), values) if definition.key_ids and conditions else None
+
+
+def _list_movable_conditions(scan: MaterializedScan, known_ids: Set[int], early_slots: Set[int]) -> list[Expression]:
+    """Return the parts of a reader's filter that its WITH query can test: the movable ones over ``known_ids``."""
+    return [part for part in conjuncts(scan.filter) if column_ids(part) <= known_ids and _is_movable(part, early_slots)]
 
 
 def _is_movable(condition: Expression, early_slots: Set[int]) -> bool:
@@ -292,14 +293,9 @@ def _drop_unwanted_rows(query: Relation, scans: Sequence[MaterializedScan]) -> R
     conditions = []
     for scan in scans:
         values = {column.id: columns[column.source] for column in scan.columns if column.source in columns}
-        parts = [
-            part
-            for part in conjuncts(scan.filter)
-            if column_ids(part) <= values.keys()
-            and _is_movable(part, set())
-            # Even a constant such as "10 / $1" may be guarded by a condition that stays with the reader.
-            and not may_fail(part, lambda constant: not isinstance(constant, Parameter))
-        ]
+        movable = _list_movable_conditions(scan, values.keys(), set())
+        # Even a constant such as "10 / $1" may be guarded by a condition that stays with the reader.
+        parts = [part for part in movable if not may_fail(part, lambda constant: not isinstance(constant, Parameter))]
         conditions.append(substitute(conjunction(parts), values) if parts else None)
     wanted = _combine_conditions(conditions)
     return query if wanted is None or is_volatile_relation(query) else Filter(query, wanted)

@@ -8,13 +8,13 @@ its rows as if it had been typed, ahead of those with ``kennel``.
 from __future__ import annotations
 
 import heapq
-import re
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 import tantivy
 
 from cratepy.functions.analysis.match_options import EXPANSIONS_DEFAULT, EXPANSIONS_MAX, MatchOptions, count_slips
+from cratepy.functions.analysis.search_terms import WORD_PATTERN_PARTS
 from cratepy.storage.text.searched_field import SearchedField, compute_idf
 from cratepy.storage.text.vocabulary import list_containing_terms, list_near_terms
 
@@ -23,8 +23,6 @@ DISTANCE_WEIGHTS: Final = (1.0, 0.7, 0.3)
 #: A term that is a hundred times rarer than an equally near one is less likely to be meant, and gets half the weight.
 _RARITY_EXPONENT: Final = 0.15
 _UNRANKED_SCORE: Final = 1e-6
-#: A pattern of ``search`` is a word, with a wildcard or an optional group at either side.
-_PATTERN: Final = re.compile(r"(?:(?P<before>\.\*)|\(.*?\)\?)?(?P<word>[^.(\[\\]+)(?:(?P<after>\.\*)|\(.*\)\?)?")
 
 
 def expand_fuzzy_word(field: SearchedField, word: str, options: MatchOptions, stems: Collection[str] = ()) -> Any:
@@ -63,7 +61,7 @@ def expand_prefix(field: SearchedField, prefix: str, ranked_max: int) -> Any:
 def expand_pattern(field: SearchedField, pattern: str) -> Any:
     """Return the query for the terms that match a pattern of ``search``."""
     rows = tantivy.Query.regex_query(field.group.schema, field.source, pattern)
-    if not field.is_scored or (parts := _PATTERN.fullmatch(pattern)) is None:
+    if not field.is_scored or (parts := WORD_PATTERN_PARTS.fullmatch(pattern)) is None:
         return rows
     word = parts["word"]
     terms = field.list_completions(word, limit=EXPANSIONS_DEFAULT)

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import itertools
 import math
-import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
@@ -23,6 +22,7 @@ from cratepy.functions.analysis.phrase_positions import PhraseWord, find_phrase,
 from cratepy.storage.text.hits import Hits, ListedHits, hit_count, matching_rows
 from cratepy.storage.text.postings import ROW_SHIFT, FieldIndex
 from cratepy.storage.text.searched_field import SearchedField, compute_idf
+from cratepy.support.regexes import escape_regex
 
 #: A phrase with more combinations of alternatives is checked by its positions, instead of being spelled out.
 _VARIANTS_MAX: Final = 32
@@ -41,7 +41,6 @@ _RANKED_DISTANCES: Final = 3
 #: The parameters of BM25 in Lucene and tantivy.
 _K1: Final = 1.2
 _B: Final = 0.75
-_SPECIAL: Final = re.compile(r"[\\.^$*+?()\[\]{}|]")
 
 
 def build_phrase(field: SearchedField, words: Sequence[PhraseWord], slop: int) -> Any:
@@ -82,7 +81,7 @@ def _ask_tantivy(field: SearchedField, words: Sequence[PhraseWord], slop: int) -
             query = _spell_variants(field, [*before, end], slop, tantivy.Query.phrase_query)
             variants.append(tantivy.Query.boost_query(query, total / (weight + _sum_idfs(field, [end]))))
         return tantivy.Query.disjunction_max_query(variants) if variants else tantivy.Query.empty_query()
-    patterns = [PhraseWord(word.offset, ("|".join(map(_escape, word.terms)),)) for word in before]
+    patterns = [PhraseWord(word.offset, ("|".join(map(escape_regex, word.terms)),)) for word in before]
     patterns.append(PhraseWord(last.offset, tuple(end for term in last.terms for end in _cover_prefix(field, term))))
     if any(not 0 < len(pattern.encode()) <= _PATTERN_BYTES_MAX for word in patterns for pattern in word.terms):
         return None
@@ -123,14 +122,10 @@ def _cover_prefix(field: SearchedField, prefix: str) -> Iterator[str]:
     while pending:
         start = pending.pop()
         if all(dictionary.count_completions(start) <= _COMPLETIONS_MAX for dictionary in large):
-            yield f"{_escape(start)}(?s:.*)"
+            yield f"{escape_regex(start)}(?s:.*)"
         else:
-            yield _escape(start)
+            yield escape_regex(start)
             pending += sorted({longer for dictionary in dictionaries for longer in dictionary.extend_prefix(start)})
-
-
-def _escape(term: str) -> str:
-    return _SPECIAL.sub(r"\\\g<0>", term)
 
 
 def _check_positions(field: SearchedField, words: Sequence[PhraseWord], slop: int) -> Any:

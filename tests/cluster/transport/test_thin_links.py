@@ -13,10 +13,15 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy.cluster.discovery.discovery import PEERS_ACTION
-from cratepy.cluster.driver import ACTION, LEAVE_ACTION
-from cratepy.cluster.health.broken_links import COMPLAINT_ACTION, DECISION_ACTION
-from cratepy.cluster.health.peer_reports import QUERY_ACTION, REPORT_ACTION
+from cratepy.cluster.transport.coordination_actions import (
+    COMPLAINT_ACTION,
+    DECISION_ACTION,
+    LEAVE_ACTION,
+    PACKET_ACTION,
+    PEERS_ACTION,
+    QUERY_ACTION,
+    REPORT_ACTION,
+)
 from cratepy.cluster.transport.handshakes import Handshakes
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import PeerUnavailable, RequestTimeout
@@ -26,7 +31,15 @@ from tests.named_limits import limits
 from tests.simulation.nodes.scenarios import wait_until
 from tests.simulation.nodes.sockets import HostNetwork, Network, Stream
 
-_COORDINATION = (ACTION, LEAVE_ACTION, PEERS_ACTION, COMPLAINT_ACTION, DECISION_ACTION, QUERY_ACTION, REPORT_ACTION)
+_COORDINATION = (
+    PACKET_ACTION,
+    LEAVE_ACTION,
+    PEERS_ACTION,
+    COMPLAINT_ACTION,
+    DECISION_ACTION,
+    QUERY_ACTION,
+    REPORT_ACTION,
+)
 _RATE = 500_000
 #: This takes ten seconds.
 _LARGE = bytes(10 * _RATE)
@@ -117,7 +130,7 @@ def test_bulk_data_fills_the_link_without_timing_out_or_delaying_other_messages(
                 for number in range(5):
                     await trio.sleep(2)
                     for send in (
-                        partial(nodes.ask, ACTION, Message()),
+                        partial(nodes.ask, PACKET_ACTION, Message()),
                         partial(nodes.ask, "work", Message()),
                         partial(stream, str(number), b""),
                     ):

@@ -88,8 +88,8 @@ def _list_stored_searches(request: ScanRequest, given: Blocks) -> _Searches:
 def _list_adaptive_searches(request: ScanRequest, blocks: Sequence[LiveBlock]) -> _Searches:
     """Return the searches that need an adaptive index, without those that a sample shows to find many rows."""
     plan, context = find_lookup_plan(request.program, blocks[0].layout), request.context
-    is_sampled = plan.samples_skipped <= 0
-    plan.samples_skipped -= 1
+    is_sampled = plan.executions_until_sample <= 0
+    plan.executions_until_sample -= 1
     if not (is_sampled or plan.selective or is_forced(context)):
         return plan, ()
     paths = [path for path in (AccessPath.STORED_INDEXES, AccessPath.ADAPTIVE_INDEXES) if not is_closed(path, context)]
@@ -104,7 +104,7 @@ def _list_adaptive_searches(request: ScanRequest, blocks: Sequence[LiveBlock]) -
         # One selective index is enough, and each further one would take memory.
         chosen = next(selective, None)
         plan.selective = frozenset(() if chosen is None else [probe.number for probe in chosen.probes])
-        plan.samples_skipped = VERDICT_EXECUTIONS
+        plan.executions_until_sample = VERDICT_EXECUTIONS
     return plan, [search for search in searches if all(probe.number in plan.selective for probe in search.probes)]
 
 

@@ -67,8 +67,9 @@ class LookupPlan:
         #: Keeps executions from reading an index in order while that passes over too many rows.
         self.walks = Backoff()
         #: The numbers of the indexes that a sample has found selective, and the executions until the next sample.
+        #: Unlike the pauses of a Backoff, that interval is fixed, and follows a success too.
         self.selective: frozenset[int] = frozenset()
-        self.samples_skipped = 0
+        self.executions_until_sample = 0
 
     def fits(self, layout: Layout) -> bool:
         """Return True if a shard has the columns and indexes for which this plan was made."""

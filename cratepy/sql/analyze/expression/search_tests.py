@@ -35,10 +35,11 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.matching import PLAIN_ANALYZERS, find_index_analyzer, identify_column, spell_terms
 from cratepy.sql.analyze.expression.search_fields import BODY, SEVERITY_NUMBER, SEVERITY_TEXT, Field, Fields
 from cratepy.sql.parse import tree
-from cratepy.sql.parse.search_dialects import anchor_regex, escape_regex
+from cratepy.sql.parse.search_dialects import anchor_regex
 from cratepy.sql.parse.search_networks import parse_network, spell_as_regex
 from cratepy.sql.parse.search_syntax import EXACT, NETWORK, ORDERINGS, REGEX, AllOf, AnyOf, Condition, Not, Term
 from cratepy.sql.search_words import get_value
+from cratepy.support.regexes import escape_regex
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
