@@ -280,6 +280,33 @@ def test_texts_are_still_divided_and_untyped_vectors_measured(session, connect, 
         assert run(reader, "SELECT t.rest, rests.rest, alike.m FROM t, rests, alike") == [[3, 3, "4"]]
 
 
+@pytest.mark.parametrize("compatibility", ["cratedb", "postgres"])
+def test_only_the_profile_makes_a_view_compare_trigrams(session, connect, compatibility):
+    earlier = connect(options=f"-c compatibility={compatibility} -c search_path=searched")
+    earlier.execute("CREATE TABLE t (n text, m text); INSERT INTO t VALUES ('7', '4'), ('8', '8'); REFRESH TABLE t")
+    for creator, kind, name in [
+        (earlier, "VIEW", "odd"),
+        (session, "VIEW", "alike"),
+        (session, "MATERIALIZED VIEW", "kept"),
+    ]:
+        creator.execute(f"CREATE {kind} {name} AS SELECT n FROM t WHERE n % m")
+    earlier.execute("CREATE VIEW both_kinds AS SELECT alike.n, t.n % t.m AS rest FROM alike, t WHERE t.n = '7'")
+    earlier.execute("REFRESH MATERIALIZED VIEW kept")
+    for reader in (session, earlier):
+        assert run(reader, "SELECT * FROM odd, alike, kept, both_kinds") == [["7", "8", "8", "8", 3]]
+
+
+def test_invalid_settings_fail_only_the_calls_that_need_them(connect):
+    earlier = connect(options="-c pg_trgm.word_similarity_threshold=high")
+    earlier.execute("SET pg_trgm.similarity_threshold = 30; SET default_text_search_config = 'public.own'")
+    assert "it is not between 0 and 1" in earlier.told[-2]
+    assert run(earlier, "SHOW pg_trgm.similarity_threshold") == [["30"]]
+    documents = """(VALUES ('{"a": 1}', '$.a == 1'), ('{"a": 2}', '$.a == 1')) AS v (doc, path)"""
+    assert run(earlier, f"SELECT doc @@ path FROM {documents} ORDER BY doc") == [[True], [False]]
+    for statement in ("SELECT 'fat cats' @@ 'cat'::text", "SELECT 'word' % 'words'"):
+        assert isinstance(run_query(earlier, statement), Failure)
+
+
 def test_long_queries_work_and_deep_ones_are_refused(session):
     words = " ".join(f"w{number}" for number in range(5_000))
     assert session.execute("SELECT to_tsvector(%s) @@ phraseto_tsquery(%s)", [words, words]).fetchone() == (True,)

@@ -75,13 +75,14 @@ def _get_configuration(context: Any) -> str:
     return find_configuration(str(context.settings.get(TEXT_SEARCH_CONFIG, default)))
 
 
-def _match_texts(configuration: str, text: str, search: str) -> bool | None:
+def _match_texts(context: Any, text: str, search: str) -> bool | None:
     """Implement ``text @@ text``. A JSON document and a JSON path keep the meaning that ``jsonb`` gives them."""
     if is_json_path(search):
         try:
             return match_silently(parse_jsonb(text), search)
         except ValueError:
             pass
+    configuration = _get_configuration(context)  # Only now, because JSON does not need a valid one.
     return is_match(make_vector(configuration, text), queries.make_query(queries.read_words, configuration, search))
 
 
@@ -130,7 +131,14 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         arrow=lambda _types, _result: match_array,
         takes_constants_once=True,
     ),
-    _declare(TEXT_MATCH, "regconfig,text,text -> boolean", _match_texts, is_costly=True),
+    _declare(
+        TEXT_MATCH,
+        "text,text -> boolean",
+        _match_texts,
+        is_costly=True,
+        takes_context=True,
+        volatility=Volatility.STABLE,
+    ),
     _declare("ts_rank", _RANK_SIGNATURES, partial(_rank, ranking.rank_by_frequency), is_costly=True),
     _declare("ts_rank_cd", _RANK_SIGNATURES, partial(_rank, ranking.rank_by_covers), is_costly=True),
     _declare(

@@ -13,7 +13,8 @@ A second comment, ``/* revised rules */``, marks SQL that relies on a rule which
 without it goes on computing what it did (``Context.follows_revised_rule``). ``/* revised rules 2 */`` also selects the
 rules that have changed since 0.4.0, revision 3 those since 0.5.0, and revision 4 those since 0.6.0.
 
-A third, ``/* unknown keys are null */``, marks a view that names a key which its object does not have yet.
+A third, ``/* unknown keys are null */``, marks a view that names a key which its object does not have yet. A fourth,
+``/* compares trigrams */``, marks a view in which ``text % text`` is no remainder.
 
 See docs/architecture/engine.md#compatibility.
 
@@ -34,6 +35,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 _FIRST_TOKEN: Final = re.compile(r"(?>\(\s*+)++|\w++|")
 _MARKED: Final = re.compile(rf"({_FIRST_TOKEN.pattern}) ?/\* compatibility=(cratedb|postgres) \*/ ?")
 _UNKNOWN_KEYS: Final = "/* unknown keys are null */"
+_TRIGRAMS: Final = "/* compares trigrams */"
 _REVISION_COMMENTS: Final = {1: "/* revised rules */"} | {n: f"/* revised rules {n} */" for n in (2, 3, 4)}
 LATEST_REVISION: Final = max(_REVISION_COMMENTS)
 #: From this revision on, a default with PostgreSQL's meaning is computed in the time zone of the writing session.
@@ -86,6 +88,16 @@ def allows_unknown_keys(sql: str) -> bool:
 def mark_unknown_keys(sql: str) -> str:
     """Return a query with the comment that lets every session read its unknown keys as NULL."""
     return _add_comment(sql, _UNKNOWN_KEYS)
+
+
+def compares_trigrams(sql: str) -> bool:
+    """Return True if a query is marked as meaning similarity by ``text % text``."""
+    return _TRIGRAMS in sql
+
+
+def mark_trigrams(sql: str) -> str:
+    """Return a query with the comment that lets ``text % text`` mean similarity to every session."""
+    return _add_comment(sql, _TRIGRAMS)
 
 
 def _add_comment(sql: str, comment: str) -> str:

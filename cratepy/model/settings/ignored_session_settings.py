@@ -9,14 +9,16 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from cratepy.errors import BadRequest
 from cratepy.model.settings.session_settings import (
     DEFAULT_ISOLATION,
     IDLE_BLOCK_TIMEOUT,
     ISOLATION,
     ISOLATION_LEVELS,
     LOCK_TIMEOUT,
+    TRIGRAM_THRESHOLDS,
 )
-from cratepy.model.settings.session_values import read_timeout_s
+from cratepy.model.settings.session_values import read_threshold, read_timeout_s
 from cratepy.types.text_configurations import CONFIGURATIONS
 
 _OFF: Final = "off|false|f|no|n|0"
@@ -60,6 +62,8 @@ IGNORED_SETTINGS: Final[dict[str, tuple[str, str]]] = {
 
 def explain_ignored_value(name: str, text: str, *, has_transactions: bool = False) -> str | None:
     """Return the warning for setting this value, or None if the session behaves as the value says."""
+    if name in TRIGRAM_THRESHOLDS:
+        return _explain_threshold(name, text)
     if name not in IGNORED_SETTINGS:
         return None
     if (name == LOCK_TIMEOUT or (name == IDLE_BLOCK_TIMEOUT and has_transactions)) and read_timeout_s(text):
@@ -68,3 +72,11 @@ def explain_ignored_value(name: str, text: str, *, has_transactions: bool = Fals
     if has_transactions and name in (ISOLATION, DEFAULT_ISOLATION):
         harmless, behaviour = "|".join(ISOLATION_LEVELS), "it is not an isolation level"
     return None if re.fullmatch(harmless, text.lower()) else f"{name} {text} has no effect: {behaviour}"
+
+
+def _explain_threshold(name: str, text: str) -> str | None:
+    try:
+        read_threshold(name, text)
+    except BadRequest:
+        return f"{name} {text} has no effect: it is not between 0 and 1, so calls that need it fail"
+    return None

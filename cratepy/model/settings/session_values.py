@@ -21,7 +21,6 @@ from cratepy.model.settings.session_settings import (
     TEXT_SEARCH_CONFIG,
     TIME_ZONE,
     TRANSACTIONS,
-    TRIGRAM_THRESHOLDS,
 )
 from cratepy.model.settings.values import STORABLE_MAX, STORABLE_MIN, text_value
 from cratepy.types.text_configurations import CONFIGURATIONS
@@ -85,8 +84,6 @@ def normalize_value(name: str, text: str) -> str:
         return parse_zone_setting(text).name
     if name == TRANSACTIONS:
         return "on" if normalize_boolean(text) == "true" else "off"
-    if name in TRIGRAM_THRESHOLDS:
-        read_threshold(name, text)
     if name == TEXT_SEARCH_CONFIG and text.lower() in CONFIGURATIONS:
         return f"pg_catalog.{text.lower()}"
     if name == CLOSED_PATHS:

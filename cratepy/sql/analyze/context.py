@@ -24,6 +24,7 @@ from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.catalog.stored_compatibility import (
     LATEST_REVISION,
     allows_unknown_keys,
+    compares_trigrams,
     is_postgres_sql,
     needs_whole_bpchar,
     read_revision,
@@ -101,10 +102,12 @@ class Semantics(Struct, frozen=True, kw_only=True):
     has_postgres_output: bool = True
     #: True for the query of a rollup without ``has_exact_values``, which keeps the types that 0.2.0 has stored.
     is_earlier_rollup: bool = False
+    #: True for a view that was defined under the profile postgres, where ``text % text`` is no remainder.
+    compares_trigrams: bool = False
 
     def for_stored_sql(self, stored: Stored, sql: str) -> Semantics:
         """Return these rules with the revision that a comment in the SQL names."""
-        return replace(self, stored=stored, revision=read_revision(sql))
+        return replace(self, stored=stored, revision=read_revision(sql), compares_trigrams=compares_trigrams(sql))
 
 
 class Context:
@@ -132,6 +135,8 @@ class Context:
         self.uses_postgres_output = False
         #: The highest revision that stored SQL has relied on. A new definition needs the comment that names it.
         self.needed_revision = 0
+        #: True once a new view has relied on ``Semantics.compares_trigrams``.
+        self.uses_trigram_operator = False
         self.fold = fold
         self.new_uuid = new_id
         self.parameter_types = [None if kind == MIXED_NUMBERS else kind for kind in parameter_types]
@@ -281,13 +286,13 @@ class Context:
     @contextmanager
     def in_stored_sql(self, stored: Stored, sql: str) -> Iterator[None]:
         """Analyze SQL from the cluster state with the compatibility and the rules that its comments name."""
-        before = self.semantics, self.needed_revision
+        before = self.semantics, self.needed_revision, self.uses_trigram_operator
         self.semantics = self.semantics.for_stored_sql(stored, sql)
         try:
             with self.with_compatibility(is_postgres=is_postgres_sql(sql)):
                 yield
         finally:
-            self.semantics, self.needed_revision = before
+            self.semantics, self.needed_revision, self.uses_trigram_operator = before
 
     @contextmanager
     def with_keys_of_view(self, sql: str) -> Iterator[None]:
@@ -308,7 +313,9 @@ class Context:
         revision = read_revision(sql)
         if self.dump_mode != RESTORE or (needs_whole_bpchar(sql) and not self.restores_own_table):
             revision = max(revision, self.target.revision)
-        self.semantics = replace(self.semantics, stored=stored, revision=revision)
+        follows_profile = self.has_postgres_profile and stored != Stored.TABLE_EXPRESSION and self.dump_mode != RESTORE
+        has_trigrams = follows_profile or compares_trigrams(sql)
+        self.semantics = replace(self.semantics, stored=stored, revision=revision, compares_trigrams=has_trigrams)
 
     def follows_revised_rule(self, *, kept_from: Stored, revision: int = 1) -> bool:
         """Return True if a rule that a revision has changed applies. Call this only where the rule makes a difference.

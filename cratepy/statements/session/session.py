@@ -125,10 +125,11 @@ from cratepy.model.settings.session_settings import (
     TIMESTAMP_PRECISION,
     TRANSACTION_READ_ONLY,
     TRANSACTIONS,
+    TRIGRAM_THRESHOLDS,
     UNENFORCED,
     VIEW_READS,
 )
-from cratepy.model.settings.session_values import TRUE_WORDS, format_value
+from cratepy.model.settings.session_values import TRUE_WORDS, format_value, read_threshold
 from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.protocols.decoding.batches import FlatRows
 from cratepy.protocols.decoding.decoded_rows import Rows
@@ -498,6 +499,8 @@ class Session:
             is_local = True  # It is the mode of this block, which the next client of a pool must not inherit.
         if name in (TRANSACTIONS, PROFILE) and format_value(value).strip().lower() in (*TRUE_WORDS, POSTGRES):
             self.transaction.check_cluster()
+        if name in TRIGRAM_THRESHOLDS and value is not None and self.settings.has_postgres_profile:
+            read_threshold(name, format_value(value))  # Other sessions accept any value, as earlier releases did.
         if name in (ISOLATION, TRANSACTION_READ_ONLY):
             self.transaction.check_mode(name, None if value is None else format_value(value))
         elif name in (DEFAULT_ISOLATION, DEFAULT_READ_ONLY):

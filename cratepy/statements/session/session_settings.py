@@ -149,6 +149,7 @@ class SessionSettings:
         self.idle_block_timeout_s: float | None = None
         #: True if ``compatibility`` is ``postgres``.
         self.is_postgres = False
+        self.has_postgres_profile = False
         self.dump_mode = "off"
         self._has_empty_search_path = False
         #: The values that were set, and those that other settings imply.
@@ -462,7 +463,8 @@ class SessionSettings:
     def _on_change(self) -> None:
         """Increase ``version`` and recompute everything that is derived from the settings."""
         self.version += 1
-        given = (POSTGRES_PROFILE if self._values.get(PROFILE) == POSTGRES else {}) | self._values
+        self.has_postgres_profile = self._values.get(PROFILE) == POSTGRES
+        given = (POSTGRES_PROFILE if self.has_postgres_profile else {}) | self._values
         self.is_postgres = given.get(COMPATIBILITY) == POSTGRES
         self.dump_mode = given.get(DUMP_MODE, "off")
         self._effective = POSTGRES_DEFAULTS | given if self.is_postgres else given

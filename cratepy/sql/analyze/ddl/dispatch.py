@@ -26,7 +26,12 @@ from cratepy.errors import (
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS, RelationName, check_relation_name
 from cratepy.model.catalog.rollup_history import HISTORY_SUFFIX
 from cratepy.model.catalog.schema import ViewDefinition
-from cratepy.model.catalog.stored_compatibility import is_postgres_sql, mark_revised_query, mark_unknown_keys
+from cratepy.model.catalog.stored_compatibility import (
+    is_postgres_sql,
+    mark_revised_query,
+    mark_trigrams,
+    mark_unknown_keys,
+)
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
 from cratepy.model.cluster.commands import (
     ChangeTable,
@@ -232,6 +237,8 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
     view = replace(view, sql=fix_query_times(context, unquote_widths(context, view.sql), analyze))
     if context.needed_revision:
         view = replace(view, sql=mark_revised_query(view.sql, context.needed_revision))
+    if context.uses_trigram_operator:
+        view = replace(view, sql=mark_trigrams(view.sql))
     if context.uses_unknown_keys:
         view = replace(view, sql=mark_unknown_keys(view.sql))
     if context.target.has_bound_views:

@@ -18,7 +18,7 @@ from cratepy.model.catalog.names import AUDIT_LOG, SYSTEM_SCHEMAS, RelationName,
 from cratepy.model.catalog.retention import removes_rows
 from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
-from cratepy.model.catalog.stored_compatibility import is_postgres_sql, mark_revised_query
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql, mark_revised_query, mark_trigrams
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable, DropMaterializedViews
 from cratepy.model.plan.plans import CommandPlan, CreateMaterializedViewPlan, NoOperationPlan, Plan, RefreshViewPlan
@@ -82,6 +82,8 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
         # A column without an alias is named after its text, and the positions of the names change.
         context.named_relations.clear()
         text = unquote_widths(context, mark_revised_query(text, context.needed_revision))
+        if context.uses_trigram_operator:
+            text = mark_trigrams(text)
         result = _analyze_text(context, text)
     if context.parameter_uses:
         raise SQLParseError("Cannot use parameters in CREATE MATERIALIZED VIEW")

@@ -86,7 +86,7 @@ def _analyze_match(a: ExpressionAnalyzer, left: Expression, right: Expression, n
             return None
     elif a.context.semantics.stored >= Stored.TABLE_EXPRESSION:
         return None
-    return a.call(TEXT_MATCH, [a.call("get_current_ts_config", [], node), left, right], node)
+    return a.call(TEXT_MATCH, [left, right], node)
 
 
 def _analyze_distance(a: ExpressionAnalyzer, left: Expression, right: Expression, node: tree.Node) -> Expression | None:
@@ -134,22 +134,25 @@ def analyze_text_operator(
     """Return ``text % text``, or None for other operands. Raise an error for an ``&&`` that was not regrouped."""
     if node.bare_operators and right.type == TSQUERY:
         raise SQLParseError(f"Cast the left operand of && to tsquery in {a.format_node(node)}")
-    if node.operator != "%" or not _are_texts(left, right) or not _means_similarity(a, node, left, right):
+    if node.operator != "%" or not _are_texts(left, right) or not _means_similarity(a, left, right):
         return None
     return a.call("_has_similarity", [cast_to(a.context, left, TEXT), cast_to(a.context, right, TEXT)], node)
 
 
-def _means_similarity(a: ExpressionAnalyzer, node: tree.Binary, left: Expression, right: Expression) -> bool:
+def _means_similarity(a: ExpressionAnalyzer, left: Expression, right: Expression) -> bool:
     """Return True if ``text % text`` compares trigrams. Otherwise it converts both to numbers, as ``'7' % '4'`` does.
 
-    Stored SQL has to mean the same to all sessions, so the profile cannot decide there.
+    Stored SQL has to mean the same to all sessions, so a view notes in a comment that the profile has decided.
     """
     if _is_word(left) or _is_word(right):
         return True
     context = a.context
     if context.semantics.stored == Stored.NOTHING:
         return context.has_postgres_profile
-    return context.is_postgres and id(node) in a.filter_operands and context.adopts_revision(4)
+    if not context.semantics.compares_trigrams or not context.adopts_revision(4):
+        return False
+    context.uses_trigram_operator = True
+    return True
 
 
 def _is_word(operand: Expression) -> bool:
