@@ -50,11 +50,14 @@ class Fault(StrEnum):
     INVALID_SETTING = "invalid setting"
     #: ORDER BY or GROUP BY refers to something that the select list lacks.
     MISSING_OUTPUT = "missing output"
+    NEGATIVE_LIMIT = "negative limit"
+    NEGATIVE_OFFSET = "negative offset"
     #: No value of an expression's type can be stored in the column.
     NO_ASSIGNMENT = "no assignment"
     NO_IDENTITY = "no identity"
     #: A query or a write names a relation of an unknown schema.
     UNKNOWN_RELATION = "unknown relation"
+    UNKNOWN_CONSTRAINT = "unknown constraint"
     UNKNOWN_TYPE = "unknown type"
     WRONG_COLUMN_COUNT = "wrong column count"
     #: A write has not reached its table, because another one has replaced it.
@@ -762,9 +765,15 @@ class RowDivisionByZero(RowOverflow):
 
 
 class CardinalityViolation(CrateError):
-    """A scalar subquery returned more than one row."""
+    """A scalar subquery returned more than one row, or a MERGE or an upsert would change a row twice."""
 
     code, sqlstate, label = 4004, "21000", "UnsupportedFeatureException"
+
+
+class RaisedException(CrateError):
+    """RAISE EXCEPTION has ended a block of PL/pgSQL. ERRCODE can give it another SQLSTATE."""
+
+    code, sqlstate, label = 4000, "P0001", "IllegalArgumentException"
 
 
 class PromqlEvaluationError(CrateError):

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from psycopg import errors
 
 from tests.postgres.session_steps import run
 
@@ -83,6 +84,143 @@ def test_other_sessions_keep_their_codes_and_casts(connect):
     session.execute("DO $$ BEGIN DELETE FROM nowhere.t; EXCEPTION WHEN invalid_schema_name THEN NULL; END $$")
     session.execute("CREATE TABLE notes (body text)")
     assert session.execute("INSERT INTO notes VALUES (%s) RETURNING body", [b"x"]).fetchall() == [("x",)]
+
+
+def test_missing_names_and_bad_values_have_the_codes_of_postgresql(compare):
+    answers = compare(
+        [
+            "ALTER TABLE t DROP CONSTRAINT missing",
+            "DROP INDEX missing",
+            "DROP INDEX by_n, missing",
+            "ALTER INDEX missing RENAME TO other",
+            "REINDEX INDEX missing",
+            "DEALLOCATE missing",
+            "SELECT id FROM t LIMIT -1",
+            "SELECT id FROM t ORDER BY n OFFSET -1",
+            "SELECT id FROM t LIMIT 1 - 2 FOR UPDATE",
+            "SELECT n, count(*) FROM t GROUP BY n OFFSET 1 - 2",
+            "SELECT 'a:x'::tsvector",
+            "SELECT 'a & & b'::tsquery",
+            "SELECT (name || ' ''b')::tsvector FROM t",
+            "SELECT (name || ' &')::tsquery FROM t",
+        ]
+    )
+    assert all(isinstance(code, str) for code in answers)
+    skipping = ["ALTER TABLE t DROP CONSTRAINT IF EXISTS missing", "ALTER INDEX IF EXISTS missing RENAME TO other"]
+    compare([*skipping, "DROP INDEX by_n", "DROP INDEX IF EXISTS by_n, missing", "PREPARE p AS SELECT 1; DEALLOCATE p"])
+
+
+def test_an_index_that_serves_no_query_can_be_listed_renamed_and_dropped(compare, connect):
+    listed = "SELECT indexname::text, indexdef FROM pg_indexes WHERE tablename IN ('docs', 'copied') ORDER BY 1"
+    compare(
+        [
+            "CREATE EXTENSION pg_trgm; CREATE TABLE docs (body jsonb, title text)",
+            "CREATE INDEX by_body ON docs USING gin (body jsonb_path_ops); CREATE INDEX ON docs USING gin (body)",
+            "CREATE INDEX by_title ON docs USING gin (lower(title) gin_trgm_ops)",
+            """INSERT INTO docs VALUES ('{"a": 1}', 'One'); REINDEX TABLE docs""",
+            "CREATE TABLE copied (LIKE docs INCLUDING ALL)",
+            "ALTER TABLE docs RENAME body TO content; ALTER INDEX by_body RENAME TO by_content",
+            listed,
+            "SELECT bool_and(indisvalid), count(*) FROM pg_index WHERE indrelid = 'docs'::regclass",
+            """SELECT title FROM docs WHERE content = '{"a": 1}' AND lower(title) = 'one'""",
+            "BEGIN; DROP INDEX by_title; ROLLBACK",
+            "DROP INDEX by_title",
+            "ALTER TABLE docs DROP content",
+            "DROP INDEX by_content",
+            listed,
+        ]
+    )
+    assert run(connect(), "SELECT description FROM sys.checks WHERE id = 139 AND NOT passed") == []
+
+
+def test_raise_has_the_messages_and_codes_of_postgresql(compare, connect):
+    bodies = [
+        "UPDATE t SET n = 9; RAISE EXCEPTION 'stop'",
+        "IF (SELECT count(*) FROM t) > 5 THEN RAISE 'too many: %', (SELECT count(*) FROM t); END IF",
+        "RAISE 'taken' USING ERRCODE = 'unique_violation', HINT = 'Choose another'",
+        "RAISE EXCEPTION 'own' USING ERRCODE = 'AB123'",
+        "RAISE 'caught'; EXCEPTION WHEN raise_exception THEN UPDATE t SET n = n + 1",
+        "RAISE 'passed'; EXCEPTION WHEN division_by_zero THEN NULL",
+        "PERFORM 1 / 0; EXCEPTION WHEN OTHERS THEN RAISE",
+        "RAISE WARNING 'a'; RAISE LOG 'b'",
+        "RAISE NOTICE '% and %', 1",
+    ]
+    compare([*(f"DO $$ BEGIN {body}; END $$" for body in bodies), "SELECT sum(n) FROM t"])
+    session = connect()
+    session.execute("DO $$ BEGIN RAISE NOTICE '% %% of %: %', 5, true, NULL; RAISE DEBUG 'hidden'; END $$")
+    assert session.told == ["5 % of t: <NULL>"]
+
+
+def test_an_upsert_cannot_meet_a_row_twice(compare, connect):
+    def upsert(rows, action="DO UPDATE SET n = excluded.n", key="id"):
+        return f"INSERT INTO t (id, name, n) {rows} ON CONFLICT ({key}) {action}"
+
+    higher = "DO UPDATE SET n = excluded.n WHERE excluded.n > t.n"
+    many = "SELECT i % {}, (i % {})::text, i FROM generate_series(1, 1001) AS i"
+    answers = compare(
+        [
+            upsert("VALUES (1, 'a', 2), (1, 'a', 3)"),
+            upsert("VALUES (3, 'c', 2), (3, 'c', 3)"),
+            upsert("VALUES (3, 'c', 2), (4, 'c', 3)", key="name"),
+            upsert("VALUES (1, 'a', 2), (1, 'a', 2)", higher),
+            upsert("VALUES (1, 'a', 2), (1, 'a', 3)", "DO UPDATE SET id = excluded.id, n = excluded.n"),
+            upsert(many.format(1000, 1000)),
+            upsert("VALUES (1, 'a', 1), (1, 'a', 2), (2, 'b', 1), (2, 'b', 1)", higher),
+            upsert("VALUES (3, 'c', 2), (3, 'c', 3)", "DO NOTHING"),
+            upsert("VALUES (3, 'c', 4), (4, 'd', 4)"),
+            upsert("VALUES (4, 'd', 5), (4, 'e', 6)", "DO UPDATE SET id = 40"),
+            "SELECT id, name, n FROM t ORDER BY id",
+            "CREATE TABLE plain (id int PRIMARY KEY, n int)",
+            "INSERT INTO plain VALUES (1, 1), (1, 2) ON CONFLICT (id) DO UPDATE SET n = excluded.n",
+        ]
+    )
+    assert answers[:6] == ["21000"] * 6
+    twice = "INSERT INTO applications.plain VALUES (%s, 1), (%s, 2) ON CONFLICT (id) DO UPDATE SET n = excluded.n"
+    cursor = connect(options="-c profile=postgres").cursor()
+    cursor.executemany(twice, [(1, 2), (2, 1), (1, 3)])
+    with pytest.raises(errors.CardinalityViolation):
+        cursor.executemany(twice, [(1, 2), (4, 4), (1, 3)])
+    assert connect().execute(twice, (5, 5)).rowcount == 2
+
+
+def test_a_query_may_fill_only_the_first_columns(compare):
+    compare(
+        [
+            "CREATE TABLE wide (a int, b text DEFAULT 'none', c serial); CREATE TABLE narrow AS SELECT 7 AS a",
+            "INSERT INTO wide SELECT 1",
+            "INSERT INTO wide SELECT * FROM narrow",
+            "INSERT INTO wide SELECT nextval('s'), 'x'",
+            "INSERT INTO wide SELECT n.*, 'y' FROM narrow n UNION SELECT *, 'y' FROM narrow",
+            "INSERT INTO wide (a, b) SELECT 1",
+            "INSERT INTO wide SELECT 1, 'a', 2, 3",
+            "SELECT a, b, c > 0 FROM wide ORDER BY c",
+        ]
+    )
+
+
+def test_a_message_that_fails_undoes_its_settings(compare, connect):
+    messages = [
+        "SET application_name = 'kept'",
+        "SET application_name = 'a'; SELECT 1 / 0",
+        "SELECT set_config('application_name', 'b', false); SELECT 1 / 0",
+        "SET application_name = 'c'; ROLLBACK",
+        "SET application_name = 'd'; BEGIN; ROLLBACK",
+        "RESET ALL; SELECT 1 / 0",
+        "SET application_name = 'e'; COMMIT; SET application_name = 'f'; SELECT 1 / 0",
+        "SELECT 1 / 0",
+    ]
+    compare([step for message in messages for step in (message, "SHOW application_name", "SELECT count(*) FROM t")])
+    for options, name in [("-c profile=postgres -c application_name=first", "first"), ("", "other")]:
+        session = connect(options=options)
+        run(session, "SET application_name = 'other'; SELECT 1 / 0")
+        assert run(session, "SHOW application_name") == [(name,)]
+
+
+def test_the_operator_of_text_search_needs_no_spaces(compare, connect):
+    source = "(SELECT 'a b'::tsvector AS v, 'a'::tsquery AS q, 1 AS \"c@@d\") AS s"
+    items = ["v@@q", "s.v@@ q", "v @@q", "v@@to_tsquery('simple', 'c')", "(v)@@q", "'x@@y'", '"c@@d"', "$$x@@y$$"]
+    compare([f"SELECT {item} FROM {source}{rest}" for item in items for rest in ("", "; SELECT 1")])
+    assert run(connect(), f"SELECT c@@d FROM {source}") == [(1,)]
 
 
 def test_assignments_cast_as_in_postgresql(compare):

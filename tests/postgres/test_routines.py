@@ -28,7 +28,7 @@ def test_the_writes_before_a_caught_error_stay_and_are_reported(session):
 
 
 def test_what_cannot_be_run_is_refused_before_the_first_step(session):
-    for step in ("LOOP NULL; END LOOP", "EXECUTE 'SELECT 1'", "COMMIT", "RAISE EXCEPTION 'no'", "DO 'BEGIN END'"):
+    for step in ("LOOP NULL; END LOOP", "EXECUTE 'SELECT 1'", "COMMIT", "RAISE unique_violation", "DO 'BEGIN END'"):
         with pytest.raises(errors.FeatureNotSupported):
             session.execute(f"DO $$ BEGIN INSERT INTO t VALUES (1); {step}; END $$")
     assert session.execute("SELECT count(*) FROM t").fetchone() == (0,)

@@ -289,7 +289,7 @@ def test_only_the_profile_makes_a_view_compare_trigrams(session, connect, compat
         (session, "VIEW", "alike"),
         (session, "MATERIALIZED VIEW", "kept"),
     ]:
-        creator.execute(f"CREATE {kind} {name} AS SELECT n FROM t WHERE n % m")
+        creator.execute(f"CREATE {kind} {name} AS SELECT n FROM t WHERE n % m AND n <> ''")
     earlier.execute("CREATE VIEW both_kinds AS SELECT alike.n, t.n % t.m AS rest FROM alike, t WHERE t.n = '7'")
     earlier.execute("REFRESH MATERIALIZED VIEW kept")
     for reader in (session, earlier):

@@ -137,7 +137,7 @@ def _pg_class(view: SystemView) -> Iterator[Row]:
     for listed in list_selected_indexes(view):
         index = listed.definition
         yield _class_row(listed.oid, listed.name, "i", len(index.columns), has_index=False) | {
-            "relam": INDEX_METHODS[index.method],
+            "relam": INDEX_METHODS.get(index.method, 0),
             "reloptions": [f"{option}={value}" for option, value in index.options] or None,
         }
 

@@ -94,6 +94,8 @@ class BlockOutcome:
     errors: dict[int, CrateError] = field(default_factory=dict)
     skipped: set[int] = field(default_factory=set)
     pieces: list[WrittenRows] = field(default_factory=list)
+    #: With ``refuses_repeats``, the id of the stored row with which each row has conflicted.
+    conflicting: dict[int, str] = field(default_factory=dict)
 
     @property
     def written(self) -> int:
@@ -525,6 +527,9 @@ class BlockWriter:
             outcome.errors[block_rows[duplicates[position]]] = error
         left_alone = changed.read - changed.written - changed.missing - changed.errors.keys()
         outcome.skipped.update(block_rows[duplicates[position]] for position in left_alone)
+        if program.refuses_repeats:
+            met = set(range(len(duplicates))) - changed.missing
+            outcome.conflicting.update((block_rows[duplicates[position]], ids[position]) for position in met)
         for piece in changed.pieces:
             outcome.pieces.append(replace(piece, positions=[block_rows[duplicates[at]] for at in piece.positions]))
         return [duplicates[position] for position in sorted(changed.missing)]

@@ -102,6 +102,8 @@ class FewRowsWriter:
         rows = insert.build_rows(context, parameter_rows, take_ids)
         if rows is None or (shards := self._group_by_shard(insert, rows)) is None:
             return NEEDS_COLUMNS
+        if plan.conflict is not None and plan.conflict.refuses_repeats and len(set(rows.ids)) < len(rows):
+            return NEEDS_COLUMNS
         state = self._cluster.state
         if may_be_dropped_by_another(state, insert.layout.definition.uuid):
             return MUST_WAIT

@@ -40,6 +40,7 @@ from cratepy.execution.writes.few_rows import FewRowsWriter, StartedRows
 from cratepy.execution.writes.in_order import skip_rows_after_failure
 from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress, add_row_count, mention_written
 from cratepy.execution.writes.refused_rows import has_refusing_partition
+from cratepy.execution.writes.repeated_rows import MetRows
 from cratepy.execution.writes.returning import returning_result
 from cratepy.execution.writes.routing.pending import InDoubt, PendingWrite, try_single_row_write
 from cratepy.execution.writes.rows.column_changes import restart_if_widened
@@ -95,6 +96,8 @@ class InsertExecutor:
         if isinstance(written, int):
             return Result(rowcount=written)
         with WriteProgress(self._services, plan) as progress:
+            if plan.conflict is not None and plan.conflict.refuses_repeats:
+                progress.met = MetRows()
             if plan.query is None:
                 await self._insert_values(plan, context, progress)
             else:
@@ -178,7 +181,7 @@ class InsertExecutor:
             progress.written, progress.pieces = sent.written, sent.pieces
             return
         outcome = await self._blocks.write(program, block, context, wants_rows=bool(plan.returning), started=started)
-        progress.add_batch(read=count, written=outcome.written, pieces=outcome.pieces, errors=outcome.errors)
+        _add_outcome(progress, block, outcome)
 
     # --- INSERT … SELECT ---------------------------------------------------------------------------------------------
 
@@ -249,7 +252,7 @@ class InsertExecutor:
             progress.unfinished += 1  # Its outcome will never be known.
             raise
         else:
-            progress.add_batch(read=count, written=outcome.written, pieces=outcome.pieces, errors=outcome.errors)
+            _add_outcome(progress, block, outcome)
         finally:
             progress.unfinished -= 1
 
@@ -438,8 +441,16 @@ class InsertExecutor:
         return columns
 
 
+def _add_outcome(progress: WriteProgress, block: RowBlock, outcome: BlockOutcome) -> None:
+    progress.add_batch(read=block.count, written=outcome.written, pieces=outcome.pieces, errors=outcome.errors)
+    if progress.met is not None and not outcome.errors:
+        progress.met.add(block.ids, outcome.conflicting, outcome.skipped)
+
+
 def _needs_turns(plan: InsertPlan, layout: TableLayout, stops_at_error: bool) -> bool:
-    """Return True if unique indexes would give the items of a bulk INSERT other results in one write than in turn."""
+    """Return True if the items of a bulk INSERT would have other results in one write than in turn."""
+    if plan.conflict is not None and plan.conflict.refuses_repeats:
+        return True
     if not layout.unique_keys:
         return False
     program = insert_program(plan)

@@ -27,6 +27,7 @@ from cratepy.execution.bound_statement import RowWrite
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import first_error
 from cratepy.execution.writes.followed_rows import FollowedRows
+from cratepy.execution.writes.repeated_rows import MetRows
 from cratepy.execution.writes.replaced_tables import restart_if_replaced
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.row_moves import PendingMoves
@@ -78,6 +79,8 @@ class WriteProgress:
     #: The rows that an UPDATE moves, and the found rows that other statements may have moved.
     moves: PendingMoves | None = None
     followed: FollowedRows | None = None
+    #: Set for an upsert with ``refuses_repeats``.
+    met: MetRows | None = None
 
     @property
     def may_have_written(self) -> bool:
@@ -113,6 +116,8 @@ class WriteProgress:
     async def finish(self, context: StatementContext, *, count: int | None = None) -> Result:
         """Return the result, or raise the first error. ``count`` is the number of rows of a VALUES list."""
         if not self.errors:
+            if self.met is not None and self.met.has_conflicts:
+                await compute_inline_or_in_thread(context, self.met.check)
             return await self.make_result(context)
         error = first_error(dict(enumerate(self.errors)))
         if not self.may_have_written:

@@ -236,10 +236,12 @@ class WriteService:
         return await progress.make_result(context)
 
     def needs_one_writer(self, plan: RowWrite) -> bool:
-        """Return True if a write draws from a sequence, runs queries, or may pass unique keys from row to row."""
+        """Return True if a write draws from a sequence, runs queries, or compares the keys of its own rows."""
         if isinstance(plan, InsertPlan):
             if plan.conflict is not None and (
-                plan.conflict.query is not None or self.services.layout_of(plan).unique_keys
+                plan.conflict.query is not None
+                or plan.conflict.refuses_repeats
+                or self.services.layout_of(plan).unique_keys
             ):
                 return True
             return bool(plan.numbered or (plan.conflict is not None and plan.conflict.drawn))

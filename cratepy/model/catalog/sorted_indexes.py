@@ -13,6 +13,8 @@ INDEX_KEYS_MAX: Final = 32
 TABLE_INDEXES_MAX: Final = 64
 #: PostgreSQL's methods of indexes, with their oids in ``pg_am``.
 INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000}
+#: The ``failure`` of an index that would serve no query, such as one of trigrams. Only the catalogs have it.
+ONLY_RECORDED: Final = "it is only recorded"
 
 
 class IndexKey(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
@@ -70,12 +72,19 @@ class SortedIndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True,
     #: True from the end of a subscription, or a resize that merges scattered keys, until a search finds no duplicates.
     #: New ones are refused meanwhile.
     may_have_duplicates: bool = False
-    #: Why the index is no longer built or searched, or "". A unique one still refuses duplicates. REINDEX clears this.
+    #: Why the index is no longer built or searched, or "". A unique one still refuses duplicates. REINDEX clears this,
+    #: unless it is ``ONLY_RECORDED``.
     failure: str = ""
+
+    @property
+    def is_only_recorded(self) -> bool:
+        return self.failure == ONLY_RECORDED
 
     @property
     def expressions(self) -> tuple[bytes, ...]:
         """The expressions that storage computes for each row."""
+        if self.is_only_recorded:
+            return ()
         keys = (*self.keys, self.condition if self.is_unique else None)
         return tuple(key.expression for key in keys if key is not None and key.expression)
 

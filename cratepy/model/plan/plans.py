@@ -332,6 +332,8 @@ class ConflictAction(msgspec.Struct, frozen=True, kw_only=True):
     #: As in UpdatePlan.
     moves_rows: bool = False
     drawn: tuple[tuple[int, SequenceDefinition], ...] = ()
+    #: True if the statement fails when it meets a row that it has written itself.
+    refuses_repeats: bool = False
 
     @property
     def handles_primary_key(self) -> bool:

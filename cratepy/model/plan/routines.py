@@ -22,10 +22,15 @@ class SqlStep(msgspec.Struct, frozen=True, tag="sql"):
     into: str = ""
 
 
-class NoticeStep(msgspec.Struct, frozen=True, tag="notice"):
-    """RAISE NOTICE."""
+class RaiseStep(msgspec.Struct, frozen=True, kw_only=True, tag="raise"):
+    """RAISE. The level ``again`` stands for a RAISE alone, which repeats the error that was caught."""
 
-    text: str
+    level: str
+    #: The message, cut at each ``%``, and the SQL of the values for the gaps.
+    pieces: tuple[str, ...] = ()
+    arguments: tuple[str, ...] = ()
+    sqlstate: str = ""
+    detail: str = ""
 
 
 class DiagnosticsStep(msgspec.Struct, frozen=True, tag="diagnostics"):
@@ -56,7 +61,7 @@ class Block(msgspec.Struct, frozen=True, tag="block"):
     handlers: tuple[ErrorHandler, ...] = ()
 
 
-Step = SqlStep | NoticeStep | DiagnosticsStep | IfStep | Block
+Step = SqlStep | RaiseStep | DiagnosticsStep | IfStep | Block
 
 
 class OutParameter(msgspec.Struct, frozen=True):

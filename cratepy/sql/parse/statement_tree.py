@@ -479,6 +479,8 @@ class NoOperation(msgspec.Struct, frozen=True):
     notice: str | None = None
     #: Set for LOCK TABLE, which does have an effect with transactions.
     locks: TableLocks | None = None
+    #: If this is set, the statement fails with it under the profile postgres, whose programs rely on its effect.
+    refusal: str = ""
 
 
 class LoginClauses(msgspec.Struct, frozen=True, kw_only=True):
@@ -778,6 +780,7 @@ class ChangeIndexNode(msgspec.Struct, frozen=True, kw_only=True):
     #: True for REINDEX TABLE, which has the name of a table.
     is_table: bool = False
     cascade: bool = False
+    if_exists: bool = False
 
 
 class CommentNode(msgspec.Struct, frozen=True, kw_only=True):

@@ -49,6 +49,8 @@ _PIECES: Final = re.compile(
     r"""|['"].*|/\*.*|(?<![\w$])\$(?:[^\W\d]\w*)?\$.*""",
     re.DOTALL,
 )
+_ATTACHED_MATCH: Final = re.compile(r"@@(?:(?<=[\w$]@@)|(?=[\w$]))")
+_MATCH_OR_PIECE: Final = re.compile(rf"(?<!@){_ATTACHED_MATCH.pattern}(?!@)|{_PIECES.pattern}", re.DOTALL)
 #: Prefix operators and keywords, whose operands can nest without parentheses.
 _PREFIXES: Final = frozenset({"not", "case", "-", "+", "~", "@"})
 
@@ -355,6 +357,13 @@ def tokenize_statements(text: str) -> list[Cursor]:
     if keys:
         found.append(_check_nesting(Cursor(text, keys, texts, starts, len(text))))
     return found
+
+
+def separate_match_operators(text: str) -> str:
+    """Put spaces around each ``@@`` that touches a word. In CrateDB, ``a@@b`` is a name, but not in PostgreSQL."""
+    if len(text) > limits.STATEMENT_CHARS_MAX or "@@" not in text or not _ATTACHED_MATCH.search(text):
+        return text
+    return _MATCH_OR_PIECE.sub(lambda found: " @@ " if found[0] == "@@" else found[0], text)
 
 
 def _detach_at_signs(tokens: list[Token]) -> list[Token]:

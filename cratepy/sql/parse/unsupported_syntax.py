@@ -11,29 +11,29 @@ import re
 from typing import Final
 
 from cratepy.errors import UnsupportedFeature
+from cratepy.sql.parse.excluded_features import name_excluded_feature
 from cratepy.sql.parse.tokens import Cursor
 
 #: The patterns see the first tokens of a statement, and this many on each side of the error.
 _TOKENS_MAX: Final = 40
 _NAME: Final = r'(?:[\w"]+ \. )*[\w"]+'
 _OBJECTS: Final = (
-    "access method|aggregate|cast|collation|conversion|database|default privileges|domain|event trigger|extension"
-    "|foreign data wrapper|group|language|large object|operator class|operator family|operator|owned|policy|procedure"
-    "|routine|rule|statistics|system|tablespace|text search \\w+|transform|trigger|user mapping|foreign table"
+    "access method|aggregate|cast|collation|conversion|database|default privileges|domain|extension"
+    "|foreign data wrapper|group|language|large object|operator class|operator family|operator|owned"
+    "|rule|statistics|system|tablespace|text search \\w+|transform|user mapping|foreign table"
 )
-_MODIFIERS: Final = "(?:(?:or replace|constraint|default|trusted|procedural) )*"
+_MODIFIERS: Final = "(?:(?:or replace|default|trusted|procedural) )*"
 _ROLE_OPTIONS: Final = (
     "(?:no)?(?:superuser|createdb|createrole|inherit|replication|bypassrls)|in (?:role|group|database)|role|admin|sysid"
 )
 _TABLE_ACTIONS: Final = (
-    r"(?:enable|disable|force|no force) row level security|(?:no )?inherit|not of|of"
-    r"|(?:attach|detach) partition|(?:enable|disable) (?:(?:always|replica) )?(?:rule|trigger)|depends on extension"
+    r"(?:no )?inherit|not of|of|(?:enable|disable) (?:(?:always|replica) )?rule|depends on extension"
 )
 _CONSTRUCTS: Final = (
     # Statements
     (rf"^(create|alter|drop) §{_MODIFIERS}({_OBJECTS}) [^§]", "{} {}"),
     (r"^create §(?:local |global )?temp(?:orary)? sequence ", "CREATE TEMPORARY SEQUENCE"),
-    (r"^§(call(?= NAME \()|load(?= ')|reassign owned|security label) ", "{}"),
+    (r"^§(load(?= ')|reassign owned|security label) ", "{}"),
     (r"^(commit|rollback) §prepared ' ", "{} PREPARED"),
     (r"^set (?:session |local )?(role|schema|xml) §[\w'\"]+ (?:\w+ )?$", "SET {}"),
     (r"^set .*§from current ", "SET FROM CURRENT"),
@@ -86,7 +86,6 @@ _CONSTRUCTS: Final = (
     (r"^revoke .* from .*§(cascade|restrict) ", "REVOKE … {}"),
     # Tables and views
     (r"^create .*table NAME \( §\) ", "A table without columns"),
-    (r"^create .*table .*§(partition by|partition of) ", "{} (use PARTITIONED BY)"),
     (
         r"^create .*(?:table|view) .*§(inherits|tablespace|without oids|of(?= NAME)|using(?= NAME)|compression) ",
         "{} in a table's definition",
@@ -138,6 +137,8 @@ _OPERATOR_CHARS_MAX: Final = 4
 
 def name_unsupported_syntax(cursor: Cursor) -> UnsupportedFeature | None:
     """Return an error that names the construct at which the grammar has stopped, or None for a real syntax error."""
+    if (excluded := name_excluded_feature(cursor)) is not None:
+        return excluded
     start = cursor.start
     for found in _OPERATOR.finditer(cursor.source, max(start - _OPERATOR_CHARS_MAX, 0), start + _OPERATOR_CHARS_MAX):
         if found.start() <= start < found.end() and cursor.peek():

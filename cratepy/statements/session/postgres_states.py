@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from cratepy.errors import CrateError, Fault, SQLParseError
+from cratepy.errors import BadRequest, CrateError, Fault, SQLParseError
 
 _STATE_OF_FAULT: Final[dict[Fault | None, str]] = {
     Fault.DUPLICATE_ALIAS: "42712",
@@ -19,9 +19,12 @@ _STATE_OF_FAULT: Final[dict[Fault | None, str]] = {
     Fault.INVALID_DEFINITION: "42P16",
     Fault.INVALID_SETTING: "22023",
     Fault.MISSING_OUTPUT: "42P10",
+    Fault.NEGATIVE_LIMIT: "2201W",
+    Fault.NEGATIVE_OFFSET: "2201X",
     Fault.NO_ASSIGNMENT: "42804",
     Fault.NO_CAST: "42846",
     Fault.NO_IDENTITY: "55000",
+    Fault.UNKNOWN_CONSTRAINT: "42704",
     Fault.UNKNOWN_RELATION: "42P01",
     Fault.UNKNOWN_TYPE: "42704",
     Fault.WRONG_COLUMN_COUNT: "42601",
@@ -33,12 +36,15 @@ _FAILED_CAST: Final = re.compile(
 #: A message can quote a value of any length.
 _SEARCHED_CHARS_MAX: Final = 1_000
 _TOO_LONG: Final = re.compile(r"' is too long for the \w+ type of length: \d+$")
+_NO_SEARCH_TEXT: Final = re.compile(r" `ts(?:vector|query)(?:_array)?`$")
 _NUMBER: Final = re.compile(r"\s*[-+]?\d+\s*")
 _DATE: Final = re.compile(r"\s*\d{4}-\d\d?-\d\d?([ T][\d:.]+)?\s*")
 _STATE_OF_WORDING: Final = {
     "Invalid regular expression ": "2201B",
     "cannot take square root ": "2201F",
     "Given value ": "428C9",
+    "invalid LIMIT: ": "2201W",
+    "invalid OFFSET: ": "2201X",
 }
 
 
@@ -49,9 +55,11 @@ def find_postgres_state(error: CrateError) -> str:
     if error.sqlstate == "22P02" or error.fault is Fault.INVALID_VALUE:
         if _TOO_LONG.search(error.message[-_SEARCHED_CHARS_MAX:]):
             return "22001"
+        if _NO_SEARCH_TEXT.search(error.message[-_SEARCHED_CHARS_MAX:]):
+            return "42601"
         cast = _FAILED_CAST.search(error.message[:_SEARCHED_CHARS_MAX])
         return "22P02" if cast is None else _find_cast_state(cast["value"], cast["type"])
-    if type(error) is SQLParseError:
+    if type(error) in (SQLParseError, BadRequest):
         states = (state for start, state in _STATE_OF_WORDING.items() if error.message.startswith(start))
         return next(states, error.sqlstate)
     return error.sqlstate

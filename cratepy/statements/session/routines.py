@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, assert_never
 
 import trio
 
-from cratepy.errors import CrateError, SQLParseError, TooManyRequests, TypeMismatch, UnsupportedFeature
+from cratepy.errors import CrateError, RaisedException, SQLParseError, TooManyRequests, TypeMismatch, UnsupportedFeature
 from cratepy.execution.bound_statement import bind_statement
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
@@ -21,7 +21,7 @@ from cratepy.model.plan.routines import (
     Block,
     DiagnosticsStep,
     IfStep,
-    NoticeStep,
+    RaiseStep,
     Routine,
     SqlStep,
     Step,
@@ -31,6 +31,7 @@ from cratepy.statements.session.postgres_states import find_handler_state
 from cratepy.statements.session.transaction_block import TransactionBlock
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import TEXT, DataType
+from cratepy.types.postgres_output import output_text
 from cratepy.types.zoned_casts import convert_in_zone
 
 if TYPE_CHECKING:
@@ -105,9 +106,9 @@ class _Call:
             await trio.lowlevel.checkpoint()
             match step:
                 case SqlStep():
-                    await self._run_sql(step)
-                case NoticeStep():
-                    self.notices.append(step.text)
+                    await self._run_text(step.text, step.into)
+                case RaiseStep():
+                    await self._raise(step, caught)
                 case DiagnosticsStep():
                     if caught is None:
                         raise SQLParseError("GET STACKED DIAGNOSTICS cannot be used outside an exception handler")
@@ -121,9 +122,29 @@ class _Call:
                 case _:
                     assert_never(step)
 
+    async def _raise(self, step: RaiseStep, caught: CrateError | None) -> None:
+        """Raise the error of a RAISE, or keep its message for the client. DEBUG and LOG are not sent to clients."""
+        if step.level == "again":
+            raise caught or SQLParseError("RAISE without parameters cannot be used outside an exception handler")
+        message = step.pieces[0]
+        for argument, piece in zip(step.arguments, step.pieces[1:], strict=True):
+            rows, (kind,) = await self._run_text(f"SELECT (SELECT {argument}\n)")  # It has exactly one row.
+            value = rows[0][0]
+            message += "<NULL>" if value is None else output_text(value, kind, self._session.settings.zone)
+            message += piece
+        if step.level == "exception":
+            error = RaisedException(message, detail=step.detail or None)
+            error.sqlstate = step.sqlstate or error.sqlstate
+            raise error
+        if step.level == "warning":
+            self.warnings.append(message)
+        elif step.level in ("info", "notice"):
+            self.notices.append(message)
+
     async def _choose_branch(self, step: IfStep) -> Sequence[Step]:
         for condition, steps in step.branches:
-            if await self._run_sql(SqlStep(f"SELECT 1 WHERE {condition}")):
+            rows, _ = await self._run_text(f"SELECT 1 WHERE {condition}")
+            if rows:
                 return steps
         return step.otherwise
 
@@ -137,7 +158,8 @@ class _Call:
             sqlstate = find_handler_state(error, has_postgres_profile=self._has_postgres_profile)
             handler = next((known for known in block.handlers if sqlstate.startswith(known.prefixes)), None)
             is_refused = isinstance(error, UnsupportedFeature) and self._has_postgres_profile
-            if handler is None or not (is_refused or error.sqlstate.startswith(_CATCHABLE)):
+            is_catchable = isinstance(error, RaisedException) or error.sqlstate.startswith(_CATCHABLE)
+            if handler is None or not (is_refused or is_catchable):
                 raise
             if is_refused:
                 self.warnings.append(f"A handler has caught a statement that is not supported: {error.message}")
@@ -149,10 +171,10 @@ class _Call:
             self._session.audit_refusal(self._session.last_statement, error)
             await self.run_steps(handler.steps, error)
 
-    async def _run_sql(self, step: SqlStep) -> bool:
-        """Run a statement, and return True if it has returned a row."""
+    async def _run_text(self, text: str, into: str = "") -> tuple[Sequence[Sequence[Any]], list[DataType]]:
+        """Run a statement, and return its rows and their types. The first row goes to the parameter ``into``."""
         session, cluster = self._session, self._session.services.cluster
-        compiled = await session.compile(step.text)
+        compiled = await session.compile(text)
         if isinstance(compiled.plan, RoutinePlan):
             raise UnsupportedFeature("A function in PL/pgSQL cannot be used within PL/pgSQL")
         try:
@@ -168,12 +190,12 @@ class _Call:
             self.changes.record_change(compiled, len(rows) or result.rowcount, cluster.state)
         self.notices += result.notices
         self.warnings += result.warnings
-        if step.into:
+        types = [column.type for column in compiled.columns or ()]
+        if into:
             if len(rows) > 1 and not isinstance(compiled.plan, QueryPlan):
-                raise SQLParseError(f'The statement has returned more than one row for "{step.into}"')
-            types = [column.type for column in compiled.columns or ()]
-            self._assign(step.into, rows[0] if rows else [None] * len(types), types)
-        return bool(rows)
+                raise SQLParseError(f'The statement has returned more than one row for "{into}"')
+            self._assign(into, rows[0] if rows else [None] * len(types), types)
+        return rows, types
 
     def _assign(self, name: str, row: Sequence[Any], types: Sequence[DataType]) -> None:
         wanted = [field.type for field in self._fields[name]]

@@ -138,6 +138,7 @@ from cratepy.runtime.clock import Clock, SystemClock
 from cratepy.shards.transactions.service import Transactions
 from cratepy.sql.analyze.catalog import list_schemas
 from cratepy.sql.parse.parser import is_valid_without_nested_comments
+from cratepy.sql.parse.tokens import separate_match_operators
 from cratepy.sql.session_view import SessionView
 from cratepy.statements.audit.entries import Actor
 from cratepy.statements.audit.recorder import AuditRecorder, Change
@@ -501,6 +502,7 @@ class Session:
             self.transaction.check_cluster()
         if name in TRIGRAM_THRESHOLDS and value is not None and self.settings.has_postgres_profile:
             read_threshold(name, format_value(value))  # Other sessions accept any value, as earlier releases did.
+        self.remember_settings()
         if name in (ISOLATION, TRANSACTION_READ_ONLY):
             self.transaction.check_mode(name, None if value is None else format_value(value))
         elif name in (DEFAULT_ISOLATION, DEFAULT_READ_ONLY):
@@ -514,6 +516,20 @@ class Session:
         self.follow_roles()
         return None
 
+    def remember_settings(self) -> None:
+        """Call this before a setting changes. Under the profile postgres, a request that fails undoes the change."""
+        is_undone = self.settings.has_postgres_profile and self.protocol == "psql" and self.transaction_status == "I"
+        if is_undone and self.settings.before_request is None:
+            self.settings.before_request = self.settings.take_snapshot()
+            self.has_pending_settings = True
+
+    def roll_back_request(self) -> None:
+        """Undo the SET ROLE of a message or pipeline outside a block, and the settings that it has remembered."""
+        self.roles.roll_back_request()
+        self.follow_roles()
+        if self.settings.before_request is not None:
+            self.settings.roll_back(self.settings.before_request)
+
     def end_request(self) -> None:
         """End a message or pipeline of a PostgreSQL client. Outside a block, that is a transaction of its own."""
         self.is_in_script = False
@@ -523,6 +539,7 @@ class Session:
     def end_local_settings(self) -> None:
         """Undo what SET LOCAL has changed, and keep the role of SET ROLE."""
         self.has_pending_settings = False
+        self.settings.before_request = None
         self.settings.end_local()
         self.roles.end_local()
         self.follow_roles()
@@ -618,6 +635,8 @@ class Session:
         """
         if self.services.cluster.state.undo_logs and not self.transaction.started_ms:
             await self.transaction.wait_for_abandoned_ddl()
+        if self.settings.has_postgres_profile:
+            text = separate_match_operators(text)
         self.check_temporary_relations()
         self._update_view()
         view = replace(self._view, files=files) if files else self._view
@@ -731,6 +750,8 @@ class Session:
             translated = await self._compile_as_job(text, lambda: _translate(text, str(dialect)))
             if translated is not None:
                 return translated
+        if self.settings.has_postgres_profile:
+            text = separate_match_operators(text)
         is_long = len(text) > limits.STATEMENT_CHARS_MAX
         pieces, unnested = await trio.to_thread.run_sync(_split_both_ways, text) if is_long else _split_both_ways(text)
         if unnested != pieces and await self._compile_as_job(text, lambda: is_valid_without_nested_comments(text)):
@@ -1180,8 +1201,7 @@ class Session:
         staying = self.transaction_block.describe_changes(staying=self.transaction.predict_staying())
         self.transaction.note_error()
         if self.transaction_status == "I" and self.has_pending_settings:
-            self.roles.roll_back_request()  # The RESET ROLE at the end of the message will not run.
-            self.follow_roles()
+            self.roll_back_request()  # The RESET ROLE at the end of the message will not run.
         if self.transaction_status == "E":
             return error
         if self.transaction_status == "T" and (self._aborts_transactions or is_transactional_block):

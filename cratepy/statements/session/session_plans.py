@@ -17,6 +17,7 @@ from cratepy.errors import (
     CrateError,
     CursorExists,
     CursorUnknown,
+    InvalidStatementName,
     SQLParseError,
     StatementTimeout,
     TooManyRequests,
@@ -111,6 +112,7 @@ async def _reset(session: Session, compiled: CompiledStatement, parameters: Sequ
     plan = compiled.plan
     assert isinstance(plan, ResetPlan)
     if plan.name is None:
+        session.remember_settings()
         session.settings.reset(None)  # As in PostgreSQL, RESET ALL keeps the role.
     else:
         session.change_setting(plan.name, None)
@@ -232,7 +234,9 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
     if plan.only == "sequences":
         session.sequence_values.clear()
         return Result(rowcount=0)
-    session.deallocate(plan.name)
+    is_known = session.deallocate(plan.name) or plan.name in (None, *session.prepared)
+    if not is_known and session.settings.has_postgres_profile:
+        raise InvalidStatementName(f'prepared statement "{plan.name}" does not exist')
     session.prepared = {name: known for name, known in session.prepared.items() if plan.name not in (None, name)}
     session.prepared_memory.hold(
         limits.PREPARED_TEXT_COPIES * sum(len(prepared.text) for prepared in session.prepared.values())

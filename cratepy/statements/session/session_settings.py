@@ -155,6 +155,8 @@ class SessionSettings:
         #: The values that were set, and those that other settings imply.
         self._effective: dict[str, str] = {}
         self._snapshot: SettingsSnapshot | None = None
+        #: The values before the first change of the current request, if its failure is to undo the changes.
+        self.before_request: SettingsSnapshot | None = None
 
     def set(self, name: str, value: Any) -> str | None:
         """Validate and store a setting, and return a notice for the client or None.
@@ -335,6 +337,7 @@ class SessionSettings:
     def keep_as_defaults(self) -> None:
         """Make RESET return to the current values, once the session has started."""
         self._initial = dict(self._values)
+        self.before_request = None
 
     def use_request_zone(self, text: str | None) -> None:
         """Override the time zone for an HTTP request, or stop doing so for None. Raise BadRequest if it is unknown."""

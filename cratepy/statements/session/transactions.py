@@ -58,7 +58,7 @@ async def run_transaction_statement(
             warning = _change_block(session, plan)
         elif plan.action in ("commit", "rollback") and session.has_pending_settings:
             if plan.action == "rollback":
-                session.roles.roll_back_request()
+                session.roll_back_request()
             session.end_local_settings()
     elif plan.action in ("commit", "rollback"):
         was_read_only, isolation = session.settings.is_read_only, session.settings.show(ISOLATION)
@@ -196,7 +196,7 @@ def _change_block(session: Session, plan: TransactionPlan, left: Sequence[str] =
         case "begin":
             session.transaction_status = "T"
             session.roles.save(depth=0)
-            block.settings[0] = session.settings.take_snapshot()
+            block.settings[0] = session.settings.before_request or session.settings.take_snapshot()
         case "savepoint":
             if len(block.savepoints) >= SAVEPOINTS_MAX:
                 raise TooManyRequests(f"A transaction block has at most {SAVEPOINTS_MAX} savepoints")

@@ -276,6 +276,8 @@ def fail_index(allowance: Allowance, reason: str) -> None:
 
 def find_failure(table: TableDefinition, index: SortedIndexDefinition) -> str:
     """Return why an index is invalid, as far as this node knows, or "" if it is not."""
+    if index.is_only_recorded:
+        return ""
     found = _failed.get(identify_index(table, index)) if _failed else None
     return index.failure or ("" if found is None else found.failure)
 

@@ -23,8 +23,8 @@ def test_no_valid_statement_of_postgresql_is_a_syntax_error() -> None:
 @pytest.mark.parametrize(
     ("text", "name"),
     [
-        ("CREATE OR REPLACE PROCEDURE p() AS ''", "CREATE PROCEDURE"),
-        ("CALL tidy()", "CALL"),
+        ("CREATE OR REPLACE LANGUAGE l", "CREATE LANGUAGE"),
+        ("LOAD 'library'", "LOAD"),
         ("ALTER TABLE t SET SCHEMA s", "SET SCHEMA in ALTER TABLE"),
         ("CREATE TABLE t (a int) INHERITS (u)", "INHERITS in a table's definition"),
         ("DELETE FROM t WHERE CURRENT OF c", "WHERE CURRENT OF"),

@@ -189,6 +189,8 @@ class WriteProgram:
     #: As in ``ConflictRule``.
     arbiters: tuple[int, ...] | None = ()
     failure_scope: FailureScope = "row"
+    #: As in ``ConflictAction``.
+    refuses_repeats: bool = False
     #: The ids of the rows of one block, in place of generated ones. A row whose id exists is skipped.
     ids: pa.StringArray | None = None
     #: If True, no row is written if one of the rows' partitions is blocked.
@@ -285,6 +287,7 @@ def insert_program(
         overwrites=overwrites,
         arbiters=() if conflict is None else conflict.arbiters,
         failure_scope=scope,
+        refuses_repeats=conflict is not None and conflict.refuses_repeats,
         new_columns=plan.new_columns,
         numbered=plan.numbered,
         table_columns=plan.table_columns,

@@ -118,6 +118,8 @@ def analyze_session_statement(context: Context, node: statement_tree.SessionStat
             raise UnsupportedFeature(node.reason)
         case statement_tree.NoOperation("LOCK TABLE") if context.enforces_row_locks:
             return wrap_plan(plan_table_locks(context, node.locks), node.tag)
+        case statement_tree.NoOperation() if node.refusal and context.has_postgres_profile:
+            raise UnsupportedFeature(node.refusal)
         case statement_tree.NoOperation():
             return wrap_plan(NoOperationPlan(rowcount=node.rowcount, notice=node.notice), node.tag)
         case _:

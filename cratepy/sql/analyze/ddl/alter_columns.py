@@ -85,7 +85,8 @@ def change_table(
             changed = adapt_indexes(context, table, _rename_column(table, old[0], new[0]))
         case "drop_constraint":
             # Earlier releases recorded no unenforced constraint, so a session that accepts them may drop any name.
-            changed = _without_constraint(replace(node, if_exists=node.if_exists or context.accepts_unenforced), table)
+            is_lenient = context.accepts_unenforced and not context.has_postgres_profile
+            changed = _without_constraint(replace(node, if_exists=node.if_exists or is_lenient), table)
         case "rename_constraint":
             changed = _rename_constraint(context, table, *node.names)
         case "drop_not_null":
@@ -274,7 +275,10 @@ def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinit
     left = tuple(check for check in table.checks if check.name != name)
     if len(left) == len(table.checks) and not node.if_exists:
         names = ", ".join(check.name for check in table.checks)
-        raise SQLParseError(f"Cannot find a CHECK CONSTRAINT named [{name}], available constraints are: [{names}]")
+        raise SQLParseError(
+            f"Cannot find a CHECK CONSTRAINT named [{name}], available constraints are: [{names}]",
+            fault=Fault.UNKNOWN_CONSTRAINT,
+        )
     return replace(table, checks=left)
 
 

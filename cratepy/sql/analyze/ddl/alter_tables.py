@@ -76,6 +76,7 @@ from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.parse import statement_tree
+from cratepy.sql.parse.excluded_features import Alternative, refuse_feature
 from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, array_of, object_of
 
 AlterPlan = (
@@ -121,7 +122,9 @@ def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Comman
             return NoOperationPlan(notice="DROP CONSTRAINT has no effect: the primary key goes with its table")
         case "drop_constraint" if primary_keys.names_primary_key(table, node.names[0]):
             return primary_keys.plan_dropped_key(context, table, primary_keys.without_key(table))
-        case "ignored":
+        case "trigger" if context.has_postgres_profile:
+            raise refuse_feature(node.names[0], Alternative.TRIGGERS)
+        case "ignored" | "trigger":
             return NoOperationPlan(notice=f"{node.names[0]} has no effect")
         case "add_primary_key":
             return primary_keys.add_primary_key(context, node, table)

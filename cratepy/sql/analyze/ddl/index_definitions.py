@@ -10,7 +10,13 @@ from msgspec.structs import replace
 from cratepy.errors import UnsupportedFeature
 from cratepy.model.catalog.names import AUDIT_LOG, quoted_name
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.catalog.sorted_indexes import INDEX_KEYS_MAX, INDEX_METHODS, TABLE_INDEXES_MAX, SortedIndexDefinition
+from cratepy.model.catalog.sorted_indexes import (
+    INDEX_KEYS_MAX,
+    INDEX_METHODS,
+    ONLY_RECORDED,
+    TABLE_INDEXES_MAX,
+    SortedIndexDefinition,
+)
 from cratepy.model.cluster.index_names import name_indexes
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.index_keys import analyze_index, make_key
@@ -20,9 +26,13 @@ from cratepy.sql.parse.statement_tree import CreateIndexNode
 INDEX_DEFINITION_BYTES_MAX: Final = 32 * 1024
 
 
-def define_index(context: Context, table: TableDefinition, node: CreateIndexNode) -> SortedIndexDefinition:
+def define_index(
+    context: Context, table: TableDefinition, node: CreateIndexNode, *, is_only_recorded: bool = False
+) -> SortedIndexDefinition:
     """Return a new index of a table, with a name. Raise a CrateError if the table cannot have it."""
     _check_supported(node, table)
+    if not is_only_recorded:
+        _check_method(node)
     keys = (
         replace(
             make_key(context, table, key.text),
@@ -44,6 +54,7 @@ def define_index(context: Context, table: TableDefinition, node: CreateIndexNode
         nulls_are_equal=node.nulls_are_equal,
         is_constraint=not node.table,
         deferral=node.deferral,
+        failure=ONLY_RECORDED if is_only_recorded else "",
     )
     index = analyze_index(context, table, index)
     check_index_size(index)
@@ -59,14 +70,17 @@ def with_index(table: TableDefinition, index: SortedIndexDefinition) -> TableDef
 def _check_supported(node: CreateIndexNode, table: TableDefinition) -> None:
     if len(node.keys) + len(node.included) > INDEX_KEYS_MAX or len(table.sorted_indexes) >= TABLE_INDEXES_MAX:
         raise UnsupportedFeature(f"a table has at most {TABLE_INDEXES_MAX} indexes of {INDEX_KEYS_MAX} columns each")
+    if table.name == AUDIT_LOG:
+        raise UnsupportedFeature("the definition of the audit log cannot be changed")
+
+
+def _check_method(node: CreateIndexNode) -> None:
     if node.method not in INDEX_METHODS:
         raise UnsupportedFeature(f'the method "{node.method}" is not supported')
     if node.is_unique and node.method != "btree":
         raise UnsupportedFeature(f'access method "{node.method}" does not support unique indexes')
     if any(key.modifiers.endswith("_trgm_ops") for key in node.keys):
         raise UnsupportedFeature("there are no indexes of trigrams. A full-text index can search within texts")
-    if table.name == AUDIT_LOG:
-        raise UnsupportedFeature("the definition of the audit log cannot be changed")
 
 
 def check_index_size(index: SortedIndexDefinition) -> None:

@@ -76,7 +76,8 @@ def analyze_index(context: Context, table: TableDefinition, index: SortedIndexDe
         if not has_columns(expression) and not index.is_unique:
             raise _invalid_key_error(key.sql)
         kind = innermost(expression.type).kind
-        if key in index.keys and (kind in _UNSORTED_KINDS or (kind is TypeKind.JSONB and index.method == "gin")):
+        is_useless = kind in _UNSORTED_KINDS or (kind is TypeKind.JSONB and index.method == "gin")
+        if is_useless and key in index.keys and not index.is_only_recorded:
             raise UnsupportedFeature(f"a sorted index does not help to search values of type {expression.type.name}")
         try:
             is_neutral = expression == _analyze_sql(context, table, key.sql, is_postgres=not is_postgres)
@@ -91,7 +92,7 @@ def analyze_index(context: Context, table: TableDefinition, index: SortedIndexDe
             is_neutral=is_neutral,
         )
 
-    return replace(_change_keys(index, analyze), failure="")
+    return replace(_change_keys(index, analyze), failure=index.failure if index.is_only_recorded else "")
 
 
 def analyze_indexes_again(

@@ -57,7 +57,7 @@ def like_definition(
                 name="",
                 comment=index.comment if "comments" in including else "",
                 may_have_duplicates=False,
-                failure="",
+                failure=index.failure if index.is_only_recorded else "",
             )
             for index in found.sorted_indexes
             if has_indexes and found.is_verified(index)

@@ -16,6 +16,7 @@ from cratepy.errors import (
     DependentObjects,
     RelationAlreadyExists,
     RelationUnknown,
+    ResourceUnknown,
     SchemaUnknown,
     UnsupportedFeature,
 )
@@ -34,7 +35,7 @@ from cratepy.sql.parse.statement_tree import ChangeIndexNode, CreateIndexNode
 from cratepy.types.vector_measures import VECTOR_INDEX_METHODS
 
 #: The errors that fail a statement under the profile postgres. Other sessions get a notice, as they always did.
-_WRONG_NAMES: Final = (ColumnUnknown, RelationAlreadyExists, RelationUnknown, SchemaUnknown)
+_WRONG_NAMES: Final = (ColumnUnknown, RelationAlreadyExists, RelationUnknown, ResourceUnknown, SchemaUnknown)
 
 
 def analyze_index_ddl(context: Context, node: CreateIndexNode | ChangeIndexNode) -> tuple[Plan, str]:
@@ -66,12 +67,21 @@ def _drops_unique(context: Context, node: ChangeIndexNode) -> bool:
 
 def _create(context: Context, node: CreateIndexNode) -> Plan:
     table, state = context.catalog.table(node.table, "ALTER"), context.catalog.state
-    if node.method in VECTOR_INDEX_METHODS:
+    if node.method in VECTOR_INDEX_METHODS and not context.has_postgres_profile:
         raise UnsupportedFeature(explain_vector_index(node, table))
     context.require("An index")
     if node.name in list_taken_names(state, table.name.schema):
         return _skip_taken_name(node.name, is_error=context.has_postgres_profile and not node.if_not_exists)
-    return _plan_change(with_index(table, define_index(context, table, node)))
+    try:
+        index = define_index(context, table, node)
+    except UnsupportedFeature as error:
+        if not context.has_postgres_profile:
+            raise
+        # Later migrations look for the index in the catalogs, and rename or drop it.
+        index = define_index(context, table, node, is_only_recorded=True)
+        reason = explain_vector_index(node, table) if node.method in VECTOR_INDEX_METHODS else error.message
+        context.notices.append(f"The index is only recorded: {reason}")
+    return _plan_change(with_index(table, index))
 
 
 def _change(context: Context, node: ChangeIndexNode) -> Plan:
@@ -80,7 +90,7 @@ def _change(context: Context, node: ChangeIndexNode) -> Plan:
         return reindex(context, table, table.sorted_indexes, [index.oid for index in table.text_indexes])
     if (found := context.catalog.find_index(node.name)) is None:
         plan = reindex_text_index(context, node.name) if node.tag == "REINDEX" else None
-        return plan or NoOperationPlan(notice=f'index "{node.name[-1]}" does not exist, skipping')
+        return plan or _skip_missing_index(context, node)
     if found.declared is None and node.tag == "ALTER INDEX" and context.has_postgres_profile:
         return _rename_primary_key(context, found.table.name, node.text)
     if (index := found.declared) is None:
@@ -111,6 +121,14 @@ def _rename_primary_key(context: Context, table_name: RelationName, name: str) -
     table = context.catalog.table((table_name.schema, table_name.name), "ALTER")
     check_index_name(context, table, name)
     return _plan_change(with_primary_key_name(table, name))
+
+
+def _skip_missing_index(context: Context, node: ChangeIndexNode) -> Plan:
+    message = f'index "{node.name[-1]}" does not exist'
+    # A dump that was made with --clean drops its indexes before their tables.
+    if context.has_postgres_profile and not node.if_exists and context.dump_mode != RESTORE:
+        raise ResourceUnknown(message) if node.tag == "DROP INDEX" else RelationUnknown(message)
+    return NoOperationPlan(notice=f"{message}, skipping")
 
 
 def _skip_taken_name(name: str, *, is_error: bool) -> Plan:

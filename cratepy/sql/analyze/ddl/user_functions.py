@@ -14,6 +14,7 @@ from cratepy.model.cluster.commands import Command, DropObjects, PutObjects
 from cratepy.model.cluster.dependencies import find_dependents
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
+from cratepy.sql.parse.excluded_features import Alternative, refuse_feature
 from cratepy.sql.parse.statement_tree import FunctionNode
 from cratepy.types.data_types import DataType
 
@@ -36,6 +37,8 @@ def analyze_function_ddl(context: Context, node: FunctionNode) -> Command:
     if name.schema != "pg_catalog":
         check_relation_name(name)
     if node.language not in ("javascript", "python"):
+        if context.has_postgres_profile:
+            raise refuse_feature(f"CREATE FUNCTION LANGUAGE {node.language.upper()}", Alternative.PROCEDURES)
         raise SQLParseError(f"'{node.language}' is not a valid UDF language: javascript and python are")
     if node.language == "python":
         context.catalog.access.require("PYTHON")

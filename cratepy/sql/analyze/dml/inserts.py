@@ -25,7 +25,12 @@ from cratepy.model.plan.plans import ComputedValues, ConflictAction, InsertPlan
 from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
 from cratepy.model.settings.session_settings import TRANSACTIONS
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.sequences import SequencesByColumn, SequenceTargets, extract_sequence_columns
+from cratepy.sql.analyze.ddl.sequences import (
+    SequencesByColumn,
+    SequenceTargets,
+    extract_sequence_columns,
+    omitted_sequence_columns,
+)
 from cratepy.sql.analyze.dml.conflict_subqueries import build_conflict_query
 from cratepy.sql.analyze.dml.conflict_targets import find_arbiters
 from cratepy.sql.analyze.dml.key_updates import may_move_rows
@@ -129,6 +134,10 @@ def analyze_insert(
                 source, rows = build_values(context, rows, analyzer.applies) if has_default else None, None
         if rows is None:
             source = source or _analyze_source_query(context, types, node.query)
+            if context.is_postgres and not node.columns and (width := len(source.columns)) < len(targets):
+                targets, types = targets[:width], types[:width]  # Only now is the width of a * known.
+                numbered = numbered | omitted_sequence_columns(context, table, targets)
+                _check_key_given(table, (*targets, *numbered))
             query = _cast_source_query(context, table, targets, types, source)
             targets = targets[: len(query.columns)]
     if rows is not None:
@@ -149,7 +158,11 @@ def analyze_insert(
         conflict, conflict_query = _analyze_on_conflict(context, table, added, node.conflict, node.alias)
         moves_rows = context.session.settings.get(TRANSACTIONS) == "on" and may_move_rows(table, conflict.assignments)
         conflict = msgspec.structs.replace(
-            conflict, arbiters=arbiters, moves_rows=moves_rows, drawn=list_drawn_columns(context, conflict.assignments)
+            conflict,
+            arbiters=arbiters,
+            moves_rows=moves_rows,
+            drawn=list_drawn_columns(context, conflict.assignments),
+            refuses_repeats=len(rows or ()) != 1 and _refuses_repeats(context, table, conflict),
         )
     plan = InsertPlan(
         table_uuid=table.uuid,
@@ -249,13 +262,20 @@ def _plain_values(query: tree.Query) -> tree.ValuesNode | None:
 
 
 def _count_values(node: statement_tree.InsertNode) -> int | None:
-    """Return the number of values in the first row of an INSERT, or None if its rows come from a query."""
+    """Return the number of values in the first row of an INSERT, or None if only the analysis can tell."""
     if node.long_values is not None:
         return node.long_values.width
     if node.rows is not None:
         return len(node.rows.columns)
-    values = None if node.query is None else _plain_values(node.query)
-    return None if values is None else len(values.rows[0])
+    first: object = node.query
+    while isinstance(first, tree.Query | tree.SetNode):
+        first = first.body if isinstance(first, tree.Query) else first.left
+    if isinstance(first, tree.ValuesNode):
+        return len(first.rows[0])
+    if not isinstance(first, tree.Select):
+        return None
+    may_expand = any(isinstance(item.expression, tree.Star | tree.FieldOf) for item in first.items)
+    return None if may_expand else len(first.items) or None
 
 
 def _omit_generated_defaults(
@@ -577,6 +597,20 @@ def _analyze_on_conflict(
         return build_conflict_query(context, items, a.applies, where, where_analyzer.applies)
     condition = None if where is None else Item(context.next_id(), "condition", where)
     return ConflictAction(assignments=items, condition=condition), None
+
+
+def _refuses_repeats(context: Context, table: TableDefinition, conflict: ConflictAction) -> bool:
+    """Return True if an upsert must not meet a row twice. One that moves a row frees its id for another row."""
+    if not context.has_postgres_profile or context.session.settings.get(TRANSACTIONS) != "on":
+        return False
+    changes = [item for item in conflict.assignments if not _takes_proposed_value(table, item)]
+    return bool(conflict.assignments) and not may_move_rows(table, changes)
+
+
+def _takes_proposed_value(table: TableDefinition, item: Item) -> bool:
+    """Return True for an assignment such as ``id = excluded.id``."""
+    column = table.column(item.name)
+    return column is not None and isinstance(item.expression, Column) and item.expression.id == -column.oid
 
 
 def _type_in_conflict(column: ColumnDefinition) -> DataType:

@@ -85,6 +85,7 @@ from cratepy.sql.analyze.expression.window_frames import analyze_frame
 from cratepy.sql.analyze.query import view_texts
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
 from cratepy.sql.parse import tree
+from cratepy.sql.parse.excluded_features import NOTIFICATION_FUNCTIONS, Alternative, refuse_feature
 from cratepy.sql.parse.other_systems import FUNCTION_HINTS
 from cratepy.sql.parse.tree import is_same_syntax
 from cratepy.types.data_types import (
@@ -195,6 +196,8 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
     if name.removeprefix("pg_catalog.") in _CAST_FUNCTIONS and len(node.arguments) == 1:
         a.context.require_in_definition("The function {}", bare_name)
         return a.analyze(tree.CastNode(node.arguments[0], tree.TypeName(bare_name)))
+    if name.removeprefix("pg_catalog.") in NOTIFICATION_FUNCTIONS:
+        raise refuse_feature(bare_name, Alternative.NOTIFICATIONS)
     if bare_name in FUNCTION_HINTS:
         raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}. {FUNCTION_HINTS[bare_name]}")
     if bare_name in SIZE_FUNCTIONS:

@@ -122,9 +122,11 @@ def _parse_ignored_action(cursor: Cursor, name: tuple[str, ...], actions: tuple[
     if action.endswith("("):
         cursor.rewind(cursor.index - 1)
         action = f"set ({', '.join(option for option, _ in parse_settings(cursor))})"
+    # ALL and USER hold for a table without triggers too.
+    names_trigger = action.endswith("trigger") and cursor.key not in ("all", "user")
     while cursor.key not in (",", ""):
         cursor.advance()
-    return AlterTableNode(name=name, action="ignored", names=(action.upper(),))
+    return AlterTableNode(name=name, action="trigger" if names_trigger else "ignored", names=(action.upper(),))
 
 
 def _parse_reroute(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:

@@ -81,10 +81,10 @@ def _parse_known_form(cursor: Cursor) -> Statement | None:
     if cursor.take_words("drop", "index"):
         return _parse_drop(cursor)
     if cursor.take_words("alter", "index"):
-        cursor.take_words("if", "exists")
+        if_exists = cursor.take_words("if", "exists")
         name = parse_qualified_name(cursor)
         if cursor.take_words("rename", "to"):
-            return ChangeIndexNode(tag="ALTER INDEX", name=name, text=cursor.any_word())
+            return ChangeIndexNode(tag="ALTER INDEX", name=name, text=cursor.any_word(), if_exists=if_exists)
     elif cursor.take_words("comment", "on", "index"):
         name = parse_qualified_name(cursor)
         cursor.expect("is")
@@ -163,12 +163,14 @@ def _parse_options(cursor: Cursor) -> tuple[tuple[str, str], ...]:
 
 def _parse_drop(cursor: Cursor) -> Statement:
     cursor.take("concurrently")
-    cursor.take_words("if", "exists")
+    if_exists = cursor.take_words("if", "exists")
     names = cursor.parse_list(parse_qualified_name)
     cascade = cursor.take("cascade")
     if not cascade:
         cursor.take("restrict")
     if len(names) > 1:
-        texts = tuple(f"DROP INDEX {quoted_name(*name)}{' CASCADE' * cascade}" for name in names)
+        texts = tuple(
+            f"DROP INDEX {'IF EXISTS ' * if_exists}{quoted_name(*name)}{' CASCADE' * cascade}" for name in names
+        )
         return ScriptNode("DROP INDEX", texts)
-    return ChangeIndexNode(tag="DROP INDEX", name=names[0], cascade=cascade)
+    return ChangeIndexNode(tag="DROP INDEX", name=names[0], cascade=cascade, if_exists=if_exists)

@@ -8,6 +8,7 @@ from cratepy.errors import ParsingError, UnsupportedFeature
 from cratepy.model.catalog.dump_hints import NO_OWNERS
 from cratepy.model.catalog.extensions import EXTENSIONS
 from cratepy.sql.parse import statement_tree, tree
+from cratepy.sql.parse.excluded_features import Alternative, name_excluded_feature
 from cratepy.sql.parse.grammar.expressions import parse_list
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.type_names import parse_type
@@ -31,7 +32,7 @@ _NO_OP_REASONS: Final = {
 _UNSUPPORTED_OBJECTS: Final = {
     "domain": "use the base type with a CHECK",
     "extension": "all functions are built in",
-    "trigger": "use a generated column",
+    "trigger": Alternative.TRIGGERS,
 }
 
 
@@ -44,7 +45,8 @@ def parse_no_op_statement(cursor: Cursor) -> Statement | None:
     for words, reason in _NO_OP_REASONS.items():
         if cursor.take_words(*words.split()):
             cursor.skip_rest()
-            return NoOperation(words.upper(), notice=f"{words.upper()} does nothing: {reason}")
+            notice = f"{words.upper()} does nothing: {reason}"
+            return NoOperation(words.upper(), notice=notice, refusal=_find_refusal(cursor))
     if (extension := _parse_built_in_extension(cursor)) is not None:
         return extension
     for kind, advice in _UNSUPPORTED_OBJECTS.items():
@@ -71,6 +73,12 @@ def parse_no_op_statement(cursor: Cursor) -> Statement | None:
         cursor.skip_rest()
         return NoOperation("LOCK TABLE", locks=locks)
     return None
+
+
+def _find_refusal(cursor: Cursor) -> str:
+    """Return the message with which the profile postgres refuses a statement without effect, or "" if it does not."""
+    excluded = name_excluded_feature(cursor)
+    return "" if excluded is None else excluded.message
 
 
 def _parse_table_locks(cursor: Cursor) -> TableLocks | None:
@@ -113,9 +121,8 @@ def parse_comment(cursor: Cursor) -> Statement:
     kind = "view" if cursor.take_words("materialized", "view") else cursor.any_word()
     if kind not in ("table", "view", "column"):
         cursor.skip_rest()
-        return NoOperation(
-            "COMMENT", notice="COMMENT does nothing: only tables, their columns, indexes and views keep one"
-        )
+        notice = "COMMENT does nothing: only tables, their columns, indexes and views keep one"
+        return NoOperation("COMMENT", notice=notice, refusal=_find_refusal(cursor))
     name, column = parse_qualified_name(cursor), None
     if kind == "column":
         if len(name) < 2:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.errors import Fault, SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.temporary_schemas import PG_TEMP
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.expressions import (
@@ -133,7 +133,10 @@ def _parse_row_count(cursor: Cursor) -> Node:
         # Drivers that interpolate values write '2', which PostgreSQL reads as a number.
         if not isinstance(inner, tree.StringLiteral) or (inner is node and not inner.value.isdecimal()):
             cursor.rewind(start)
-            raise cursor.error()
+            error = cursor.error()
+            if cursor.key == "-":
+                error.fault = Fault.NEGATIVE_OFFSET if cursor.peek(-1) == "offset" else Fault.NEGATIVE_LIMIT
+            raise error
     return node
 
 

@@ -6,6 +6,7 @@ cannot be run, such as a loop, is refused here, before a step has changed someth
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -17,15 +18,17 @@ from cratepy.model.plan.routines import (
     DiagnosticsStep,
     ErrorHandler,
     IfStep,
-    NoticeStep,
+    RaiseStep,
     SqlStep,
     Step,
 )
 from cratepy.sql.parse import tree
+from cratepy.sql.parse.excluded_features import name_excluded_feature
 from cratepy.sql.parse.grammar.expressions import parse_expression
 from cratepy.sql.parse.grammar.type_names import parse_type
 from cratepy.sql.parse.statement_tree import RoutineNode, Statement
 from cratepy.sql.parse.tokens import END, STRING, Cursor, tokenize_statements
+from cratepy.sql.parse.unsupported_syntax import name_unsupported_syntax
 
 #: How deeply blocks and IF statements may be nested.
 ROUTINE_NESTING_MAX: Final = 16
@@ -51,12 +54,16 @@ _CONDITIONS: Final = {
     "undefined_table": "42P01",
     "duplicate_schema": "42P06",
     "duplicate_table": "42P07",
+    "raise_exception": "P0001",
 }
 #: The first words of the SQL statements that can be steps.
 _SQL_WORDS: Final = (
     "alter", "analyze", "comment", "create", "delete", "drop", "grant", "insert", "lock", "merge", "refresh", "reset",
     "revoke", "select", "set", "truncate", "update", "with",
 )  # fmt: skip
+
+#: The levels of RAISE.
+_LEVELS: Final = ("debug", "log", "info", "notice", "warning", "exception")
 
 ParseSql = Callable[[Cursor], Statement]
 
@@ -111,6 +118,65 @@ def _skip_language(cursor: Cursor) -> None:
         raise UnsupportedFeature(f"A block in the language {name} is not supported")
 
 
+def _reread(cursor: Cursor) -> Cursor:
+    """Return a cursor whose statement starts at the current token of another."""
+    return tokenize_statements(cursor.source[cursor.start : cursor.end])[0]
+
+
+def _parse_sqlstate(cursor: Cursor) -> str:
+    if not re.fullmatch("[0-9A-Z]{5}", cursor.text):
+        raise cursor.error("expecting a SQLSTATE")
+    return cursor.string()
+
+
+def _find_condition(name: str) -> str:
+    """Return the start of the SQLSTATEs that a condition stands for."""
+    if name not in _CONDITIONS:
+        raise UnsupportedFeature(f"The condition {name} is not supported in PL/pgSQL")
+    return _CONDITIONS[name]
+
+
+def _parse_raise(cursor: Cursor) -> RaiseStep:
+    """Parse the rest of ``RAISE [level] 'format', arguments [USING options]``, or of a RAISE alone."""
+    if cursor.key == END:
+        return RaiseStep(level="again")
+    level = cursor.advance() if cursor.key in _LEVELS else "exception"
+    if cursor.key != STRING:
+        raise UnsupportedFeature("RAISE without a message is not supported. Write RAISE 'message' USING ERRCODE = …")
+    pieces, arguments = [""], []
+    for part in re.split("(%%?)", cursor.string()):
+        if part == "%":
+            pieces.append("")
+        else:
+            pieces[-1] += "%" if part == "%%" else part
+    while cursor.take(","):
+        start = cursor.start
+        parse_expression(cursor)
+        arguments.append(cursor.snippet(start, cursor.index))
+    if len(arguments) != len(pieces) - 1:
+        raise SQLParseError("RAISE needs one parameter for each % in its message")
+    options = dict(cursor.parse_list(_parse_raise_option)) if cursor.take("using") else {}
+    return RaiseStep(
+        level=level,
+        pieces=tuple(pieces),
+        arguments=tuple(arguments),
+        sqlstate=options.pop("errcode", ""),
+        detail="\n".join(options.values()),
+    )
+
+
+def _parse_raise_option(cursor: Cursor) -> tuple[str, str]:
+    name = cursor.any_word()
+    if not cursor.take(":="):
+        cursor.expect("=")
+    if name not in ("errcode", "detail", "hint") or cursor.key != STRING or cursor.peek() not in (",", END):
+        raise UnsupportedFeature("USING in RAISE is supported only with ERRCODE, DETAIL and HINT as string constants")
+    if name != "errcode":
+        return name, cursor.string()
+    is_named = len(cursor.text) > len("23505")
+    return name, _find_condition(cursor.string()).ljust(len("23505"), "0") if is_named else _parse_sqlstate(cursor)
+
+
 class _BodyParser:
     """Parses a body. The tokenizer cuts it at each semicolon, so ``_cursor`` moves from one piece to the next."""
 
@@ -150,12 +216,8 @@ class _BodyParser:
     def _parse_condition(self) -> str:
         """Parse a condition of WHEN, and return the start of its SQLSTATEs."""
         if self._cursor.take("sqlstate"):
-            if len(self._cursor.text) != len("23505"):
-                raise self._cursor.error("expecting a SQLSTATE")
-            return self._cursor.string().removesuffix("000")
-        if (name := self._cursor.any_word()) not in _CONDITIONS:
-            raise UnsupportedFeature(f"The condition {name} is not supported in PL/pgSQL")
-        return _CONDITIONS[name]
+            return _parse_sqlstate(self._cursor).removesuffix("000")
+        return _find_condition(self._cursor.any_word())
 
     def _parse_steps(self, depth: int) -> tuple[Step, ...]:
         if depth > ROUTINE_NESTING_MAX:
@@ -178,12 +240,12 @@ class _BodyParser:
         if cursor.take("if"):
             return self._parse_if(depth + 1)
         if cursor.take("raise"):
-            if not cursor.take("notice") or cursor.peek() != END:
-                raise UnsupportedFeature("RAISE is supported only as RAISE NOTICE with one string")
-            return NoticeStep(cursor.string().replace("%%", "%"))
+            return _parse_raise(cursor)
         if cursor.take("perform"):
             return self._parse_sql_step("SELECT ")
-        if cursor.key not in _SQL_WORDS:
+        if cursor.key in ("call", "listen", "notify") and (excluded := name_excluded_feature(_reread(cursor))):
+            self.refusal = self.refusal or excluded.message
+        elif cursor.key not in _SQL_WORDS:
             raise UnsupportedFeature(f"A statement that starts with {cursor.text.upper()} is not supported in PL/pgSQL")
         return self._parse_sql_step("")
 
@@ -215,12 +277,16 @@ class _BodyParser:
                 previous = cursor.advance()
         text += cursor.snippet(start, cursor.index)
         (statement,) = tokenize_statements(text)
-        if statement.key == "create" and statement.find_word("plpgsql") and statement.find_word("function"):
+        if statement.key == "create" and statement.find_word("plpgsql") and statement.find_word(PG_TEMP):
             raise UnsupportedFeature("Creating a function in PL/pgSQL is not supported within PL/pgSQL")
         try:
             self._parse_sql(statement)
         except UnsupportedFeature as error:
             self.refusal = self.refusal or error.message
+        except ParsingError:
+            if (unsupported := name_unsupported_syntax(statement)) is None:
+                raise
+            self.refusal = self.refusal or unsupported.message
         if statement.parameters:
             raise SQLParseError("A statement in PL/pgSQL cannot have placeholders")
         return SqlStep(text, into)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cratepy.errors import UnsupportedFeature
 from cratepy.sql.parse import statement_tree, tree
+from cratepy.sql.parse.excluded_features import Alternative, refuse_feature
 from cratepy.sql.parse.grammar.expressions import parse_expression
 from cratepy.sql.parse.grammar.queries import parse_qualified_name, parse_query
 from cratepy.sql.parse.grammar.table_elements import parse_setting_name, parse_setting_value, parse_settings
@@ -279,15 +280,17 @@ def parse_discard(cursor: Cursor) -> Statement:
 
 
 def parse_notification(cursor: Cursor) -> Statement:
-    """Parse LISTEN, UNLISTEN or NOTIFY. They are accepted, but no notification is ever delivered."""
+    """Parse LISTEN, UNLISTEN or NOTIFY. No notification is ever delivered, so only UNLISTEN does what it says."""
     word = cursor.advance()
     if not (word == "unlisten" and cursor.take("*")):
         cursor.name()
     if word == "notify" and cursor.take(","):
         cursor.string()
-    return statement_tree.NoOperation(
-        word.upper(), notice=None if word == "unlisten" else f"{word.upper()} does nothing: there are no notifications"
-    )
+    tag = word.upper()
+    if tag == "UNLISTEN":
+        return statement_tree.NoOperation(tag)
+    refusal = refuse_feature(tag, Alternative.NOTIFICATIONS).message
+    return statement_tree.NoOperation(tag, notice=f"{tag} does nothing: there are no notifications", refusal=refusal)
 
 
 def parse_alter_cluster(cursor: Cursor) -> Statement:

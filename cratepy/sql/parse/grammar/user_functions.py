@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cratepy.model.catalog.dump_hints import read_hints
+from cratepy.sql.parse.excluded_features import name_excluded_feature
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.type_names import parse_type
 from cratepy.sql.parse.statement_tree import FunctionNode
@@ -34,6 +35,8 @@ def parse_function_statement(cursor: Cursor, *, is_drop: bool, or_replace: bool 
     if source is None:
         cursor.expect("as")
         source = cursor.string()
+    if language not in ("javascript", "python") and (excluded := name_excluded_feature(cursor)) is not None:
+        raise excluded
     return replace(node, result=result, language=language, source=source, is_aggregate=is_aggregate)
 
 
