@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import psycopg
 import pytest
 from psycopg import errors
 
@@ -288,3 +289,43 @@ def test_small_forms_of_migrations(compare):
             "SELECT n FROM t",
         ]
     )
+
+
+def test_a_date_minus_null_is_a_number_of_days(compare):
+    compare(
+        [
+            "SELECT pg_typeof(current_date - NULL)::text, pg_typeof(NULL - current_date)::text",
+            "SELECT interval '1 day' * (current_date + n - NULL), current_date - NULL::interval FROM t",
+        ]
+    )
+
+
+def test_a_regtype_is_written_as_in_sql(compare):
+    compare(
+        [
+            "SELECT data_type FROM pg_sequences WHERE schemaname = 'applications' ORDER BY sequencename",
+            "SELECT oid::regtype, ARRAY[oid::regtype] FROM pg_type WHERE oid IN (16, 21, 1007, 1043, 1184) ORDER BY 1",
+        ]
+    )
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"), [("varchar({})", "abc"), ("varchar({})[]", "{a,abc}"), ("char({})[][]", "{{abc}}")]
+)
+def test_strings_that_are_too_long_for_a_new_type(compare, connect, postgres_database, kind, value):
+    compare([f"CREATE TABLE words (w {kind.format(4)})", f"INSERT INTO words VALUES ('{value}')"])
+    messages = []
+    for session in connect(options="-c profile=postgres"), postgres_database:
+        with pytest.raises(psycopg.errors.StringDataRightTruncation) as raised:
+            session.execute(f"ALTER TABLE applications.words ALTER w TYPE {kind.format(2)}")
+        messages.append(raised.value.diag.message_primary)
+    assert messages[0] == messages[1]
+    compare([f"ALTER TABLE words ALTER w TYPE {kind.format(3)}", "SELECT * FROM words"])
+
+
+def test_explain_analyze_takes_all_details_at_once(connect):
+    statement = "EXPLAIN (ANALYZE, COSTS, VERBOSE, BUFFERS, FORMAT JSON) SELECT count(*) FROM sys.nodes"
+    session = connect(options="-c profile=postgres")
+    (plan,) = session.execute(statement).fetchone()
+    assert "Access Paths" in str(plan)
+    assert run(connect(), statement) == "42601"

@@ -12,6 +12,7 @@ from cratepy.model.settings.client_encodings import Encoding
 from cratepy.types import intervals
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.float_format import postgres_float_text
+from cratepy.types.pg_names import format_type
 from cratepy.types.postgres_output import has_own_output, output_text
 from cratepy.types.registry import postgres_type_oid, type_oid
 from cratepy.types.temporal import MICROS
@@ -46,6 +47,8 @@ class Styles(NamedTuple):
             return partial(postgres_float_text, is_single=data_type.kind == TypeKind.REAL)
         if self.is_postgres and data_type.kind in _WRITTEN_BY_PARTS and has_own_output(data_type):
             return partial(output_text, data_type=data_type, zone=self.zone)
+        if self.is_postgres and data_type.kind == TypeKind.REGTYPE:
+            return _format_regtype
         is_styled = self.date != "ISO" and (data_type.is_timestamp or data_type.kind == TypeKind.DATE)
         if is_styled:
             return partial(_format_datetime, self, data_type)
@@ -62,6 +65,12 @@ class Styles(NamedTuple):
 def described_oid(data_type: DataType, styles: Styles | None) -> int:
     """Return the OID with which a result column or a parameter of the type is described to a session."""
     return postgres_type_oid(data_type) if styles is not None and styles.is_postgres else type_oid(data_type)
+
+
+def _format_regtype(value: int | str) -> str:
+    """Return a type's name in SQL, such as ``bigint`` for ``int8``. A user-defined type keeps its oid."""
+    name = value if isinstance(value, str) else format_type(value, None)
+    return str(value if name == "???" else name)
 
 
 def _format_datetime(styles: Styles, data_type: DataType, value: int) -> str:

@@ -10,7 +10,7 @@ from cratepy.model.catalog.schema import primary_key_name
 from cratepy.model.plan.plans import CompiledStatement, CreateTableAsPlan
 from cratepy.model.settings.session_settings import POSTGRES, PROFILE
 from cratepy.protocols.postgres import encoder
-from cratepy.statements.session.postgres_states import find_postgres_state
+from cratepy.statements.session.postgres_states import as_postgres_error
 from cratepy.statements.session.session import Session, command_tag
 
 #: The verb of a statement and the kind of its object, after any comments.
@@ -43,8 +43,7 @@ def encode_error(session: Session, error: CrateError) -> bytes:
     """Encode the error of the session's statement. A violated constraint comes with its table and name or column."""
     encoding = session.settings.encoding
     if session.settings.show(PROFILE) == POSTGRES:
-        error = error.copy()
-        error.sqlstate = find_postgres_state(error)
+        error = as_postgres_error(error)
     if error.table is not None and error.sqlstate.startswith("23"):
         # A MERGE, a WITH query or a cascade has no single target.
         names = {"s": error.table[0], "t": error.table[1]}

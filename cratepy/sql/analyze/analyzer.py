@@ -286,6 +286,8 @@ def _analyze_explain(
 ) -> AnalyzedExplain:
     from cratepy.errors import SQLParseError  # needed only for these errors
 
+    if node.is_analyze and context.session.is_postgres:  # Its tools ask for all details at once.
+        node = msgspec.structs.replace(node, is_verbose=False, shows_costs=False)
     for other, is_given in (("VERBOSE", node.is_verbose), ("COSTS", node.shows_costs)):
         if node.is_analyze and is_given:
             raise SQLParseError(f"The ANALYZE and {other} options are not allowed together")

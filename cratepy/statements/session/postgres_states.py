@@ -35,8 +35,8 @@ _FAILED_CAST: Final = re.compile(
 )
 #: A message can quote a value of any length.
 _SEARCHED_CHARS_MAX: Final = 1_000
-_TOO_LONG: Final = re.compile(r"' is too long for the \w+ type of length: \d+$")
 _NO_SEARCH_TEXT: Final = re.compile(r" `ts(?:vector|query)(?:_array)?`$")
+_TOO_LONG: Final = re.compile(r"' is too long for the (?P<kind>\w+) type of length: (?P<length>\d+)$")
 _NUMBER: Final = re.compile(r"\s*[-+]?\d+\s*")
 _DATE: Final = re.compile(r"\s*\d{4}-\d\d?-\d\d?([ T][\d:.]+)?\s*")
 _STATE_OF_WORDING: Final = {
@@ -46,6 +46,17 @@ _STATE_OF_WORDING: Final = {
     "invalid LIMIT: ": "2201W",
     "invalid OFFSET: ": "2201X",
 }
+
+
+def as_postgres_error(error: CrateError) -> CrateError:
+    """Return a copy of an error with PostgreSQL's SQLSTATE, and with its wording for a string that is too long."""
+    copied = error.copy()
+    copied.sqlstate = find_postgres_state(error)
+    if copied.sqlstate == "22001" and (found := _TOO_LONG.search(error.message[-_SEARCHED_CHARS_MAX:])):
+        type_name = "character" if found["kind"] == "character" else "character varying"
+        copied.message = f"value too long for type {type_name}({found['length']})"
+        copied.detail = error.message
+    return copied
 
 
 def find_postgres_state(error: CrateError) -> str:

@@ -63,6 +63,7 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
     innermost,
+    with_element,
     with_millis,
 )
 from cratepy.types.values import INTEGER_RANGES
@@ -294,6 +295,11 @@ def _build_type_change(context: Context, oid: int, value: Expression, new: DataT
     if new.kind in CHARACTER_KINDS:
         # The length is checked as in an INSERT, whereas a cast would cut the string.
         return TypeChange(oid=oid, value=value, cast=build_cast(context, given, TEXT), is_altered=None)
+    texts = with_element(new, TEXT)
+    if innermost(new).kind in CHARACTER_KINDS and with_element(value.type, TEXT) == texts:
+        # The length of an array's elements is checked by the implicit cast, again as in an INSERT.
+        cast = build_cast(context, build_cast(context, given, texts), new, is_implicit=True)
+        return TypeChange(oid=oid, value=value, cast=cast, is_altered=None)
     is_altered = None
     if innermost(new).kind not in JSON_TEXT_KINDS and registry.can_cast(new, value.type, explicit=True):
         # A value was altered if casting it back does not give the original.

@@ -187,7 +187,7 @@ def _adapt_rounding(calls: _Calls, name: str, arguments: list[Expression]) -> Ex
 def _adapt_arithmetic(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``+``, ``-``, ``*`` and ``/``."""
     left, right = arguments
-    if name == "op_-" and DATE in (left.type, right.type) and all(map(_may_be_date, arguments)):
+    if name == "op_-" and DATE in (left.type, right.type) and all(_may_be_date(calls, one) for one in arguments):
         ticks = calls.call(name, *(Cast(calls.cast(argument, DATE), BIGINT) for argument in arguments))
         return Cast(calls.call("op_/", ticks, Literal(TICKS_PER_DAY, BIGINT)), INTEGER)
     if (left.type == REAL) != (right.type == REAL) and left.type.is_numeric and right.type.is_numeric:
@@ -226,8 +226,10 @@ def _adapt_nullif(calls: _Calls, name: str, arguments: list[Expression]) -> Expr
     return calls.cast(calls.call(name, *arguments), REAL)
 
 
-def _may_be_date(operand: Expression) -> bool:
-    """Return True for a date, and for a string constant that is not an interval."""
+def _may_be_date(calls: _Calls, operand: Expression) -> bool:
+    """Return True for a date, a NULL without a type, and a string constant that is not an interval."""
+    if isinstance(operand, Literal) and operand.type == UNDEFINED:
+        return not calls.context.has_stored_results
     is_string = isinstance(operand, Literal) and operand.type == TEXT
     return operand.type == DATE or (is_string and not is_interval_string(operand))
 
