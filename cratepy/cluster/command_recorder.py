@@ -1,4 +1,9 @@
-"""Lets a statement of a transaction have the inverses of its commands recorded, whichever layer submits them."""
+"""Lets a statement of a transaction have the inverses of its commands recorded, whichever layer submits them.
+
+A *command* is a change of the cluster state that a node submits to the master. During DDL in a transaction,
+:mod:`cratepy.shards.transactions.undo_logs` sets ``RECORDER``. Each command for which :func:`is_recorded` holds then
+goes through that function, which has the master add its inverse to the transaction's undo log for a ROLLBACK.
+"""
 
 from __future__ import annotations
 

@@ -34,7 +34,10 @@ class Timers:
         heapq.heappush(self._heap, (now + timer.delay_s, timer.generation, now, timer))
 
     def pop_due(self, leader_id: str | None) -> TimerFired | None:
-        """Remove a timer that is due and return its event, or return None if there is none."""
+        """Remove a timer that is due and return its event, or return None if there is none.
+
+        A timeout whose node has sent bytes meanwhile is not due yet, and is looked at again a moment later.
+        """
         now = trio.current_time()
         while self.due_at <= now:
             _, generation, set_at, timer = heapq.heappop(self._heap)

@@ -2,6 +2,9 @@
 
 A copy records the global checkpoint in its manifest, and between flushes in the marks of its translog. Every in-sync
 copy had the operations up to there on its disk. A primary that lacks one of them has therefore lost data.
+
+If a replica has logged the operations up to 150 and knows that those up to 140 are replicated, a primary that ends at
+145 is merely behind it. One that ends at 100 has lost writes.
 """
 
 from __future__ import annotations
@@ -59,6 +62,7 @@ def read_copy_history(files: FileSystem, directory: Path) -> CopyHistory:
 
 def _add_translog(history: CopyHistory, reader: TranslogReader) -> CopyHistory:
     """Return the history extended by one translog file. Rows are decoded only to count those of the last record."""
+    # ``terms`` has the first sequence number of each primary term. A mark has a global checkpoint.
     terms, last_seq_no, checkpoint = history.logged.terms, history.logged.last_seq_no, history.global_checkpoint
     schemas: list[pa.Schema] = []
     series: list[tuple[int, bytes | memoryview]] = []

@@ -1,5 +1,8 @@
 """Gives a node the two times that a wrong clock cannot move: one for stamping events, and one for deleting by age.
 
+If the clock of one of three machines jumps a year ahead, its nodes go on stamping events with the time of the other two
+(:meth:`ClusterTime.wall_ms`), and retention deletes nothing early (:meth:`ClusterTime.expiry_ms`).
+
 Every node watches its own clock for jumps (``jumps``) and reports it in its answers to the master's checks. The master
 compares the reports (``majority``) and sends its verdict with the next checks. Between verdicts, both times advance by
 the monotonic clock, so a jump has no effect even before it is noticed. The delay of a message only makes them earlier.
@@ -117,7 +120,7 @@ class ClusterTime:
             await tasks.run_every(Task.CLOCK_WATCH, CLOCK_WATCH_S, self._compare)
 
     def _compare(self) -> None:
-        """Come to a new verdict, unless the master sends its own_report."""
+        """Come to a new verdict, unless the master sends one."""
         own_report, state = self.make_report(), self._get_state()
         reports: dict[str, ClockReport | None] = {self._directory.node_id: own_report}
         for node_id, (report, arrived_ms) in list(self._reports.items()):
@@ -128,6 +131,7 @@ class ClusterTime:
         if state.master_id == self._directory.node_id:
             if (verdict := judge_clocks(state, reports, own_report.verdict)) is not None:
                 self._adopt(verdict)
+        # A master of an earlier version sends no verdict, so this node goes by its own proven time.
         elif state.master_id in reports and reports[state.master_id] is None:
             self._adopt(
                 Verdict(

@@ -48,9 +48,11 @@ def add_reading(history: ClockHistory, *, wall_ms: int, elapsed_ms: int, toleran
     """Return the history after the node has run for ``elapsed_ms`` more. A step within the tolerance is no jump."""
     jumps = [left for jump in history.jumps if (left := _count_down(jump, elapsed_ms))]
     lead = history.lead and _count_down(history.lead, elapsed_ms)
+    # The step is what the wall clock has advanced beyond the time that has really passed.
     step_ms = wall_ms - history.wall_ms - elapsed_ms
     if lead is not None and abs(step_ms) > tolerance_ms:
         lead = _make_lead(lead.size_ms + step_ms)
+    # A step cancels the latest jumps in the other direction: +10 h and then -9 h leave one jump of +1 h.
     while abs(step_ms) > tolerance_ms and jumps and (jumps[-1].size_ms * step_ms < 0 or len(jumps) >= JUMPS_MAX):
         step_ms += jumps.pop().size_ms
     if abs(step_ms) > tolerance_ms:
@@ -68,7 +70,8 @@ def _make_lead(ahead_ms: int) -> Jump | None:
 
 
 def _make_jump(size_ms: int) -> Jump:
-    return Jump(size_ms, min(max(round(abs(size_ms) * JUMP_WAIT_SHARE), JUMP_WAIT_MS_MIN), JUMP_WAIT_MS_MAX))
+    wait_ms = round(abs(size_ms) * JUMP_WAIT_SHARE)
+    return Jump(size_ms, min(max(wait_ms, JUMP_WAIT_MS_MIN), JUMP_WAIT_MS_MAX))
 
 
 def _count_down(jump: Jump, elapsed_ms: int) -> Jump | None:

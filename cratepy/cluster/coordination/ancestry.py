@@ -2,6 +2,13 @@
 
 The protocol guarantees that it does, as long as no node forgets what it has accepted. A node on an older image of its
 disk has forgotten. Terms and versions can then be used twice, so they do not show it.
+
+Each election is recorded with the first version that its master has published::
+
+    this node's state    A from 1, B from 11, now at version 14
+    the new state        A from 1, C from 11
+
+The two share the versions up to 10. B has published 14 only after 13 was committed, so the new state has lost changes.
 """
 
 from __future__ import annotations
@@ -20,7 +27,8 @@ def record_election(base: ClusterState, term: int, ephemeral_id: str) -> tuple[E
     elections = base.coordination.elections
     if term == base.coordination.term:
         return elections
-    return (*elections, Election(zlib.crc32(f"{term} {ephemeral_id}".encode()), base.version + 1))[-ELECTIONS_KEPT:]
+    election = Election(zlib.crc32(f"{term} {ephemeral_id}".encode()), base.version + 1)
+    return (*elections, election)[-ELECTIONS_KEPT:]
 
 
 def lacks_election(accepted: Coordination, published: Coordination) -> bool:

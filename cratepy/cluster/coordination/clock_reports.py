@@ -1,4 +1,8 @@
-"""Defines what the checks between nodes say about their clocks."""
+"""Defines what the checks between nodes say about their clocks.
+
+Each check and each answer carries a :class:`ClockReport`. The master compares them, and sends its :class:`Verdict`
+back. A clock's *proven* time leaves out its recent jumps. :mod:`cratepy.cluster.clocks` has the logic.
+"""
 
 from __future__ import annotations
 

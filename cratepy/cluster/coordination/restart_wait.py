@@ -29,8 +29,9 @@ class RestartWait:
             voters = tuple(node.id for node in accepted.nodes.values() if node.is_master_eligible)
         #: The term and version of the state that each other voter has accepted, or None before its first answer.
         self._heard: dict[str, tuple[int, int] | None] = {voter: None for voter in voters if voter != node_id}
-        #: One voter more than a majority makes up for one that has forgotten.
-        self._unheard_max = max(len(voters) - (len(voters) // 2 + 2), 0)
+        # One voter more than a majority makes up for one that has forgotten. So all of three must answer, or 4 of 5.
+        majority = len(voters) // 2 + 1
+        self._unheard_max = max(len(voters) - (majority + 1), 0)
         self._round = 0
 
     @property

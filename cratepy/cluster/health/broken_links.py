@@ -1,5 +1,8 @@
 """Decides on the master which node leaves when followers reach the master but not each other.
 
+Each follower *complains* to the master of the peers that do not answer it. If B and C both complain of D, and D of
+both, then D is cut off from the most machines, and is told to leave.
+
 A statement through either node fails if it needs a primary on the other. Once one of them has left, its replicas take
 over, and all remaining nodes serve everything. Only the master can choose, because the two cannot talk.
 
@@ -89,6 +92,7 @@ def choose_node_to_leave(state: ClusterState, unreachable: Mapping[str, Collecti
     with_only_copies = find_nodes_with_only_copies(state)
     other_machines = count_machines(state.nodes.values()) - 1
     broken = {node_id: count_machines(state.nodes[n] for n in others) for node_id, others in unreachable.items()}
+    # A candidate has to understand the decision, and the others must still be able to elect a master.
     candidates = [
         node_id
         for node_id in unreachable

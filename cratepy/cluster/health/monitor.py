@@ -1,5 +1,8 @@
 """Forms a node's verdict on its own health, four times a second.
 
+The *verdict* is a :class:`NodeHealth`, which is healthy or names an impairment. A node's *lease* is the time for which
+its last contact with the master lets it count on being a member.
+
 A node *withdraws* if its disk is bad or the master tells it to: it gives up its lease, fails its checks, and does not
 join again until the fault is over. A node that has lost its lease asks its peers whether the cluster goes on without
 it. Nothing here waits for the disk or for the coordinator, which a hung disk stops.
@@ -165,6 +168,7 @@ class HealthMonitor:
     # --- measuring ---------------------------------------------------------------------------------------------------
 
     def _check(self) -> None:
+        """Advance the monitor's own clock by one check, take the measurements that are due, and update the verdict."""
         self._now += limits.ISOLATION_WATCH_S
         state = self._state()
         has_lost_lease = state.version > 0 and not self._driver.has_lease
@@ -199,6 +203,7 @@ class HealthMonitor:
         return self._driver.has_answered(node_id, within_s=self._check_period_s)
 
     def _ask_peers_if_in_doubt(self) -> None:
+        """Ask all peers for reports if this node has a problem, and otherwise only those whose replicas are late."""
         late_peers, self._late_peers = self._late_peers, set()
         is_slow = self._sync_s >= SYNC_SUSPECT_S
         if is_slow or late_peers or self.verdict.impairment is Impairment.BAD_DISK:
@@ -209,6 +214,7 @@ class HealthMonitor:
 
     @property
     def _sync_s(self) -> float:
+        """The present duration of a sync, from the probe or from the running write of the cluster state."""
         return max(self._disk.latest_s, self._driver.saving_s / SYNCS_PER_WRITE_MAX)
 
     def _list_reachable_peers(self) -> set[str]:

@@ -1,6 +1,8 @@
 """Keeps a node out of the cluster for a while after its fault has ended, and longer each time that the fault returns.
 
 Each return starts recoveries and each departure a failover, so a loose cable would otherwise keep the cluster busy.
+
+A node thus stays out for 4 seconds after its first fault, and for 8, 16 and up to 128 after those that follow soon.
 """
 
 from __future__ import annotations

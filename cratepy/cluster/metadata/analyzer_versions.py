@@ -37,8 +37,10 @@ def _choose_version(state: ClusterState, table: TableDefinition, oids: Collectio
     is_upgraded = state.all_nodes_have(Capability.ANALYZER_VERSION_2)
     if not is_upgraded or _may_await_older_node(state):
         names = (index.analyzer for index in table.text_indexes if index.oid in oids)
-        if (lacking := next((name for name in names if not has_first_version(name, table.analyzers)), None)) is None:
+        lacking = next((name for name in names if not has_first_version(name, table.analyzers)), None)
+        if lacking is None:
             return table.with_analyzer_version(oids, FIRST_ANALYZER_VERSION)
+        # This analyzer exists only in the newest version, so an absent node is not waited for.
         if not is_upgraded:
             raise upgrade_needed(f"The analyzer {lacking}")
     return table.with_analyzer_version(oids, NEWEST_ANALYZER_VERSION)

@@ -3,6 +3,9 @@
 The master compares the states before and after a command, so each rule covers both orders of two statements, even if
 they race: a key cannot refer to a table with retention, and a table that a key refers to cannot get retention. The
 master does not know what the user may see, so an error about an existing key names only the table that was changed.
+
+The *child* is the table that has the key, and the *parent* is the one that it refers to. A *reference* is the key with
+both tables.
 """
 
 from __future__ import annotations
@@ -79,6 +82,7 @@ def _check_parents_exist(state: ClusterState, child: TableDefinition) -> None:
 
 
 def _check_reference(before: ClusterState, after: ClusterState, reference: Reference, changed: set[str]) -> None:
+    """Raise an error if a key that is new, or one of whose tables has changed, cannot be enforced."""
     child, key, parent = reference
     earlier = find_references(before, child.uuid).to_parents
     is_new = all(known.key.name != key.name for known in earlier)
@@ -114,6 +118,7 @@ def _check_columns(reference: Reference, changed: set[str]) -> None:
 
 
 def _get_future(table: TableDefinition) -> TableDefinition:
+    """Return the definition that a table will have after its running rewrite, if it has one."""
     return table if table.rewrite is None else apply_rewrite(table)
 
 
@@ -142,6 +147,7 @@ def _list_obstacles(state: ClusterState, reference: Reference) -> Iterator[tuple
 
 
 def _list_entries(state: ClusterState, table: TableDefinition) -> list[TableDefinition]:
+    """Return the definitions of a table and of its partitions."""
     return [table, *(state.tables[uuid].definition for uuid in partitions_of(state, table.uuid).by_oid.values())]
 
 

@@ -1,4 +1,9 @@
-"""Lets foreign keys follow the tables and columns that they name when those are renamed or dropped."""
+"""Lets foreign keys follow the tables and columns that they name when those are renamed or dropped.
+
+A key names its target, so the master compares the states before and after a command. It looks the name up in the
+earlier state, and finds the same table and columns in the later one by their oids. After ``ALTER TABLE a RENAME TO b``,
+``REFERENCES a (id)`` thus becomes ``REFERENCES b (id)``.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +35,7 @@ def update_foreign_keys(before: ClusterState, after: ClusterState, *, cascade: b
     by_name = {table.name: table for table in earlier if table.is_relation}
 
     def follow(key: ForeignKey) -> ForeignKey | None:
+        """Return the key with the new names of its target, or None if the key goes with that."""
         if (old := by_name.get(key.target)) is None:
             return key
         if (new := by_oid.get(old.oid)) is not None:
@@ -41,7 +47,11 @@ def update_foreign_keys(before: ClusterState, after: ClusterState, *, cascade: b
             raise DependentObjects(f"cannot drop {dropped} {old.name.name} because a foreign key depends on it")
         return None
 
-    changed = [_without_lost_verifications(new) for old in referring if (new := old.change_foreign_keys(follow)) != old]
+    changed = []
+    for table in referring:
+        updated = table.change_foreign_keys(follow)
+        if updated != table:
+            changed.append(_without_lost_verifications(updated))
     return with_definitions(after, changed) if changed else after
 
 
@@ -55,6 +65,7 @@ def doubt_keys(state: ClusterState, table_uuid: str) -> ClusterState:
 
 
 def _without_lost_verifications(table: TableDefinition) -> TableDefinition:
+    """Return a table without the running validations of constraints that it no longer has."""
     return replace(
         table, unverified=tuple(known for known in table.unverified if table.has_constraint(known.constraint))
     )

@@ -48,6 +48,7 @@ def rename_type(state: ClusterState, command: RenameType) -> ClusterState:
 def _rename_in_table(table: TableDefinition, command: RenameType) -> TableDefinition:
     """Rename the type of a table's columns and indexes, and in a default such as ``'low'::level``."""
     old, new = (quoted_name(command.name.schema, name) for name in (command.name.name, command.new_name))
+    # This matches a cast to the type at the end of a default, where only brackets and parentheses may follow.
     cast = re.compile(rf"::{re.escape(old)}(?=[][)]*$)")
     columns = tuple(
         replace(column, default_sql=cast.sub(lambda _: f"::{new}", column.default_sql))
@@ -85,6 +86,10 @@ def _rename_within(value: Any, command: RenameType) -> Any:
         return tuple(_rename_within(item, command) for item in value)
     if not isinstance(value, msgspec.Struct):
         return value
-    parts = ((name, part) for name in value.__struct_fields__ if (part := getattr(value, name)))
-    changes = {name: new for name, old in parts if (new := _rename_within(old, command)) != old}
+    changes = {}
+    for name in value.__struct_fields__:
+        if part := getattr(value, name):
+            renamed = _rename_within(part, command)
+            if renamed != part:
+                changes[name] = renamed
     return replace(value, **changes) if changes else value

@@ -58,6 +58,7 @@ def _list_unusable_copies(old: ClusterState, new: ClusterState) -> Iterator[tupl
         definition, other = full_definition(old, table), new.tables.get(uuid)
         # The new state would give the number of a lost column to the next one, which would then show its values.
         is_known = other is not None and _list_columns(definition) <= _list_columns(full_definition(new, other))
+        # A copy is usable if the new state has it in sync too, in the same primary term or a later one.
         for routing in () if definition.is_remote else table.routing:
             now = other.routing[routing.shard] if other is not None and is_known else None
             usable = now.in_sync if now is not None and now.primary_term >= routing.primary_term else ()

@@ -3,6 +3,9 @@
 TCP sends faster until such a queue overflows, and a check would then wait there for seconds, even on a connection of
 its own. So the receiver acknowledges the bytes that it has read, and the sender has only as many in flight as were
 acknowledged in the last moment. On a fast link, that amount doubles with each round trip.
+
+On a link of 2 MB/s with a round trip of 50 ms, the last 0.05 + 0.15 seconds have seen 400 KB acknowledged. So much may
+be in flight, of which 100 KB are on their way and the rest waits in queues for 0.15 seconds.
 """
 
 from __future__ import annotations

@@ -30,6 +30,7 @@ class Progress:
 
     def __init__(self) -> None:
         self._restarted_at = self._advanced_at = self._busy_since = -math.inf
+        #: The start and the length of each running timeout.
         self._timeouts: dict[trio.CancelScope, tuple[float, float]] = {}
 
     def record(self) -> None:
@@ -100,6 +101,7 @@ class TransferMeter:
         """Note that bytes have arrived, and whether they ended within a frame."""
         now = trio.current_time()
         gap_s = now - self._read_at
+        # Waiting within a frame adds to the busy time, and waiting between frames takes from it.
         self._busy_s = self._busy_s + gap_s if self._was_within_frame else max(0.0, self._busy_s - gap_s)
         self._read_at, self._was_within_frame = now, is_within_frame
         self.is_active = is_within_frame or self._busy_s > 0

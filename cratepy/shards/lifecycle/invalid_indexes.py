@@ -1,5 +1,8 @@
 """Records in the cluster state that an index has exceeded its limits on this node.
 
+The limits are on the time and the size of an index's expressions (:mod:`cratepy.storage.index.allowances`). The thread
+that exceeds one only notes the failure in memory, and a background task here passes it on to the master.
+
 All copies then stop building it, and none tries again after a restart. While the cluster has a node of an earlier
 version, and on a subscriber, whose tables follow their publisher, only this node knows of the failure.
 """
@@ -63,6 +66,7 @@ def retry_unrecordable(state: ClusterState, table_uuid: str) -> None:
 
 
 async def _record(cluster: ClusterService, index_id: IndexId) -> None:
+    """Store one failure in the definition of its table, if that is possible and still needed, and forget it."""
     state = cluster.state
     if (entry := state.current(index_id.table_uuid)) is not None:
         table = entry.definition

@@ -1,6 +1,9 @@
 """Makes sure that no write to a primary escapes the checks of foreign keys.
 
 The write of a transaction is told which columns to report. Any other write that could violate a key is refused.
+
+To *report* is to return the old and new values of the key columns with the reply. The statement checks them at its end,
+so a write without a transaction, which could not be taken back then, must not touch a validated key.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ class KeyGuard:
         self._get_state = get_state
         #: The latest state that was found to have no enforced keys, which spares most clusters all further work.
         self._keyless: ClusterState | None = None
+        #: The columns to report for each table, and the cluster state for which they were computed.
         self._columns: tuple[ClusterState | None, dict[str, KeyColumns]] = None, {}
 
     def find(self, table_uuid: str) -> TableReferences:

@@ -6,6 +6,9 @@ refused, or stays behind when a primary moves.
 A *ticket* names rows, and is granted once the earlier tickets for any of them have ended. A write that has to wait
 takes a ticket too, so statements are served in the order of their arrival. A ticket waits only for earlier ones, which
 rules out a deadlock within the node.
+
+If A reserves the row 1, B the rows 1 and 2, and C the row 2, then B waits for A, and C waits for B. These are not the
+row locks of transactions, which :mod:`cratepy.shards.transactions.lock_queues` grants.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 """Keeps a copy from an older image of a disk from replacing newer ones.
 
+A copy's *history* is its last sequence number and the primary terms that have led there. Suppose that a machine is
+restored from yesterday's image: its primary ends at operation 100, while a replica elsewhere has 150. An ordinary
+recovery would cut the replica back to 100. Here the primary *gives way* instead: the master promotes the replica.
+
 Such a copy looks sound, and the cluster state still lists it as in sync. Only another copy can tell what it lacks:
 
 - Before a node opens a primary that it has not used since its start, it asks the other in-sync copies how far they have
@@ -16,7 +20,7 @@ steady writes would cause steady publications.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -196,7 +200,8 @@ class HistoryGuard:
         """Return the node and history of the copies to compare with, and whether the node of any did not answer."""
         nodes = self._cluster.state.nodes
         located = {copy.allocation_id: copy.node_id or copy.last_node_id for copy in routing.copies}
-        absent = {*(routing.in_sync if len(routing.in_sync) > 1 else located)} - {routing.copies[0].allocation_id, ""}
+        compared: Collection[str] = routing.in_sync if len(routing.in_sync) > 1 else located
+        absent = {*compared} - {routing.copies[0].allocation_id, ""}
         offers: list[tuple[str, Offer]] = []
 
         async def ask(node_id: str, copy: CopyName) -> None:
@@ -278,6 +283,7 @@ class HistoryGuard:
             return local.logged
         is_behind = local.is_prefix_of(offer.history.logged) and not offer.history.is_prefix_of(local.logged)
         if self._find_primary(offer) is primary and is_behind and primary.last_seq_no == opened_at:
+            # A write on a thread may have slipped in, so the test is repeated once writes are blocked.
             primary.replication.block_writes(_WRITE_PAUSE_S)
             if primary.last_seq_no == opened_at:
                 primary.replication.demote()

@@ -1,4 +1,8 @@
-"""Measures for how long each replica has kept a write or a refresh waiting without a good reason."""
+"""Measures for how long each replica has kept a write or a refresh waiting without a good reason.
+
+A primary gives up a replica that stays silent for too long. Time does not count while the delay is *excused*, that is,
+explained by a slow network, a slow disk, or a broken link that the master is about to resolve.
+"""
 
 from __future__ import annotations
 

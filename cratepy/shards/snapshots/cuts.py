@@ -8,6 +8,10 @@ A pause of commits ends by itself. The cut is taken again if a commit was decide
 marked, or if a primary with pinned files is lost. A new partition joins a running snapshot when it is marked.
 
 Rejected alternatives: Pausing prepares on the primaries would make one node wait for a commit that another holds back.
+
+The node that runs the snapshot calls :func:`make_cut`, and :class:`LocalCuts` answers on the nodes of the primaries.
+They flush twice, so that the second flush, for which commits wait, has little to write. A table is *marked* once it has
+used the commit table, and *pinned* files are not deleted after a merge.
 """
 
 from __future__ import annotations
@@ -92,6 +96,7 @@ async def make_cut(
     pause = PauseCommits(id=cut_id, table_uuids=sorted({uuid for uuid, _ in shards}), limit_s=limit_s)
     try:
         await ask_decided(cluster, ())  # This waits for the table's primary.
+        # The first round only flushes. The second, during the pause, also pins the files.
         await run_concurrently(sorted(by_node), lambda node_id: ask(node_id, None))
         decided = await send_to_commit_table(cluster, PAUSE, pause, Ids)
         await run_concurrently(sorted(by_node), lambda node_id: ask(node_id, decided.ids))

@@ -3,6 +3,9 @@
 A *claim* is one session's request for a key, whether granted or waiting. Its node has to renew it, and disconnects the
 session when it cannot. The master waits longer than that before it gives a silent claim away, and so does a new master
 before its first grant. A key thus never has two holders, and a lost or late message needs no repair.
+
+If A holds a key in shared mode, B asks for it exclusively, and C asks in shared mode, the queue is A, B, C. C waits
+behind B although it could share with A, so that B does not starve. `advisory_locks` is the side of the sessions.
 """
 
 from __future__ import annotations
@@ -96,6 +99,7 @@ class AdvisoryKeeper:
     async def _on_acquire(self, _source: str, claim: Claim) -> LockReply:
         self._check_in_charge()
         if self._may_have_old_holders and trio.current_time() < self._term_began_at + ADVISORY_EXPIRY_S:
+            # A lock that the previous master has granted may still be valid. The sender asks again.
             await trio.sleep(ADVISORY_RENEWAL_S)
             return LockReply(is_done=False)
         kept = self.claims.get(claim.id) or self._enqueue(claim)
@@ -174,7 +178,8 @@ def _grant(queue: list[KeptClaim]) -> None:
     exclusive_holders: set[SessionId] = set()
     for kept in queue:
         claim = kept.claim
-        if not (exclusive_holders if claim.is_shared else holders) <= {claim.session}:
+        conflicting = exclusive_holders if claim.is_shared else holders
+        if not conflicting <= {claim.session}:
             return
         kept.granted.set()
         holders.add(claim.session)

@@ -1,4 +1,11 @@
-"""Takes, renews and releases the advisory locks of this node's sessions. `advisory_keeper` describes the protocol."""
+"""Takes, renews and releases the advisory locks of this node's sessions. `advisory_keeper` describes the protocol.
+
+A lock is a *claim* that the master has granted for a limited time, its *lease*. This node renews all claims in the
+background. If a lease ends, the node disconnects the session, which is the only way to tell a client of the loss.
+
+Repeated locks are counted here: after two calls of ``pg_advisory_lock(7)`` there is one claim, which the second
+``pg_advisory_unlock(7)`` releases. A transaction's lock has its *step*, so that ROLLBACK TO can release it.
+"""
 
 from __future__ import annotations
 
@@ -121,6 +128,8 @@ class AdvisoryLocks:
         return True
 
     async def _ask(self, claim: Claim) -> HeldLock | None:
+        """Ask the master until it grants the claim, or return None if it refuses."""
+
         async def send() -> tuple[LockReply, HeldLock]:
             held = HeldLock(claim, self._cluster.state.coordination.term, trio.current_time() + ADVISORY_LEASE_S)
             reply = await self._cluster.transport.request(
@@ -132,6 +141,7 @@ class AdvisoryLocks:
             reply, held = await retry_through_failover(send, self._cluster)
             if reply.refused:
                 return None
+            # A grant that has arrived late is asked for again, because its lease could end before the next renewal.
             if reply.is_done and self._is_valid(held, trio.current_time() + ADVISORY_LEASE_S / 2):
                 return held
 
@@ -180,6 +190,7 @@ class AdvisoryLocks:
         return [] if holder is None else list(holder.locks.values())
 
     def _release_unused(self, session_id: int, locks: Sequence[HeldLock]) -> list[str]:
+        """Release those of the locks that neither the session nor its transaction holds, and return their ids."""
         unused = [held.claim for held in locks if not held.session_count and held.step is None]
         if claim_ids := [claim.id for claim in unused]:
             holder = self.holders[session_id]

@@ -2,6 +2,10 @@
 
 A prepare fails on a shard that is sealed, blocked or cold, but the rows of an earlier prepare pass all of these. Work
 that takes a shard's rows for final therefore first stops its writes, and then waits here.
+
+A resize, for example, seals the shards, waits here, and can then count on their rows. The functions send the request,
+and :class:`CommitBarrier` answers it on the node of each primary. A table is *marked* once it has used the commit
+table, and a *part* is what that table stores of a commit for one shard.
 """
 
 from __future__ import annotations
@@ -140,6 +144,7 @@ class CommitBarrier:
                 raise StaleRouting(f"{copy} is no longer the primary")
 
     async def _wait_applied(self, copy: Shard, request: AwaitCommits) -> None:
+        """Wait until the drafts that are prepared now have ended, and their rows are durable."""
         drafts = copy.drafts
         awaited = {key for key, draft in drafts.by_id.items() if draft.is_prepared}
         if request.transaction_ids is not None:

@@ -4,6 +4,12 @@
 
 The client hears of an error before the second step only if nothing was written. From then on, it hears "committed"
 once the rows are durable on their own shards, and otherwise "unknown". The participants finish without this node.
+
+The *handler node* is that of the client's session. A *part* is the changes to one shard. A *ticket* is a value that the
+commit table has issued before the prepare. The table refuses it if it has told one of the shards since then that the
+transaction has not committed, and the commit then starts again (see `commit_table`).
+
+If all changes are one translog record on one node, that node commits during the prepare, and returns no parts.
 """
 
 from __future__ import annotations
@@ -81,6 +87,7 @@ class Committer:
         try:
             for _ in range(COMMIT_ATTEMPTS_MAX):
                 ticket, state = self._ticket, self._cluster.state
+                # Without parts, the transaction has changed no rows, or its only node has committed them already.
                 if not (parts := await self._prepare(transaction, state.version, is_alone=is_alone)):
                     if log is not None:
                         await self._undo_logs.commit_alone(log)
@@ -91,7 +98,7 @@ class Committer:
                 unmarked = {uuid for uuid, _ in written + locked}.difference(state.transactional_tables)
                 if unmarked or ticket is None:
                     await self._set_up(sorted(unmarked))
-                    continue
+                    continue  # The ticket has to be older than the prepare.
                 if log is not None:
                     await self._undo_logs.prepare(log)
                     parts.append(Part(transaction.id, get_log_shard(log.id), b""))
@@ -112,6 +119,7 @@ class Committer:
         self._ticket = (await ask_decided(self._cluster, ())).ticket
 
     async def _prepare(self, transaction: Transaction, state_version: int, *, is_alone: bool) -> list[Part]:
+        """Have all nodes freeze the transaction's drafts, and return their parts."""
         request = Prepare(transaction_id=transaction.id, is_alone=is_alone, state_version=state_version)
         parts: list[Part] = []
 
@@ -152,6 +160,7 @@ class Committer:
             request_id=self._clock.new_id(),
             state_version=self._cluster.state.version,
         )
+        # The time of the first attempt that may have arrived. From then on, an error leaves the outcome unknown.
         first_sent: float | None = None
 
         async def send() -> Decision:

@@ -58,7 +58,10 @@ class CommitPauses:
 
     @asynccontextmanager
     async def take_turn(self, lock: trio.Lock, parts: Sequence[Part]) -> AsyncIterator[None]:
-        """Hold the table's lock at a moment when no pause covers one of the parts."""
+        """Hold the table's lock at a moment when no pause covers one of the parts.
+
+        A commit that meets a pause waits without the lock, so that the commits to other tables go on.
+        """
         while True:
             async with lock:
                 if (pause_id := self._find(parts)) is None:

@@ -3,6 +3,16 @@
 A participant that is in doubt asks for its parts. If the answer lacks a transaction, that must never commit, although
 its request may be under way. Each request therefore has a *ticket* from before its prepare, and is refused if one of
 its shards has asked since, or if the table has another primary.
+
+A *part* is the changes of one transaction to one shard, and is one row here. A *participant* is a primary that has
+prepared the transaction. An *epoch* is the time for which one copy is the table's primary. A ticket names the epoch,
+and counts the *questions* (`AskForParts`) that it has answered::
+
+    T prepares on shard S, with a ticket that counts 4 questions
+    S gets a new primary, which asks question 5, and hears of no part
+    T's request arrives, and is refused, because S has asked after 4
+
+The *order* of a commit is the sequence number of its first row.
 """
 
 from __future__ import annotations
@@ -135,6 +145,7 @@ class CommitTable:
         return 0 if epoch is None else sum(map(len, list(epoch.pending.values())))
 
     async def _on_decide(self, _source: str, request: Decide) -> Decision:
+        """Commit a transaction by storing its parts, unless they are stored already or its ticket is outdated."""
         await wait_for_state(self._cluster, request.state_version)
         parts = request.parts
         is_large = sum(len(part.changes) for part in parts) > limits.WRITE_INLINE_BYTES
@@ -165,6 +176,7 @@ class CommitTable:
         return None
 
     async def _on_decided(self, _source: str, request: Ids) -> Decided:
+        """Say which of some transactions have committed so far. The others may still commit."""
         async with self._lock:
             epoch = await self._get_epoch()
             decided = Decided([key for key in request.ids if key in epoch.pending], epoch.last_order, epoch.ticket)
@@ -184,6 +196,7 @@ class CommitTable:
         return Ids([])
 
     async def _on_question(self, _source: str, request: AskForParts) -> Parts:
+        """Return the committed parts of some shards, and outdate the tickets of all other commits to them."""
         async with self._lock:
             epoch = await self._get_epoch()
             epoch.questions += 1
@@ -198,6 +211,7 @@ class CommitTable:
         return Parts(parts)
 
     async def _on_forget(self, _source: str, request: Ids) -> Ids:
+        """Delete some parts that their shards no longer need."""
         async with self._lock:
             epoch = await self._get_epoch()
             await self._write(epoch, "delete", request.ids, None)
@@ -277,6 +291,7 @@ def _encode_texts(parts: Sequence[Part]) -> list[bytes]:
 
 
 def _list_pending(copy: Shard) -> dict[str, set[ShardId]]:
+    """Read from the table's rows which shards have a part of each transaction."""
     copy.show_rows()
     pending: dict[str, set[ShardId]] = {}
     for batch in copy.scan(["_id"]):

@@ -5,6 +5,10 @@ statement waits as it does for a handover. The transactions that are being await
 those whose locks they need. Each round therefore tells all nodes which transactions are *admitted*.
 
 Nothing depends on this for its correctness. The change that follows rolls back the transactions that remain.
+
+A *draft* is a transaction's uncommitted rows and locks on one primary. Suppose that A has a draft on a shard that is
+about to move, and waits for a lock that B holds elsewhere. Both are admitted, since B may have to write to that shard
+before it can end. A new transaction C waits until the shard has moved.
 """
 
 from __future__ import annotations
@@ -92,6 +96,7 @@ async def drain_node(cluster: ClusterService, drafts: LocalDrafts) -> None:
 
 
 async def _run_round(cluster: ClusterService, shards: Sequence[ShardId], admitted: list[str]) -> OpenDrafts:
+    """Start or renew the drain of some primaries, and collect what their nodes report."""
     by_node, found = group_by_primary(cluster.state, shards), OpenDrafts(awaited=[], sessions={})
     send = partial(cluster.transport.request, reply_type=OpenDrafts, timeout_s=DRAIN_REPLY_S)
 
@@ -107,8 +112,12 @@ async def _run_round(cluster: ClusterService, shards: Sequence[ShardId], admitte
 
 async def _add_lock_holders(cluster: ClusterService, found: OpenDrafts) -> list[str]:
     """Return the awaited transactions, and all for whose locks they wait directly or through others."""
-    waits, sessions = await collect_waits(cluster), {found.sessions[key] for key in found.awaited}
-    while holders := {holder for wait in waits if wait.session in sessions for holder in wait.holders} - sessions:
+    waits = await collect_waits(cluster)
+    sessions = {found.sessions[key] for key in found.awaited}
+    while True:
+        holders = {holder for wait in waits if wait.session in sessions for holder in wait.holders}
+        if holders <= sessions:
+            break
         sessions |= holders
     return sorted(key for key, session in found.sessions.items() if session in sessions)
 

@@ -1,4 +1,8 @@
-"""Rolls back the transactions whose locks keep the database's own work, such as retention, waiting for too long."""
+"""Rolls back the transactions whose locks keep the database's own work, such as retention, waiting for too long.
+
+The work runs within :func:`run_evicting`, which looks each second for the sessions that it waits for. Once it has
+waited for the same holders for ``OPEN_TRANSACTION_WAIT_S``, it asks their nodes to roll them back.
+"""
 
 from __future__ import annotations
 
@@ -57,6 +61,7 @@ async def run_evicting(cluster: ClusterService, session_id: int, work: Callable[
 
 
 async def _evict_holders(cluster: ClusterService, session_id: int) -> None:
+    # When each of the session's present waits was first seen.
     since: dict[LockWait, float] = {}
     while True:
         await trio.sleep(EVICTION_CHECK_S)

@@ -1,4 +1,9 @@
-"""Defines a transaction as the node of its session sees it, and tells the layers below a statement which one runs."""
+"""Defines a transaction as the node of its session sees it, and tells the layers below a statement which one runs.
+
+That node is the transaction's *handler node*. The uncommitted rows and the locks are not here, but in a *draft* on each
+primary. :class:`Transaction` only records where those are. Each request carries a *stamp* with the transaction's id and
+its *step*, which rises with each savepoint, so that ROLLBACK TO can name the writes to take back.
+"""
 
 from __future__ import annotations
 

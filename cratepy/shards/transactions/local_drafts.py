@@ -1,4 +1,13 @@
-"""Keeps track of the transactions that have drafts on this node's primaries. Use it only on the event loop."""
+"""Keeps track of the transactions that have drafts on this node's primaries. Use it only on the event loop.
+
+A *draft* is what one transaction has written and locked on one shard. Its first request there creates it
+(:meth:`LocalDrafts.join`), and `participant` takes the transaction through its phases::
+
+    OPEN ─► PREPARED ─► COMMITTED ─► ENDED
+
+A rollback ends it from one of the first two. If this node decides on the rollback, as when a primary moves, the
+transaction is *lost*. Its entry then stays for a while without drafts, so that its next request gets the reason.
+"""
 
 from __future__ import annotations
 
@@ -64,6 +73,7 @@ class LocalTransaction:
     loss: str = ""
 
     def list_locking(self) -> list[HeldDraft]:
+        """Return the drafts that have not been released yet."""
         return [held for held in self.drafts.values() if not held.draft.is_dropped]
 
 

@@ -2,6 +2,15 @@
 
 A released row passes directly to the first waiter. If all waiters tried again instead, each commit on a busy row would
 cost work for every client, and a distant one might never win.
+
+There are three kinds of waiter:
+
+    a transaction that wants rows     locks them one by one, in their order, and keeps those that it has
+    a writer without a transaction    can hold no lock; once all its rows are free, they are *reserved* for a moment
+    a request without a lock mode     waits until one transaction gives up locks, as for a key that it may commit
+
+If a transaction asks for the rows 1, 2 and 3 while 2 is held, it gets 1, and waits for 2 and 3. `lock_waits` sends the
+requests, and detects deadlocks.
 """
 
 from __future__ import annotations
@@ -133,6 +142,7 @@ class LockQueues:
         return missing
 
     async def _wait_in_queue(self, waiter: _Waiter) -> None:
+        """Wait until the waiter has an outcome, but at most for ``LOCK_REQUEST_S``."""
         shard = waiter.request.shard
         queue = self._queues.setdefault(shard, [])
         bisect.insort(queue, waiter, key=lambda queued: queued.request.since_ms)
@@ -190,6 +200,7 @@ class LockQueues:
             waiter.outcome = error
 
     def _watch_holder(self, waiter: _Waiter) -> None:
+        """End a wait for one transaction if that has ended or has given up locks since the writer met it."""
         blocker, drafts = waiter.request.blocker, waiter.copy.drafts
         holder = drafts.by_id.get(blocker.holder) or drafts.recorded.get(blocker.holder)
         if holder is None or holder.revision != blocker.revision:
@@ -213,8 +224,8 @@ def _lock_free_rows(waiter: _Waiter, mode: LockMode) -> None:
     blocked = {row_id for row_id, _ in held}
     if request.policy == "wait":
         blocked.update(drafts.list_reserved(ids, waiter.draft))
-        count = next((index for index, row_id in enumerate(ids) if row_id in blocked), len(ids))
-        free, waiter.ids = ids[:count], ids[count:]
+        first_blocked = next((index for index, row_id in enumerate(ids) if row_id in blocked), len(ids))
+        free, waiter.ids = ids[:first_blocked], ids[first_blocked:]
     elif request.policy == "probe":
         free, waiter.ids = [], []
     else:

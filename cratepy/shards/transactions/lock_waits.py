@@ -2,6 +2,9 @@
 
 After a second, a waiter collects the waits of all nodes. Every member of a cycle computes the same victim from them,
 and only the victim acts, so no node has to coordinate that.
+
+This runs on the node of the statement. `lock_queues` answers on the node of the primary, after a few seconds at the
+latest, so a long wait is a series of requests.
 """
 
 from __future__ import annotations
@@ -61,6 +64,7 @@ async def lock_rows(
     """Do what :func:`wait_for_rows` does, wherever the primary is. Raises StaleRouting if the shard is gone."""
 
     async def attempt() -> list[str] | None:
+        """Return the rows that were not locked, or None if the shard no longer exists."""
         try:
             entry, number = resolve_shard_key(cluster.state, table, shard_key)
         except PartitionUnknown:
@@ -198,11 +202,14 @@ def choose_victim(waits: Collection[LockWait], session: SessionId) -> SessionId 
         for holder in set(wait.holders) - {wait.session}:
             holders.setdefault(wait.session, set()).add(holder)
             waiters.setdefault(holder, set()).add(wait.session)
+    # A session is on a cycle with this one if each of the two waits for the other, directly or through others.
     members = _list_reachable(holders, session) & _list_reachable(waiters, session)
     if not (starts := [(wait.since_ms, wait.session) for wait in waits if wait.session in members]):
         return None
     closed_ms, _ = max(starts)
-    return min(start for start in starts if start[0] + DEADLOCK_CHECK_S * 1000 > closed_ms)[1]
+    not_yet_checked = (start for start in starts if start[0] + DEADLOCK_CHECK_S * 1000 > closed_ms)
+    _, victim = min(not_yet_checked)
+    return victim
 
 
 def _list_reachable(edges: Mapping[SessionId, set[SessionId]], start: SessionId) -> set[SessionId]:

@@ -1,4 +1,14 @@
-"""Defines the messages of transactions between nodes."""
+"""Defines the messages of transactions between nodes.
+
+The node of the session sends the actions ``transaction/…`` to the nodes of the primaries, except that those ask it
+which transactions are still ``RUNNING``. The actions ``commits/…`` go to the primary of the commit table::
+
+    a commit           Prepare ─► Decide ─► Apply
+    a read             Pin ─► Decided ─► OpenViews
+    after a failure    AskForParts
+
+A *draft* is a transaction's uncommitted rows and locks on one primary. `commit_table` explains tickets.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +40,6 @@ FORGET: Final = "commits/forget"
 ShardId = tuple[str, int]
 #: The id of a node, and the number of one of its sessions.
 SessionId = tuple[str, int]
-#: What to do about a locked row. With "nowait" and "skip", the request does not wait.
 
 
 class Ids(msgspec.Struct, frozen=True):

@@ -2,6 +2,9 @@
 
 An UPDATE of a primary key deletes a row and inserts another, and the shards do not know that the two belong together.
 A statement that finds one of its rows gone therefore asks all nodes whether it has only moved.
+
+If A commits ``UPDATE t SET id = 2 WHERE id = 1`` while B waits for that row, A's node reports the pair of ids (1, 2),
+and B goes on with the row 2.
 """
 
 from __future__ import annotations

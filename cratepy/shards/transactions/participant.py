@@ -1,4 +1,13 @@
-"""Prepares, applies and undoes the drafts of this node at the request of their handler nodes."""
+"""Prepares, applies and undoes the drafts of this node at the request of their handler nodes.
+
+A *draft* is a transaction's uncommitted rows and locks on one primary, and the *handler node* is that of its session.
+
+    prepare    freeze the drafts, check that the shards would accept them, and return their changes as *parts*
+    apply      once the commit table has those parts, write them as ordinary rows, and release the locks
+    undo       take back the writes and locks after a savepoint
+
+A transaction that has only this node and needs one translog record is written during its prepare.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +33,8 @@ from cratepy.shards.transactions.primaries import get_leased_primary, wait_for_s
 from cratepy.storage.drafts.changes import collect_changes, encode_changes
 from cratepy.storage.store import ShardStore
 
-#: A transaction with more rows than this on a node is prepared, applied and undone on a thread.
+#: A transaction with more rows than this on a node is prepared, applied and undone on a thread. A written row is
+#: counted twice against twice this number, as a lock and as a buffered row.
 INLINE_DRAFT_ROWS: Final = 64
 
 _T = TypeVar("_T")
@@ -122,7 +132,7 @@ class Participant:
         try:
             for held in changed:
                 await self._write(local, held, is_decided=False)
-            local.order = -1
+            local.order = -1  # It has no place in the commit table.
             for held in changed:
                 self._drafts.release(held, held.changes)
         except ShardFailed as error:
@@ -135,8 +145,10 @@ class Participant:
             raise as_outcome_unknown(error) from error
 
     async def _on_apply(self, _source: str, request: Apply) -> Ids:
+        """Write a committed transaction, and reply once it is durable on the shards of the request."""
         if (local := self._drafts.transactions.get(request.transaction_id)) is not None:
             await self.commit(local, request.order)
+        # A new primary has no draft. It gets the rows from the commit table, which this waits for.
         written = []
         for shard in request.shards:
             copy, _ = get_leased_primary(self._cluster, self._store, shard)
@@ -195,6 +207,7 @@ async def _compute(local: LocalTransaction, work: Callable[[], _T], *, may_inlin
     """Run work on a transaction's rows to its end, on the event loop if they are few."""
     rows = sum([len(held.draft.locks) + held.draft.buffer.row_count for held in local.drafts.values()])
     if may_inline and rows <= 2 * INLINE_DRAFT_ROWS and local.budget.size_bytes <= limits.WRITE_INLINE_BYTES:
+        # The tuple tells a result of None from work that has to move to a thread.
         if (done := run_if_warm(lambda: (work(),))) is not None:
             return done[0]
     with trio.CancelScope(shield=True):

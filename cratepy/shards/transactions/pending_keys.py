@@ -1,6 +1,9 @@
 """Keeps what a transaction has written to the columns of foreign keys, until ``execution.references`` has checked it.
 
 Like writes and locks, everything here has the step at which it happened, so that ROLLBACK TO can take it back.
+
+The primaries report the keys of each write, which are ``written`` until their statement ends. Those that a deferred
+foreign key has yet to check are then ``deferred`` until the commit, or until SET CONSTRAINTS … IMMEDIATE.
 """
 
 from __future__ import annotations
@@ -63,6 +66,7 @@ class PendingKeys:
 
     def set_mode(self, step: int, names: Collection[KeyName] | None, *, is_deferred: bool) -> None:
         """Do what SET CONSTRAINTS does for later checks."""
+        # The modes of earlier steps stay for a ROLLBACK TO. Those of this step go if the new one overrides them.
         kept = (mode for mode in self.modes if mode.step < step or (names is not None and mode.names != names))
         self.modes = [*kept, _Mode(step, names, is_deferred)]
 

@@ -1,5 +1,9 @@
 """Fixes what a statement sees of its shards, so that it has all of each commit or nothing of it.
 
+A *draft* is a transaction's uncommitted rows on one primary, and a *view* is a shard as one statement reads it. Shards
+apply a commit at different moments, so a sum over two of them could otherwise see half of a transfer. The statement's
+node drives these steps (`service`), and this module does the work on the nodes of the primaries:
+
 1. Each node refreshes the shards, *pins* their rows, and reports the prepared transactions whose outcome it does not
    know. From then on it delays its replies to new prepares, so that those transactions cannot commit anywhere.
 2. Once all nodes have pinned, the commit table says which of the reported transactions have committed.
@@ -120,6 +124,7 @@ class LocalPins:
                     await pin.released.wait()
 
     async def _on_pin(self, _source: str, request: Pin) -> Pinned:
+        """Do step 1, and also the others if the statement reads no other node."""
         self._drafts.find(request.transaction)
         copies = {shard: await self._wait_readable(shard) for shard in request.shards}
         for shard, copy in copies.items():
@@ -165,6 +170,7 @@ class LocalPins:
         return undecided
 
     async def _wait_readable(self, shard: ShardId) -> Shard:
+        """Return the local primary of a shard once it has all earlier commits. Raises StaleRouting."""
         copy = self._store.shard(*shard)
         if copy is not None:
             await self._drafts.wait_for_commits(copy)
@@ -196,6 +202,7 @@ class LocalPins:
         await self._open_views(pin, request.decided)
 
     async def _open_views(self, pin: LocalPin, decided: Decided | None) -> None:
+        """Do step 3: add the committed drafts and the statement's own to the pinned rows."""
         assert pin.views is not None
         included = [local for local in pin.commits.values() if _has_committed(local, decided)]
         pin.commits = {}

@@ -25,7 +25,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
 _T = TypeVar("_T")
-#: The errors that the next primary, or the same one a moment later, may not have.
+#: The transient errors, which the next primary, or the same one a moment later, may not have.
 PASSING_ERRORS = (StaleRouting, PeerUnavailable, RequestTimeout, OutcomeUnknown, ShardFailed, ShardUnavailable)
 
 

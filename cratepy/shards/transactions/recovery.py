@@ -2,6 +2,12 @@
 
 - A new primary asks the commit table for its parts, and applies them before it serves.
 - Drafts whose handler node no longer runs their transaction are dropped. If they are prepared, the table decides.
+
+A *part* is the changes of one commit to one shard, and a *draft* is a transaction's uncommitted rows and locks on one
+primary. The *handler node* is that of the session. Only *marked* tables have ever used the commit table.
+
+If a primary dies after a commit was decided, but before it has written its part, its successor thus finds that part in
+the table. A part applies only to the row versions that it names, so applying it twice does no harm.
 """
 
 from __future__ import annotations
@@ -85,6 +91,7 @@ class TransactionRecovery:
     # --- new primaries ---
 
     def _gate_new_copy(self, copy: Shard) -> None:
+        """Keep a copy that is being opened from serving before it has asked the commit table."""
         if copy.table_uuid in self._marked:
             copy.drafts.set_recovering(True)
 
@@ -120,6 +127,7 @@ class TransactionRecovery:
         self._drafts.give_up(local, held, reason)
 
     async def _recover_primaries(self) -> Pause:
+        """Ask the commit table for the parts of all new primaries on this node, and apply them."""
         self._state_changed = trio.Event()
         terms: dict[Shard, int] = {}
         state, is_waiting = self._cluster.state, False
@@ -141,6 +149,7 @@ class TransactionRecovery:
         )
 
     async def _recover(self, copy: Shard, term: int, all_parts: list[Part]) -> None:
+        """Apply the parts of one new primary, and let it serve if it is still the primary of that term."""
         shard = copy.table_uuid, copy.shard
         if parts := [part for part in all_parts if part.shard == shard]:
             for part in parts:
@@ -168,6 +177,7 @@ class TransactionRecovery:
         self._is_urgent.set()
 
     async def _forget_parts(self) -> Pause:
+        """Delete a batch of applied parts from the commit table, once their rows are durable on their shards."""
         if not self._applied:
             self._has_applied = trio.Event()
             return Pause(until=self._has_applied.wait)
@@ -202,6 +212,7 @@ class TransactionRecovery:
     # --- abandoned transactions ---
 
     async def _end_abandoned(self) -> None:
+        """Repeat the commits whose rows could not be written, and ask the handler nodes about all that lasts long."""
         now = trio.current_time()
         by_handler: dict[str, list[str]] = {}
         for local in list(self._drafts.transactions.values()):

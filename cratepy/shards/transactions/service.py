@@ -1,4 +1,10 @@
-"""Begins and ends the transactions of this node's sessions, and wires the package together."""
+"""Begins and ends the transactions of this node's sessions, and wires the package together.
+
+Sessions call :class:`Transactions`: ``begin``, then ``enter`` and ``pin`` for each statement, and ``commit`` or
+``roll_back`` at the end. The uncommitted rows and the locks are in *drafts* on the primaries, so ending a transaction
+means telling the nodes that it has *contacted*. Writes are numbered by *step*, which rises with each savepoint. To
+*pin* is to fix what a statement sees of its shards.
+"""
 
 from __future__ import annotations
 
@@ -254,6 +260,7 @@ class Transactions:
 
         Return the newest cluster state on which a commit in the views may depend, as one to a new partition does.
         """
+        # The first attempt doubles it too.
         hold_s = PIN_HOLD_FIRST_S / 2
 
         async def attempt() -> int:
@@ -269,6 +276,7 @@ class Transactions:
         return await retry_through_failover(attempt, self._cluster)
 
     async def _pin_once(self, context: StatementContext, shards: Collection[ShardId], hold_s: float) -> int:
+        """Pin the shards on all their nodes, ask the commit table about undecided commits, and open the views."""
         state, transport = self._cluster.state, self._cluster.transport
         by_node: dict[str, list[ShardId]] = {}
         for shard in shards:

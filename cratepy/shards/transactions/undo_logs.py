@@ -1,5 +1,9 @@
 """Records, commits and ends the undo logs of this node's sessions, and on the master those of departed nodes.
 
+An *undo log* has the inverses of a transaction's DDL, and is in the cluster state. After ``BEGIN; CREATE TABLE t …``,
+it says "drop t". COMMIT removes the log, and ROLLBACK has the master apply it. Statements that cannot be undone *stay*,
+and are reported. :mod:`cratepy.cluster.metadata.undo` is the master's side.
+
 A log takes part in a commit like a shard: it is prepared after the ticket was issued, and has a part in the commit
 table. Whoever ends a prepared log first closes it, so that it cannot be prepared again, and then asks for that part.
 """
@@ -234,6 +238,7 @@ class UndoLogs:
         return log.phase == "closed" or node is None or node.ephemeral_id != log.process_id
 
     async def _end_abandoned(self) -> Pause:
+        """End the logs that no session will end, and remove old reports. A log's own node or the master does that."""
         self._changed = trio.Event()
         state, is_master, pause_s = self._cluster.state, self._cluster.is_master, math.inf
         for log in list(state.undo_logs.values()):
@@ -253,6 +258,8 @@ class UndoLogs:
         await run_concurrently([log for log in logs if log.id not in self._open], self._wait_if_abandoned)
 
     async def _wait_if_abandoned(self, log: UndoLog) -> None:
+        """Wait until a log has ended, unless its session goes on. All who wait for one log share a deadline."""
+
         def has_ended(state: ClusterState) -> bool:
             return log.id not in state.undo_logs or state.undo_logs[log.id].phase == "reported"
 

@@ -1,4 +1,8 @@
-"""Maps the hashes of unique keys to the rows of a write buffer. Only the holder of the write lock uses it."""
+"""Maps the hashes of unique keys to the rows of a write buffer. Only the holder of the write lock uses it.
+
+A unique index asks here which buffered rows may have the key of a new row (:mod:`cratepy.storage.unique.stored_keys`).
+The hashes of small writes go into a dict, and those of large ones into arrays, so a search looks in both.
+"""
 
 from __future__ import annotations
 

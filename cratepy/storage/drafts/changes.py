@@ -61,6 +61,7 @@ _DECODER: Final = make_msgpack_decoder(_EncodedChanges)
 def collect_changes(draft: Draft, layout: Layout) -> DraftChanges:
     """Return the net changes of a draft that takes no more writes."""
     buffer = draft.buffer
+    # The buffer has a negative row number for an id whose last write was a delete.
     deleted_ids = [row_id for row_id in draft.replaced_ids if buffer.rows_by_id[row_id] < 0]
     id_of = {row: row_id for row_id, row in buffer.rows_by_id.items() if row >= 0}
     live = sorted(id_of)

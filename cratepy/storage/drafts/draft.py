@@ -3,6 +3,14 @@
 Its rows are in a private write buffer, which lookups ask before the shard's own. The draft also lists its writes and
 locks in their order, so that ROLLBACK TO can take back the later ones. Caches and unique indexes count on a dead row
 staying dead, so it appends the earlier version of a row again. The buffer is built anew once most of it is undone.
+
+Each write or lock is an *entry*, and has the *step* of its transaction, which rises with each savepoint::
+
+    step 0    UPDATE row 7    the buffer has 7a
+    step 1    UPDATE row 7    7a is dead, and 7b is live
+    undo from step 1          7a and 7b are dead, and a copy of 7a is live
+
+A row's *base* is the committed version that the draft replaces. A *claim* is a unique key that one of its rows has had.
 """
 
 from __future__ import annotations
@@ -179,6 +187,7 @@ class Draft:
         self._apply(_Entry(step, ids, mode, write, size_bytes))
 
     def _apply(self, entry: _Entry) -> None:
+        """Take an entry's locks and buffer its rows, and note in the entry what is needed to take that back."""
         self._entries.append(entry)
         ids, write, buffer = entry.ids, entry.write, self.buffer
         self._size_bytes += entry.size_bytes
@@ -193,6 +202,7 @@ class Draft:
             entry.new_claims = [claim for claim in write.claims if claim not in self.claims]
             self.claims.update(entry.new_claims)
         entry.earlier_rows = {row_id: buffer.rows_by_id[row_id] for row_id in buffer.rows_by_id.keys() & ids}
+        # A negative row number stands for a deleted id.
         earlier = [row for row in entry.earlier_rows.values() if row >= 0]
         first = buffer.row_count
         if write.rows is None:
@@ -228,6 +238,7 @@ class Draft:
         self._size_bytes -= size_bytes
         self._undone_bytes += size_bytes
         with self.view_lock:
+            # Taking entries back leaves their rows in the buffer. Once those are half of it, the others are replayed.
             if self._undone_bytes < self._size_bytes:
                 for entry in undone:
                     self._take_back(entry)
@@ -245,10 +256,12 @@ class Draft:
             return
         buffer = self.buffer
         self.claims.difference_update(entry.new_claims)
-        buffer.dead.update([row for row_id in entry.ids if (row := buffer.rows_by_id.pop(row_id, -1)) >= 0])
+        undone_rows = [buffer.rows_by_id.pop(row_id, -1) for row_id in entry.ids]
+        buffer.dead.update([row for row in undone_rows if row >= 0])
         buffer.rows_by_id.update(entry.earlier_rows)
         if id_of := {row: row_id for row_id, row in entry.earlier_rows.items() if row >= 0}:
             self._append_again(id_of, write)
+        # The committed rows that this write was the first to replace are visible again. They are the last in the list.
         restored = [row_id for row_id in write.bases if self.bases.pop(row_id) is not None]
         del self.replaced_ids[len(self.replaced_ids) - len(restored) :]
         for hidden in self.hidden_rows.values() if restored else ():

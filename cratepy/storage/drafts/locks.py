@@ -1,5 +1,8 @@
 """Holds the drafts of one shard, and finds out whether a write has to wait for one of them.
 
+A *draft* is what one transaction has written and locked on the shard. There is no table of locks: a write looks its ids
+up in each of the other drafts. A writer without a transaction has no draft, and gets a short *reservation* instead.
+
 Nothing waits here. A write that meets a lock raises :class:`RowLocked` without any effect, and its statement queues in
 :mod:`cratepy.shards.transactions.lock_queues`.
 """

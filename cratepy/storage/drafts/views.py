@@ -1,5 +1,8 @@
 """Lays drafts over the refreshed rows of a shard, for one statement that scans them or reads them by key.
 
+A *draft* is a transaction's private rows on the shard. A *range* is some buffered rows that scans read like a segment,
+and the *head* is the buffer of a time series.
+
 If a draft has updated the row 7, the view has a copy of its segment's deletes in which that row is dead, and the
 draft's rows as a further range. Scans need to know nothing else.
 """
@@ -148,6 +151,7 @@ def _search_range(segment: BufferedSegment, ids: Sequence[str]) -> list[tuple[st
 
 
 def _search_head(segment: HeadSegment, ids: Sequence[str]) -> list[tuple[str, int]]:
+    """Find ids in the head, and return their positions in the order in which scans read it."""
     leave_event_loop()
     keys = WantedIds(IdArray.of(ids)).keys(segment.head.key_shape)
     if not keys.count:

@@ -1,5 +1,13 @@
 """Limits the time that the expressions of an index may take, wherever they are computed.
 
+The allowance is a token bucket that holds five seconds and gains a millisecond with each row. An expression that takes
+2 ms for each row thus fails after about 5,000 rows, and one that takes 0.5 ms never does. A :class:`Meter` does the
+measuring, and the *terms* say who pays and what happens when the time is up:
+
+    Terms, BuildTerms    the index pays, and becomes invalid
+    PassingTerms         a flush or a merge pays, and leaves the index to a later build
+    CheckTerms           the check of a write for duplicates pays, and only that write fails
+
 Each index has an *allowance* on each node. A row adds to it, and the processor time of the row is taken from it. An
 index that uses it up has *failed*: all work on it stops, and :mod:`cratepy.shards.lifecycle.invalid_indexes` records
 that in the cluster state. Whoever causes a computation owns it, and can set other terms with :func:`owning`.
@@ -225,6 +233,7 @@ class Meter:
         self._terms.give_up(self._allowance, reason)
 
     def _should_stop(self) -> bool:
+        """Return True if the work was abandoned. At intervals, also pay for the time, and raise if it is used up."""
         if _now() < self._due_at:
             return False
         self._pay()
@@ -237,6 +246,7 @@ class Meter:
         return self._is_abandoned()
 
     def _pay(self) -> None:
+        """Take the processor time since the last payment from the allowance, and cap what is left."""
         allowance, before_s, self._paid_s = self._allowance, self._paid_s, processor_seconds()[0]
         most_s = allowance.spare_s + self._row_s
         allowance.left_s = min(allowance.left_s - (self._paid_s - before_s), most_s)

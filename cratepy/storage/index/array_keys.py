@@ -18,7 +18,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, TypeKind
 
-#: The kinds whose stored values are their SQL values.
+#: The kinds whose stored values are their SQL values, so that Arrow can compute on them as they are.
 _PLAIN_KINDS: Final = (TypeKind.TEXT, TypeKind.BOOLEAN, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT)
 _ARROW_NAMES: Final = {
     "op_and": "and_kleene",

@@ -1,5 +1,14 @@
 """Sorts the entries of an index into sections, each as large as the node can sort in memory.
 
+An *entry* is a key and the position of its row. A key has a *part* for each indexed column, and a value is stored as
+*words* of 64 bits (``keys``). Each part is first replaced by *ranks*, which are integers that sort as its values do::
+
+    texts        pear  fig  pear  apple
+    ranks        2     1    2     0
+    positions    3 1 0 2                  the rows in the order of their ranks
+
+Texts whose last words are left out are *cut*. A search may then find a few rows too many.
+
 Texts are never compared as such. The distinct ones are sorted by one word after the other, and only until the words
 tell nearly all rows apart. An index of UUIDs thus keeps 8 of their 36 bytes.
 """
@@ -100,17 +109,18 @@ def sort_hashes(batches: Iterable[np.ndarray]) -> Iterator[Section]:
 
 
 def _sort_hashes(batches: Sequence[np.ndarray], first_row: int) -> Iterator[Section]:
+    """Yield the section of some hashes. Each is sorted as one integer, with its row's number in the low bits."""
     packed = np.concatenate(batches) << SPARE_BITS
     packed |= np.arange(len(packed), dtype=np.uint64)
     packed.sort()
-    packed = packed[packed.searchsorted(np.uint64(NO_KEY + 1 << SPARE_BITS)) :]
+    packed = packed[packed.searchsorted(np.uint64((NO_KEY + 1) << SPARE_BITS)) :]
     if len(packed):
         yield Section(
             key_count=len(packed),
             parts=((WordColumn(0, None), WordColumn(0, (packed >> SPARE_BITS).data)),),
             are_cut=(False,),
             starts=None,
-            positions=_shrink((packed & 2**SPARE_BITS - 1) + first_row),
+            positions=_shrink((packed & (2**SPARE_BITS - 1)) + first_row),
             unknown=np.empty(0, np.uint32).data,
         )
 
@@ -131,12 +141,14 @@ def _measure(count: int, spec: IndexSpec, value_bytes: int) -> int:
 
 
 def _sort(batches: Sequence[Entries]) -> Section:
+    """Sort some entries into one section."""
     positions = np.concatenate([batch.positions for batch in batches])
     by_part = list(zip(*(batch.parts for batch in batches), strict=True))
     parts = [_rank(pa.concat_arrays(arrays), is_whole_key=len(by_part) == 1) for arrays in by_part]
     columns = [column for part in parts for column in (part.nulls, part.ranks) if column is not None]
     order = _find_order(columns)
     firsts = _mark_changes([column[order] for column in columns]).nonzero()[0]
+    # If keys have two rows on average, each key is stored once, with the start of its rows.
     has_starts = 2 * len(firsts) <= len(order)
     keys = order[firsts] if has_starts else order
     return Section(
@@ -150,6 +162,7 @@ def _sort(batches: Sequence[Entries]) -> Section:
 
 
 def _rank(values: pa.Array, *, is_whole_key: bool) -> _RankedPart:
+    """Return the ranks of one part's values. ``is_whole_key`` says that the key has no other part."""
     encoded = values.dictionary_encode() if values.type == pa.binary() else None
     numbers, is_valid = to_numpy(values if encoded is None else encoded.indices)
     nulls: np.ndarray | None = None if is_valid is None else (~is_valid).astype(np.int64)
@@ -178,6 +191,7 @@ def _rank_texts(
     _, offset_buffer, characters = texts.buffers()
     offsets = np.frombuffer(offset_buffer, np.int32, len(texts) + 1)
     starts, ends, size = offsets[:-1], offsets[1:], int(offsets[-1])
+    # Each byte is raised by one, as in ``keys``. ``word_at[i]`` reads the eight bytes from offset i as one word.
     raised: np.ndarray = np.zeros(size + WORD_BYTES, np.uint8)
     np.add(np.frombuffer(characters or b"", np.uint8, size), 1, out=raised[:size])
     word_at: np.ndarray = np.ndarray(size + 1, ">u8", raised, strides=1)
@@ -186,14 +200,17 @@ def _rank_texts(
     usual_bytes = 2 * (int((ends - starts) @ counts) // int(counts.sum()) + WORD_BYTES)
     key_bytes = max(min(usual_bytes, bulk.run_bytes() // key_count), _NEGLIGIBLE_BYTES // key_count, WORD_BYTES)
     depth = min(needed, min(key_bytes, INDEX_TEXT_BYTES_MAX) // WORD_BYTES)
+    # All texts begin with the rank 0, and each word splits the ranks further. ``examples`` has a text of each rank.
     ranks: np.ndarray = np.zeros(len(texts), np.int64)
     examples: np.ndarray = np.zeros(1, np.int64)
     words: list[np.ndarray] = []
     while len(words) < depth and not (may_cut and _are_told_apart(ranks, counts, len(examples))):
         lengths = np.minimum(ends - starts, WORD_BYTES)
-        words.append(word := word_at[starts] & _BYTE_MASKS[lengths])
+        word = word_at[starts] & _BYTE_MASKS[lengths]
+        words.append(word)
         starts = starts + lengths
         if len(examples) < len(texts):
+            # Sort by the word, and then stably by the rank so far.
             order = word.argsort()
             if len(examples) > 1:
                 order = order[_find_order([ranks[order]])]
@@ -240,9 +257,11 @@ def _mark_changes(columns: Sequence[np.ndarray]) -> np.ndarray:
 
 
 def _list_words(part: _RankedPart, entries: np.ndarray) -> tuple[WordColumn, ...]:
+    """Return the stored columns of one part for some entries: first the flag for NULL, and then the words."""
     ranks = part.ranks[entries]
     words = [ranks] if part.words is None else (word[ranks] for word in part.words)
-    return WordColumn(0, None) if part.nulls is None else _to_column(part.nulls[entries]), *map(_to_column, words)
+    nulls = WordColumn(0, None) if part.nulls is None else _to_column(part.nulls[entries])
+    return nulls, *map(_to_column, words)
 
 
 def _to_column(words: np.ndarray) -> WordColumn:

@@ -2,6 +2,10 @@
 
 A row has one entry, or one for each element of an array or lexeme of a ``tsvector``. An empty array counts as one NULL,
 so that the other parts of the key still find its row.
+
+For an index of ``(owner, tags)``, the rows ``(7, ['a', 'b'])`` and ``(8, [])`` give the entries (7, 'a') and (7, 'b')
+of row 0, and (8, NULL) of row 1. Each of the two columns is a *part* of the key. A part that is an expression is
+computed for whole arrays if ``array_keys`` can do that, and otherwise row by row, within limits on time and size.
 """
 
 from __future__ import annotations
@@ -44,8 +48,8 @@ IndexedBlock = StoredBlock | BufferedBlock | HeadBlock | TimeSlice
 
 #: The rows whose values are Python objects at a time.
 EVALUATED_ROWS: Final = 2_048
-#: The computed values of a row may take this many bytes, plus a multiple of what they are computed from. An index may
-#: exceed that by a run.
+#: The computed values of a row may take this many bytes, plus a multiple of what they are computed from. Unusual rows
+#: may together exceed that by ``bulk.run_bytes()``.
 INDEX_ROW_BYTES: Final = 1_024
 INDEX_GROWTH_MAX: Final = 16
 #: What a function or a conversion may raise because of a value.
@@ -79,7 +83,7 @@ def read_entries(
                 for rows, parts in _pair_with_rows(arrays, spec, failed):
                     check()
                     yield Entries(rows + first, parts, [row + first for row in failed])
-                    failed.clear()
+                    failed.clear()  # Each failed row is reported once.
                 first += len(arrays[0])
 
 
@@ -105,6 +109,7 @@ def _read_parts(
     block: IndexedBlock | BlockPiece, spec: IndexSpec, layout: Layout, room: _Room
 ) -> Iterator[tuple[list[pa.Array], list[int]]]:
     """Yield the values of each part for successive rows of a block, and those among these rows that have failed."""
+    # By the number of each part: those that are available as arrays, and those that Python has to compute.
     whole: dict[int, pa.Array] = {}
     computed: dict[int, _ComputedPart] = {}
     for number, part in enumerate(spec.parts):
@@ -126,6 +131,7 @@ def _read_parts(
     for start in range(0, block.row_count, EVALUATED_ROWS):
         end = min(start + EVALUATED_ROWS, block.row_count)
         inputs = zip(*(part.read_rows(start, end) for part in computed.values()), strict=True)
+        # Large values fill a batch early, and the next batch continues with the same iterator.
         while start < end:
             with Meter(spec.allowance, row_bytes=row_bytes) as meter:
                 rows, failed = _compute_rows(inputs, list(computed.values()), meter, room, row_bytes=row_bytes)

@@ -2,6 +2,9 @@
 
 A client that writes a row and then searches causes a refresh for each row, and each refresh replaces that range. The
 latest rows therefore get a small section of their own, which Python sorts in a few microseconds.
+
+A *range* is some buffered rows that scans read like a segment. After three single inserts into a range of 1,000 rows,
+its index has the old section of 1,000 keys and a new one of three, and a search looks in both.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from typing import Final, NamedTuple
 from cratepy.storage.index.keys import Words
 from cratepy.storage.index.sorted_index import Section, SortedIndex, WordColumn
 
-#: The rows that may be added before the whole index is built again.
+#: The rows that may be added before the whole index is built again. Each addition sorts all of them again in Python.
 ADDED_ROWS_MAX: Final = 48
 
 #: The words of each part of a row's key.

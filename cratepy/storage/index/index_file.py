@@ -49,8 +49,11 @@ def encode_index(sections: Iterable[Section], *, has_elements: bool) -> Iterator
     unwritten: list[memoryview] = []
 
     def place(array: memoryview) -> _Array:
+        """Queue an array for writing, and return where it will be in the file."""
         nonlocal size
-        offset, size = size, size + array.nbytes + -array.nbytes % _ALIGNMENT
+        offset = size
+        padding = -array.nbytes % _ALIGNMENT
+        size += array.nbytes + padding
         unwritten.append(array)
         return offset, len(array), array.itemsize
 
@@ -75,7 +78,8 @@ def encode_index(sections: Iterable[Section], *, has_elements: bool) -> Iterator
 def open_index(data: pa.Buffer) -> SortedIndex:
     """Return the index in a file whose checksum has been verified. It copies nothing."""
     end = data.size - _SIZE.size
-    contents = _decode_contents(data[end - _SIZE.unpack_from(data, end)[0] : end])
+    (contents_size,) = _SIZE.unpack_from(data, end)
+    contents = _decode_contents(data[end - contents_size : end])
 
     def view(array: _Array) -> memoryview:
         offset, count, width = array

@@ -93,11 +93,13 @@ def encode_limit(value: Any, form: Form, data_type: DataType, *, is_upper: bool)
     """Return the words of a value that is not NULL. A fraction among integers is rounded into its range."""
     if form is Form.INTEGER:
         if isinstance(value, float) and not math.isfinite(value):
-            return 0, -(2**64) if value < 0 else 2**64
-        return 0, math.floor(value) if is_upper else math.ceil(value)
+            return 0, (-(2**64) if value < 0 else 2**64)  # These are beyond all integers.
+        return 0, (math.floor(value) if is_upper else math.ceil(value))
     if form is Form.FLOAT:
+        # The bits of a float sort as it does, once those of a negative one are inverted. NaN is the largest value, and
+        # the addition turns -0.0 into 0.0.
         bits: int = _LARGEST if math.isnan(value) else struct.unpack("q", struct.pack("d", value + 0.0))[0]
-        return 0, bits ^ _LARGEST if bits < 0 else bits
+        return 0, (bits ^ _LARGEST if bits < 0 else bits)
     return encode_text(value if form is Form.TEXT else _spell_order_key(order_key(value, data_type)))
 
 
@@ -128,6 +130,7 @@ def to_sortable_array(array: pa.Array, form: Form, data_type: DataType) -> pa.Ar
 
 def _spell_order_key(key: Any) -> str:
     """Return a text that sorts as a result of ``order_key`` does, and that is not the beginning of another one."""
+    # The end markers sort before any continuation, so 'a' comes before 'ab', and [1] before [1, 0].
     if isinstance(key, str):
         return key.replace("\0", "\0\1") + "\0\0"
     if isinstance(key, list | tuple):

@@ -2,6 +2,14 @@
 
 Merging row by row would cost Python's calls for each. The walk instead samples a few keys of every index to choose a
 *threshold* that has about the wanted number of rows before it, and cuts each index there by a binary search.
+
+For about four rows from two indexes, every second key is sampled, and the second smallest sample is the threshold::
+
+    index A    1 3 5 7     samples 3, 7
+    index B    2 4 9 11    samples 4, 11
+
+The threshold is 4, so the first *round* has the rows of 1, 2, 3 and 4. The caller sorts within a round, and stops
+asking for rounds once it has enough rows.
 """
 
 from __future__ import annotations
@@ -72,9 +80,11 @@ def walk_in_order(
     sections = [(number, section) for number, index in enumerate(indexes) for section in index.sections]
     if any(index.has_elements for index in indexes) or any(section.unknown for _, section in sections):
         return None
+    # A part that the range fixes to one value has the same object as both of its limits.
     fixed = sum(low is high for low, high in key_range)
     depths = _list_common_depths([section for _, section in sections], slice(fixed, fixed + parts))
     ranges = [key_range]
+    # NULL is stored as the largest value. To have it at the other end, NULLs and values are walked separately.
     if depths and fixed == len(key_range) and nulls_first != is_descending:
         ranges = [(*key_range, (words, words)) for words in ((NULL, NOT_NULL) if nulls_first else (NOT_NULL, NULL))]
 
@@ -120,12 +130,14 @@ def _choose_threshold(cursors: Sequence[_Cursor], rows: int, *, is_descending: b
     step = max(rows // len(cursors), 1)
     choose = max if is_descending else min
     keys = (cursor.sample(step, is_descending=is_descending) for cursor in cursors)
+    # A sample is a key, the number of its cursor, and the rows of that cursor up to the key.
     samples = [(key, number, step) for number, key in enumerate(keys) if key is not None]
     threshold: Sequence[Words] = ()
     for _ in range(0, rows, step):
         if not samples:
             return ()
-        samples.remove(nearest := choose(samples))
+        nearest = choose(samples)
+        samples.remove(nearest)
         threshold, number, passed = nearest
         if (key := cursors[number].sample(passed + step, is_descending=is_descending)) is not None:
             samples.append((key, number, passed + step))

@@ -173,5 +173,6 @@ def _find_integers(section: Section, integers: np.ndarray, rows_max: float) -> m
     if (total := int(totals[-1])) > rows_max:
         return None
     spend_work(_POSITION_NS * total)
+    # This lists the indexes from ``firsts`` to ``ends`` for all integers: (2, 4) and (7, 8) give 2, 3, 7.
     found: memoryview = np.asarray(section.positions)[(ends - totals).repeat(counts) + np.arange(total)].data
     return found

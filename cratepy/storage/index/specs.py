@@ -2,6 +2,10 @@
 
 The *signature* of an index is a hash of all that its contents depend on. Files and cache entries are named by it, so an
 index that was built for another type or expression is simply not found, and two equal indexes share their files.
+
+An :class:`IndexSpec` has a *part* for each column or expression of the key, and turns the values of a search into
+ranges of keys. A *source* is the name under which a column is stored, such as ``c3``. The table's *layout*, which is
+its definition prepared for storage, caches the specifications.
 """
 
 from __future__ import annotations
@@ -108,7 +112,7 @@ class IndexSpec:
         for part, value in zip(self.parts, equal, strict=False):
             words = NULL if value is None else encode_limit(value, part.form, part.type, is_upper=False)
             if part.form is Form.INTEGER and value is not None and words[1] != value:
-                words = NO_VALUE
+                words = NO_VALUE  # No integer equals a fraction.
             limits.append((words, words))
         if prefix is not None:
             assert self.parts[len(equal)].form is Form.TEXT
@@ -145,14 +149,11 @@ def list_declared(layout: Layout) -> Mapping[str, IndexSpec]:
     found: dict[str, IndexSpec] | None = layout.index_specs.get(None)
     if found is None:
         table = layout.definition
+        valid = (index for index in table.sorted_indexes if not index.failure)
         specs = [
-            (
-                index.name,
-                None if index.failure else _resolve(index.keys, layout, open_allowance(table, index), index.method),
-            )
-            for index in table.sorted_indexes
+            (index.name, _resolve(index.keys, layout, open_allowance(table, index), index.method)) for index in valid
         ]
-        key = [get_key_column(table, name) for name in table.primary_key] if specs else []
+        key = [get_key_column(table, name) for name in table.primary_key] if table.sorted_indexes else []
         # A time series is sorted by its key and has a directory. The index would be many times as large as its rows.
         if key and not any(column.type.is_timestamp for column in key):
             specs.append(("", make_spec(layout, *(column.source for column in key))))

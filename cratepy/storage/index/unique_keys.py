@@ -3,6 +3,10 @@
 Equal keys have equal hashes, whether they come from one row or from arrays, and however their values are spelled, as
 1.0 and 1.00 are. A row has no key if it fails the index's WHERE, or has a NULL that equals nothing. Segments store the
 hashes, so a change to them needs a new ``_HASH_FORMAT``.
+
+For ``UNIQUE (lower(email), team)``, the row ``('Ann@x', 7)`` has the key ``('ann@x', 7)``. Each value becomes a *word*
+of 64 bits, the words are mixed by multiplying and shifting, and the upper 40 bits are the hash. ``hash_row`` does that
+in Python and ``hash_rows`` in NumPy, and the two must agree exactly.
 """
 
 from __future__ import annotations
@@ -46,6 +50,7 @@ NO_KEY: Final = 0
 FAILED: Final = 1
 _HASH_MIN: Final = 256
 _HASH_FORMAT: Final = 1
+#: The word of NULL is arbitrary (the fraction of the square root of 2). The multiplier is that of Fibonacci hashing.
 _NULL_WORD: Final = 0x6A09E667F3BCC908
 _MULTIPLIER: Final = 0x9E3779B97F4A7C15
 _WORD_MASK: Final = 2**64 - 1
@@ -82,6 +87,7 @@ class _Value:
             return self._compute(row, NO_STATEMENT)
 
     def normalize(self, value: Any) -> int | str | None:
+        """Return a value in a form that is equal in Python whenever the values are equal in SQL."""
         form = self.part.form
         if value is None or form is Form.TEXT or form is Form.INTEGER:
             unchanged: int | str | None = value
@@ -104,6 +110,7 @@ class _Value:
         return words.view(np.uint64), is_valid, []
 
     def _compute_words(self, stored: dict[int, pa.Array], count: int) -> tuple[np.ndarray, np.ndarray, list[int]]:
+        """Do what :meth:`read_words` does, row by row in Python."""
         columns = self.columns
         arrays = [(stored[key], column.type) for key, column in columns.items()]
         size = sum(array.nbytes for array, _ in arrays)
@@ -174,8 +181,9 @@ class UniqueKey(IndexSpec):
             return NO_KEY
         mixed = 0
         for value in key:
-            mixed = ((mixed ^ mixed >> 32) + _to_word(value)) * _MULTIPLIER & _WORD_MASK
-        return max(((mixed ^ mixed >> 32) * _MULTIPLIER & _WORD_MASK) >> SPARE_BITS, _HASH_MIN)
+            mixed = (((mixed ^ (mixed >> 32)) + _to_word(value)) * _MULTIPLIER) & _WORD_MASK
+        mixed = ((mixed ^ (mixed >> 32)) * _MULTIPLIER) & _WORD_MASK
+        return max(mixed >> SPARE_BITS, _HASH_MIN)
 
     def hash_rows(self, read_array: ReadArray, count: int) -> np.ndarray:
         """Return what :meth:`hash_row` does for each of many rows (uint64)."""
@@ -188,13 +196,15 @@ class UniqueKey(IndexSpec):
             mixed *= np.uint64(_MULTIPLIER)
             mixed ^= mixed >> 32
         hashes: np.ndarray = np.maximum(mixed * np.uint64(_MULTIPLIER) >> SPARE_BITS, _HASH_MIN)
-        for _, is_valid, _ in () if self.index.nulls_are_equal else parts:
-            if is_valid is not None:
-                hashes[~is_valid] = NO_KEY
+        if not self.index.nulls_are_equal:
+            for _, is_valid, _ in parts:
+                if is_valid is not None:
+                    hashes[~is_valid] = NO_KEY
         hashes[[row for _, _, failed in parts for row in failed]] = FAILED
         if self._condition is not None:
             words, is_valid, failed = self._condition.read_words(read_array, count)
-            hashes[words == 0 if is_valid is None else (words == 0) | ~is_valid] = NO_KEY
+            is_excluded = words == 0 if is_valid is None else (words == 0) | ~is_valid
+            hashes[is_excluded] = NO_KEY
             hashes[failed] = FAILED
         return hashes
 

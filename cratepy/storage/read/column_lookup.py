@@ -36,6 +36,7 @@ def get_columns(
     representation. Return None if the rows are too few or too scattered for this to pay.
     """
     places = find_rows(state, WantedIds(ids))
+    # A holder is a segment or a write buffer. Each comes with the positions of its ids, and their row numbers in it.
     found = [(holder, *places.in_holder(number)) for number, holder in enumerate(places.holders)]
     groups = [group for holder, _, rows in found for group in _group_by_block(holder, rows)]
     if not groups or len(ids) < _ROWS_PER_BLOCK_MIN * len(groups):

@@ -2,6 +2,9 @@
 
 A scan pays tens of microseconds for each block and column, and decodes whole chunks. The ten rows that an index finds
 lie in ten blocks, so they are instead read in place, at a fraction of a microsecond for each value.
+
+The caller first turns positions in segments into blocks with :func:`locate_rows`, and then calls :func:`fetch_column`
+for each column. A *source* is the name under which a column is stored.
 """
 
 from __future__ import annotations
@@ -68,6 +71,7 @@ def locate_rows(hits: Iterable[SegmentHits]) -> tuple[list[LocatedRow], int]:
                     row_bytes = block.expanded_bytes // block.row_count
                 rows.append((block, position - start, view, None, 0))
                 size += row_bytes
+            # All blocks are in one mapped file, and reading a truncated one would crash the process.
             if positions:
                 try:
                     block.file.check_size()

@@ -5,6 +5,9 @@
     any other segment                                       *adaptive*: built in the background once scans ask for it
 
 An adaptive index costs nothing on writes or on disk (Idreos, Kersten and Manegold, "Database Cracking", 2007).
+
+A scan calls :func:`find_index`. If there is none, it reads the rows, and reports that with :func:`request_index`. The
+second full scan of a segment for ``WHERE code = ?`` thus schedules an index of ``code``, if the cache has room.
 """
 
 from __future__ import annotations
@@ -41,6 +44,7 @@ _SCANS_PER_BUILD: Final = 2
 _SCANS_PER_EVICTING_BUILD: Final = 64
 #: The assumed size of an index that has never been built, for each row and part.
 _ROW_BYTES: Final = 12
+#: What the count of those scans is charged in the cache.
 _DEMAND_BYTES: Final = 256
 #: Rough times in nanoseconds for each part: for any build, for sorting a value, and for computing one in Python.
 _BUILD_NS: Final = 150_000
@@ -102,6 +106,7 @@ def request_index(
     demand.scanned_rows += scanned_rows
     has_room = indexes.cached_bytes + demand.size_bytes <= indexes.bytes_max
     scans = _SCANS_PER_BUILD if has_room and segment.is_mapped else _SCANS_PER_EVICTING_BUILD
+    # An index that would take more than half of the cache is never built.
     if demand.scanned_rows < scans * segment.rows or 2 * demand.size_bytes > indexes.bytes_max:
         return
 

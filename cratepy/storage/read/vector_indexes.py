@@ -3,6 +3,10 @@
 An index consists of segment files, so it is verified, copied and restored like the others. Building it takes far longer
 than writing the rows, so only background merges and OPTIMIZE do so. A graph is built in memory, so a segment with many
 vectors gets several, each for some of its rows.
+
+A *graph* is one HNSW index (:mod:`cratepy.storage.vectors.graphs`), and a *measure* is the distance that it is built
+for. Its *effort* is the factor by which a search has to widen to find the true neighbours. A *bare* graph is the file
+of an earlier version, which stores no effort, so that is measured when it is first opened.
 """
 
 from __future__ import annotations
@@ -93,6 +97,7 @@ def add_vector_indexes(
             name = f"{VECTORS_PREFIX}{source}_{measure}-{number}"
             with LEDGER.accounts[Use.MERGES].hold(2 * size_bytes // graphs, check, fraction=1):
                 with np.errstate(all="ignore"):
+                    # No variable holds the matrix, so it is freed before the graph is saved.
                     graph = build_graph(*_take_vectors(vectors, length, math.ceil(count / graphs)), measure, check)
                 file = write_file(files, path, name, encode_graph(graph))
                 del graph  # Its memory is needed for the next one.
@@ -122,6 +127,7 @@ def _measure_bare_graphs(graphs: list[Graph], segment: Segment, source: str, len
     def read() -> Iterator[np.ndarray]:
         return (matrix for _, matrix in _read_vectors(segment, source, length, Measure.EUCLIDEAN, lambda: None))
 
+    # A random sample of the vectors serves as queries. The dict leaves out their duplicates.
     chance, fraction = np.random.default_rng(0), 4 * PROBES / _count_vectors(segment, source)
     probes = {probe.tobytes(): probe for matrix in read() for probe in matrix[chance.random(len(matrix)) < fraction]}
     effort = measure_effort(graphs, np.array(list(probes.values())), read()) if probes else 0

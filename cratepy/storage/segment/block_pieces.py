@@ -21,6 +21,7 @@ from cratepy.storage.segment.stored_blocks import StoredBlock
 
 #: A block is read whole up to this multiple of the size that this node would give it, since sizes are estimates.
 _OVERSIZE_FACTOR: Final = 2
+#: The assumed memory of a cell that has no value.
 _NULL_BYTES: Final = 8
 
 
@@ -48,7 +49,9 @@ def split_positions(block: StoredBlock, *, columns: int = 0) -> list[np.ndarray]
         if chunk.encoding not in DERIVATIONS:
             lengths = block.measure_strings(source)
             sizes += block.value_bytes(source) if lengths is None else lengths
-    numbers = (sizes.cumsum() - sizes) * count_pieces(block, columns=columns) // sizes.sum()
+    # A row belongs to the piece in whose share of the bytes it begins.
+    bytes_before = sizes.cumsum() - sizes
+    numbers = bytes_before * count_pieces(block, columns=columns) // sizes.sum()
     return np.split(np.arange(block.row_count), np.flatnonzero(np.diff(numbers)) + 1)
 
 

@@ -1,6 +1,9 @@
 """Combines the parts of a search by AND, OR and boosts. A part is a tantivy query, listed hits or a constant.
 
 tantivy cannot be given a list of rows. So if any part is listed, the others are listed too and NumPy combines them.
+
+*Listed hits* are rows and scores that were computed outside tantivy, by segment. If one part lists the rows 1 and 4,
+and another matches 4 and 6, their AND is the row 4 with the sum of its two scores.
 """
 
 from __future__ import annotations
@@ -76,14 +79,18 @@ class Combiner(NamedTuple):
         for ordinal in sorted({ordinal for found in listed for ordinal in found}):
             here = {number: found[ordinal] for number, found in enumerate(listed) if ordinal in found}
             rows = np.concatenate([hits.rows for hits in here.values()])
+            # Sorting puts the hits of each row together, and ``reduceat`` then aggregates each such group.
             order = rows.argsort(kind="stable")
             firsts = np.flatnonzero(np.diff(rows[order], prepend=-1))
             scores = np.concatenate([np.asarray(hits.scores) for hits in here.values()])[order]
             sizes = [len(hits.rows) for hits in here.values()]
             counted: np.ndarray = np.repeat([int(number < len(parts)) for number in here], sizes)
             best, total = np.maximum.reduceat(scores, firsts), np.add.reduceat(scores, firsts)
-            if len(kept := np.flatnonzero(np.add.reduceat(counted[order], firsts) >= minimum)):
-                merged[ordinal] = Hits(rows[order[firsts[kept]]], (best + tie_breaker * (total - best))[kept])
+            matched_parts = np.add.reduceat(counted[order], firsts)
+            kept = np.flatnonzero(matched_parts >= minimum)
+            if len(kept):
+                combined = best + tie_breaker * (total - best)
+                merged[ordinal] = Hits(rows[order[firsts[kept]]], combined[kept])
         return ListedHits(merged)
 
     def _list(self, part: BuiltQuery) -> dict[int, Hits]:

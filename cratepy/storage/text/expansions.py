@@ -22,6 +22,7 @@ from cratepy.storage.text.vocabulary import list_containing_terms, list_near_ter
 DISTANCE_WEIGHTS: Final = (1.0, 0.7, 0.3)
 #: A term that is a hundred times rarer than an equally near one is less likely to be meant, and gets half the weight.
 _RARITY_EXPONENT: Final = 0.15
+#: The score of a row that has none of the ranked terms. It is positive, but meant to be below any of theirs.
 _UNRANKED_SCORE: Final = 1e-6
 
 
@@ -46,7 +47,8 @@ def expand_fuzzy_word(field: SearchedField, word: str, options: MatchOptions, st
         return field.find_any_term(sorted(terms))
     distances = {term: count_slips(word, term) for term in terms} | corrected | {word: 0}
     ranked_max = options.max_expansions
-    return _rank(field, distances, ranked_max, field.find_any_term(sorted(terms)) if len(terms) > ranked_max else None)
+    all_matches = field.find_any_term(sorted(terms)) if len(terms) > ranked_max else None
+    return _rank(field, distances, ranked_max, all_matches)
 
 
 def expand_prefix(field: SearchedField, prefix: str, ranked_max: int) -> Any:
@@ -65,6 +67,7 @@ def expand_pattern(field: SearchedField, pattern: str) -> Any:
         return rows
     word = parts["word"]
     terms = field.list_completions(word, limit=EXPANSIONS_DEFAULT)
+    # If the pattern has something before the word, terms that have the word in their middle can match too.
     if parts.start("word"):
         for ordinal, index in field.open_indexes().items():
             terms += list_containing_terms(field.segments[ordinal].segment, field.source, index.dictionary, word)

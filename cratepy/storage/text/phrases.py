@@ -1,5 +1,9 @@
 """Builds the query for a phrase, whose words may have alternatives and whose last word may be a prefix.
 
+The *slop* is how far the words may be from their places: "red fox" with a slop of 1 also matches "red old fox".
+*Alternatives* are several terms at one position, such as synonyms. A *completion* is a term that starts with the
+prefix.
+
 tantivy is right about exact phrases, and about the slop between two different words. With more words, its answer
 depends on their frequencies in the segment and on whether it computes scores. There it only selects candidates, whose
 positions we read and check ourselves.
@@ -49,7 +53,10 @@ def build_phrase(field: SearchedField, words: Sequence[PhraseWord], slop: int) -
     if not slop:
         query = _ask_tantivy(field, words, 0)
     elif not needs_positions(words, slop):
-        query = (_rank_pair if field.is_scored and not words[-1].is_prefix else _ask_tantivy)(field, words, slop)
+        if field.is_scored and not words[-1].is_prefix:
+            query = _rank_pair(field, words, slop)
+        else:
+            query = _ask_tantivy(field, words, slop)
     return _check_positions(field, words, slop) if query is None else query
 
 
@@ -81,6 +88,7 @@ def _ask_tantivy(field: SearchedField, words: Sequence[PhraseWord], slop: int) -
             query = _spell_variants(field, [*before, end], slop, tantivy.Query.phrase_query)
             variants.append(tantivy.Query.boost_query(query, total / (weight + _sum_idfs(field, [end]))))
         return tantivy.Query.disjunction_max_query(variants) if variants else tantivy.Query.empty_query()
+    # With many completions, each word becomes a regular expression.
     patterns = [PhraseWord(word.offset, ("|".join(map(escape_regex, word.terms)),)) for word in before]
     patterns.append(PhraseWord(last.offset, tuple(end for term in last.terms for end in _cover_prefix(field, term))))
     if any(not 0 < len(pattern.encode()) <= _PATTERN_BYTES_MAX for word in patterns for pattern in word.terms):
@@ -104,6 +112,7 @@ def _list_few_completions(field: SearchedField, before: Sequence[PhraseWord], la
     is_ambiguous = largest is not None and sum(map(largest.count_completions, last.terms)) > allowed
     if is_ambiguous and hit_count(field.group, words) > allowed:
         return None
+    # If the prefix has many completions but few rows have the words before it, only the terms of those rows count.
     within = words if is_ambiguous else None
     found = [term for prefix in last.terms for term in field.list_completions(prefix, within=within, limit=allowed + 1)]
     return found if len(found) <= allowed else None
@@ -159,7 +168,10 @@ def _select_candidates(field: SearchedField, words: Sequence[PhraseWord], slop: 
     required = list(map(field.find_any_term, sorted(later)))
     for pair in itertools.pairwise(words[: _SELECTING_PAIRS_MAX + 1]):
         near = _ask_tantivy(field, pair, slop)
-        required += [field.find_any_term(word.terms) for word in pair if not word.is_prefix] if near is None else [near]
+        if near is None:
+            required += [field.find_any_term(word.terms) for word in pair if not word.is_prefix]
+        else:
+            required.append(near)
     return tantivy.Query.boolean_query([(tantivy.Occur.Must, query) for query in required])
 
 
@@ -180,5 +192,5 @@ def _count_matches(
         read[alternatives] = found
     starts, distances = find_phrase({word: read[alternatives] for word, alternatives in terms.items()}, slop)
     # A shift can be negative, so it is rounded to the nearest row.
-    matched = starts + (1 << ROW_SHIFT - 1) >> ROW_SHIFT
+    matched = (starts + (1 << (ROW_SHIFT - 1))) >> ROW_SHIFT
     return np.bincount(rows.searchsorted(matched), 1 / (1 + distances), len(rows))

@@ -41,5 +41,6 @@ def _weigh(column: pa.Array, text: str, options: MatchOptions) -> np.ndarray:
     """Return the weight of each value, which is 0 unless it matches."""
     values = column.cast(pa.large_string())
     similar = options.select_similar(text, values.unique().drop_null().to_pylist()) if options.edits(text) else [text]
+    # The last weight is 0, and a value that is not similar gets it through the index -1.
     weights = np.array([*(DISTANCE_WEIGHTS[count_slips(text, value)] for value in similar), 0], np.float32)
     return np.asarray(weights[pc.index_in(values, pa.array(similar, values.type)).fill_null(-1).to_numpy()])

@@ -5,6 +5,10 @@
 
 A full block has 128 bit-packed numbers, and other numbers have a variable length. Rows, and the positions within a row,
 are stored as differences. Source: tantivy 0.27, ``postings``, ``positions`` and ``fieldnorm``.
+
+A term at the positions 2 and 7 of row 3, and at position 4 of row 10, thus has the rows 3, 7, the counts 2, 1 and the
+*steps* 2, 5, 4. The *skip list* has the last row of each full block, so that a reader can pass over it. ``phrases``
+calls :meth:`FieldIndex.read_occurrences` for its candidates.
 """
 
 from __future__ import annotations
@@ -22,12 +26,16 @@ from cratepy.storage.text.term_dictionary import TermDictionary, TermEntry
 #: An *occurrence* is one integer: a row, shifted left by this many bits, plus a position in that row.
 ROW_SHIFT: Final = 32
 
+#: These are fixed by tantivy's format: the numbers in a full block, the longest number of variable length, and the size
+#: of the count of tokens that begins a field's postings.
 _BLOCK: Final = 128
 _NUMBER_BYTES_MAX: Final = 5
 _TOKEN_COUNT_BYTES: Final = 8
+#: An entry of the skip list: a block's last row, its two bit widths, the sum of its counts, and two bytes for ranking
+#: that are not read here.
 _SKIP: Final = np.dtype([("last", "<u4"), ("row_bits", "u1"), ("count_bits", "u1"), ("total", "<u4"), ("best", "V2")])
 #: The number of tokens that each byte of a ``.fieldnorm`` file stands for. Large ones have four significant bits.
-_LENGTHS: Final = np.array([code if code < 32 else 24 + (8 + code % 8 << code // 8 - 4) for code in range(256)])
+_LENGTHS: Final = np.array([code if code < 32 else 24 + ((8 + code % 8) << (code // 8 - 4)) for code in range(256)])
 #: For each bit width and each number of a full block: the word in which it starts, and its first bit there.
 _LANE_WORDS, _FIRST_BITS = np.divmod(np.outer(np.arange(33), np.arange(_BLOCK) // 4), 32)
 _FIRST_WORDS: Final = 4 * _LANE_WORDS + np.arange(_BLOCK) % 4
@@ -74,10 +82,14 @@ class FieldIndex:
         if not len(kept):
             return _NONE
         rows, counts = rows[kept], counts[kept]
+        # ``ends`` counts the positions of all the term's rows, and ``bounds`` only those of the kept rows.
         bounds = counts.cumsum()
-        steps = self._read_steps(term, np.arange(bounds[-1]) + (ends[kept] - bounds).repeat(counts))
+        indexes = np.arange(bounds[-1]) + (ends[kept] - bounds).repeat(counts)
+        steps = self._read_steps(term, indexes)
+        # One running sum serves all rows, if each row subtracts what has come before its first step.
         sums = steps.cumsum()
-        occurrences: np.ndarray = sums + ((rows << ROW_SHIFT) - (sums - steps)[bounds - counts]).repeat(counts)
+        sums_before_row = (sums - steps)[bounds - counts]
+        occurrences: np.ndarray = sums + ((rows << ROW_SHIFT) - sums_before_row).repeat(counts)
         return occurrences
 
     def _read_postings(self, term: TermEntry, wanted: np.ndarray) -> tuple[np.ndarray, ...]:
@@ -95,11 +107,13 @@ class FieldIndex:
         blocks = np.bincount(last_rows.searchsorted(wanted))[:block_count].nonzero()[0]
         parts = []
         if len(blocks):
+            # Packed numbers are stored less one. Their running sums are then shifted to end where the skip list says.
             steps: np.ndarray = packed.read_whole(np.add.outer((0, 1), 2 * blocks)) + 1
             rows, ends = steps.cumsum(axis=2)
             rows += last_rows[blocks, None] - rows[:, -1:]
             ends += totals[blocks, None] - ends[:, -1:]
             parts.append((rows.ravel(), steps[1].ravel(), ends.ravel()))
+        # The rows after the last full block have numbers of variable length.
         if wanted[-1] > last_rows[-1]:
             steps = (_read_numbers(data, packed.end, 2 * rest) if rest else _NONE).reshape(2, rest)
             parts.append((last_rows[-1] + steps[0].cumsum(), steps[1], totals[-1] + steps[1].cumsum()))
@@ -140,8 +154,9 @@ class _PackedBlocks:
         return self._unpack(self._starts[blocks, None] + _FIRST_WORDS[widths], _FIRST_BITS[widths], widths[..., None])
 
     def _unpack(self, words: np.ndarray, bits: np.ndarray, widths: np.ndarray) -> np.ndarray:
+        """Return the numbers that begin at these bits. One may continue in its lane's next word, four words on."""
         pairs = self._words.take(words + 4, mode="clip").astype(np.int64) << 32 | self._words.take(words, mode="clip")
-        numbers: np.ndarray = pairs >> bits & (1 << widths) - 1
+        numbers: np.ndarray = (pairs >> bits) & ((1 << widths) - 1)
         return numbers
 
 
@@ -150,7 +165,7 @@ def _read_numbers(data: memoryview, start: int, count: int) -> np.ndarray:
     encoded = np.frombuffer(data[start : start + count * _NUMBER_BYTES_MAX], np.uint8)
     ends = (encoded >= 128).nonzero()[0][:count]
     numbers: np.ndarray = encoded[ends].astype(np.int64) - 128
-    if ends[-1] >= count:
+    if ends[-1] >= count:  # Some number has more than one byte.
         sizes = ends - np.append(-1, ends[:-1])
         for back in range(1, sizes.max()):
             numbers = np.where(sizes > back, numbers << 7 | encoded[ends - back], numbers)

@@ -1,5 +1,9 @@
 """Answers questions about which rows of a shard match some queries, and how well, without reading a column.
 
+A scan with MATCH asks which of the rows that have passed its other filters are hits. There are three ways to answer,
+and the cheapest is chosen: *look up* each of a few rows in the index, search only ranges that *cover* the rows, or
+*list* all hits and intersect them with the rows. A segment's *ordinal* is its index in the shard's list.
+
 Rows are numbered through the stored rows of all segments: after a segment of 100 rows, row 7 of the next one has the
 number 107. Sets of rows are bitmaps of these numbers. All answers are those of one refresh.
 
@@ -200,6 +204,7 @@ class RowSearch:
             return scored_rows(group, self._segments, query, count, self._split_if_few(among, count))
 
     def _should_look_up(self, query: BuiltQuery, among: BitMap, *, hits: int) -> bool:
+        """Return True if looking up each row costs less than both listing the hits and covering the rows."""
         if hits <= max(FEW_HITS, _LOOKUP_HITS * len(among)) or isinstance(query, ListedHits):
             return False
         return self._count_lookup_cost(among) < min(hits, self._count_cover_cost(among))

@@ -1,5 +1,8 @@
 """Reads the terms of one field from tantivy's ``.term`` file. Its Python binding can list them only by prefix.
 
+For the terms "car", "cat" and "dog", which have the numbers 0, 1 and 2, looking up "cat" follows the edges c, a and t.
+Their outputs 0, 0 and 1 add up to 1, and entry 1 says where the term's rows and positions are stored.
+
   section   transducer | entries | their length (u64) | two versions (u32)
   entries   length of the headers (u64) | terms (u64) | a header for each 256 terms | the other entries, bit-packed
 
@@ -24,6 +27,7 @@ _COMMON_LABELS: Final = b"\0te/oasripcnw.hlm-du012g=:bf3y5&_4v9678k%?xCDASFIBEjP
 #: A node with more edges also has a table of 256 bytes.
 _EDGES_WITHOUT_TABLE_MAX: Final = 32
 _TERMS_PER_HEADER: Final = 256
+#: The offset of the packed entries, the entry of the first term, and the three bit widths of the other entries.
 _HEADER: Final = struct.Struct("<QIQ4xQ4xBBB")
 _TWO_U64: Final = struct.Struct("<QQ")
 #: The paths that a walk extends at once, which bounds its memory.
@@ -120,13 +124,14 @@ class TermDictionary:
         offset, rows, postings, positions, row_bits, postings_bits, positions_bits = _HEADER.unpack_from(
             self._data, self._headers + header * _HEADER.size
         )
+        # The first term's entry is in the header. The others have their two starts as distances from its starts.
         if index:
             width = row_bits + postings_bits + positions_bits
             start, shift = divmod(8 * (self._packed + offset) + (index - 1) * width, 8)
             bits = int.from_bytes(self._data[start : start + width // 8 + 2], "little") >> shift
             postings += bits % (1 << postings_bits)
             positions += (bits >> postings_bits) % (1 << positions_bits)
-            rows = (bits >> postings_bits + positions_bits) % (1 << row_bits)
+            rows = (bits >> (postings_bits + positions_bits)) % (1 << row_bits)
         return TermEntry(rows, postings, positions)
 
     def list_terms(self, costs: np.ndarray, cost_max: int) -> Iterator[pa.Array]:
@@ -145,7 +150,7 @@ class TermDictionary:
             if (terms := texts[is_final]).size:
                 offsets = np.arange(0, terms.size + 1, terms.shape[1], dtype=np.int32)
                 yield pa.StringArray.from_buffers(len(terms), pa.py_buffer(offsets), pa.py_buffer(terms))
-            starts_character = labels >> 6 != 2
+            starts_character = (labels >> 6) != 2  # The further bytes of a character in UTF-8 begin with the bits 10.
             characters, total = characters[parents] + starts_character, total[parents]
             earlier = np.where(starts_character, total, earlier[parents])
             total = np.maximum(total, earlier + costs[characters, labels])
@@ -165,7 +170,9 @@ class TermDictionary:
         labels = np.where(common, common, data[nodes.labels_end[parents] - edges])
         sizes = nodes.target_bytes[parents]
         numbers: np.ndarray = np.ndarray(len(data) - 7, "<i8", data, strides=(1,))
-        distances = (numbers[nodes.targets_end[parents] - edges * sizes] & (1 << 8 * sizes) - 1) + (sizes == 0)
+        # ``numbers[i]`` reads eight bytes from offset i, of which the mask keeps those of the distance.
+        masks = (1 << (8 * sizes)) - 1
+        distances = (numbers[nodes.targets_end[parents] - edges * sizes] & masks) + (sizes == 0)
         return nodes.is_final, parents, labels, np.where(distances, nodes.start[parents] - distances, 0)
 
 
@@ -176,6 +183,7 @@ def _read_node(read_byte: Callable[[Any], Any], address: Any) -> _Node:
     has one edge, and 3 has one edge to the node before it. The other bits are the number of edges or a common label.
     If they are 0, the byte before them has that value. The address 0 stands for the end of a term without edges.
     """
+    # Multiplying by a condition takes the place of an ``if``.
     last = read_byte(address)
     kind, value = last >> 6, last & 63
     is_single, is_list, has_sizes = kind >= 2, kind < 2, kind != 3

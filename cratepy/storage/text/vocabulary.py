@@ -3,6 +3,9 @@
 A segment never changes, so its terms are listed once and kept in the column cache, each with a *signature*: a bit for
 each of its characters. An edit adds at most one bit and removes at most one, which rules out nearly all terms before
 any is compared. A dictionary that is too large to keep, such as one with the ids of logs, is walked for each word.
+
+The signatures of "cat" and "cart" differ only in the bit of r, so the two may be one edit apart. "dog" has three bits
+that "cat" lacks, and is ruled out.
 """
 
 from __future__ import annotations
@@ -59,7 +62,8 @@ def list_containing_terms(segment: Segment, source: str, dictionary: TermDiction
     if (vocabulary := _load(segment, source, dictionary)) is None:
         return []
     wanted = _sign(word)
-    terms = vocabulary.terms.take(np.flatnonzero(vocabulary.signatures & wanted == wanted))
+    has_all_characters = (vocabulary.signatures & wanted) == wanted
+    terms = vocabulary.terms.take(np.flatnonzero(has_all_characters))
     return list(terms.filter(pc.match_substring(terms, word)).to_pylist())
 
 
@@ -81,10 +85,12 @@ def _build(dictionary: TermDictionary) -> tuple[_Vocabulary, int]:
 
 
 def _sign(word: str) -> np.uint64:
-    return np.uint64(sum({1 << ord(character) % 64 for character in word}))
+    """Return the signature of a word."""
+    return np.uint64(sum({1 << (ord(character) % 64) for character in word}))
 
 
 def _sign_all(terms: pa.Array) -> np.ndarray:
+    """Return the signature of each term."""
     characters = np.frombuffer(terms.buffers()[2].to_pybytes().decode().encode("utf-32-le"), "<u4")
     lengths = pc.utf8_length(terms).to_numpy()
     return np.bitwise_or.reduceat(np.uint64(1) << characters % 64, lengths.cumsum() - lengths)

@@ -3,6 +3,9 @@
 Hashes rule out nearly all rows at once. The others are *suspects*, whose keys are compared with those of the rows that
 have the same hash. The caller goes through the rows in order, and reports each one that it accepts. That row then
 holds its new keys, and has freed its old ones.
+
+If the stored row 1 has the key 'a', a write that changes it to 'b' and then gives 'a' to row 2 passes. In the other
+order, row 2 is refused, and row 1 is named as the *owner* of the key.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ class UniqueCheck:
         unchanged: Container[str] = (),
     ) -> None:
         self._block, self._layout = as_block(rows), layout
+        #: The signatures of the indexes whose keys the write is known to leave as they are.
         self._unchanged = unchanged
         self._indexes = []
         self.has_suspects = False
@@ -51,6 +55,7 @@ class UniqueCheck:
         self._latest: dict[str, int | None] = {}
         #: The id and the row that have last taken a key, by the number of its index and the key.
         self._claims: dict[tuple[int, Key], tuple[str, int]] = {}
+        #: The keys of the row that was checked last, which it takes if it is accepted.
         self._unaccepted: list[tuple[int, Key]] = []
 
     def free_keys(self, ids: Iterable[str]) -> None:

@@ -2,6 +2,9 @@
 
 The sorted hashes of all segments and buffers are merged a slice at a time. Only where a hash repeats are rows read,
 in their latest versions. Writes that the index has checked add no duplicate, so the rows of one moment are enough.
+
+A *run* is one sorted list of hashes. A slice takes at most an equal share of ``MERGED_HASHES_MAX`` from each run, which
+bounds the memory. The runs 3 5 9 and 4 5 8 make 5 a *suspect*, whose rows may still turn out to have different keys.
 """
 
 from __future__ import annotations
@@ -57,6 +60,7 @@ def _list_suspects(runs: list[_Run]) -> Iterator[int]:
     step, passed = MERGED_HASHES_MAX // (len(runs) + 1) + 1, FAILED
     while runs and passed < 2**HASH_BITS:
         yield passed  # Any number of rows may have this hash, so it belongs to no slice.
+        # Each run continues after that hash. The slice ends at the lowest hash that any has ``step`` entries later.
         rests = [(bisect_right(run[0], passed), *run) for run in runs]
         passed = min(words[at + step] if at + step < len(words) else 2**HASH_BITS for at, words, _, _ in rests)
         slices = []
@@ -65,4 +69,5 @@ def _list_suspects(runs: list[_Run]) -> Iterator[int]:
             hashes = np.asarray(words[at:end])
             slices.append(hashes[[row not in dead for row in positions[at:end]]] if dead else hashes)
         merged = np.sort(np.concatenate(slices))
-        yield from np.unique(merged[1:][merged[1:] == merged[:-1]]).tolist()
+        is_repeat = merged[1:] == merged[:-1]
+        yield from np.unique(merged[1:][is_repeat]).tolist()

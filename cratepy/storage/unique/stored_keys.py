@@ -2,6 +2,10 @@
 
 Whatever lacks hashes gets them first. A replica therefore needs to do nothing until it is promoted, and neither does
 a shard whose table gets a new index. The caller holds the write lock, so that no row comes or goes meanwhile.
+
+A buffer keeps its hashes in memory. A segment has them sorted, in one or more *sections*, and is searched by bisection.
+For a large write, a *filter* with one bit for each prefix of a hash first rules out most hashes, as a Bloom filter
+does. A *suspect* is a new row whose hash is not ruled out, so that the caller has to compare its key.
 """
 
 from __future__ import annotations
@@ -80,7 +84,8 @@ class StoredKeys:
             wanted = ascending[passed]
             for words, _ in sections:
                 stored = np.asarray(words)
-                are_known[passed[stored.take(stored.searchsorted(wanted), mode="clip") == wanted]] = True
+                is_stored = stored.take(stored.searchsorted(wanted), mode="clip") == wanted
+                are_known[passed[is_stored]] = True
         suspects: list[int] = order[are_known & (ascending != NO_KEY)].tolist()
         return suspects
 
@@ -170,6 +175,7 @@ def _split_rows(key: UniqueKey, rows: range) -> Iterator[range]:
 
 
 def _catch_up(key: UniqueKey, buffer: WriteBuffer, rows: range, layout: Layout) -> KeyHashes:
+    """Return the hashes of a buffer's rows, after adding those that are missing."""
     buffered = buffer.key_hashes.get((key.signature, rows.start))
     if buffered is None:
         buffered = buffer.key_hashes[key.signature, rows.start] = KeyHashes(rows.start, shift=SPARE_BITS)
@@ -234,5 +240,6 @@ def _build_filter(sections: Sections, width: int) -> np.ndarray:
 
 
 def _locate_bits(hashes: np.ndarray, width: int) -> tuple[np.ndarray, np.ndarray]:
-    numbers = (hashes >> HASH_BITS - width).view(np.int64)
+    """Return the byte that has each hash's bit in a filter, and the mask of that bit."""
+    numbers = (hashes >> (HASH_BITS - width)).view(np.int64)
     return numbers >> 3, 1 << (numbers.astype(np.uint8) & 7)

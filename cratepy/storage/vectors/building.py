@@ -1,4 +1,13 @@
-"""Builds a graph from a matrix of vectors."""
+"""Builds a graph from a matrix of vectors.
+
+Most vectors are *linked*, which means that they are nodes of the HNSW graph. Three kinds are stored beside it:
+
+    followers    duplicates and near duplicates of a linked or compared vector, their *leader* (see ``grouping``)
+    hubs         vectors near the centre of all, which would spoil the links
+    probes       a random sample, which serves as queries to measure how widely searches must look (``calibration``)
+
+Every search compares the hubs and the probes, and the followers of the leaders that it finds.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +46,7 @@ def build_graph(rows: np.ndarray, matrix: np.ndarray, measure: Measure, check: C
         positions = added[start : start + _ADDED_AT_ONCE]
         linked.add(rows[positions], matrix[positions] / scale, threads=1)
 
+    # The followers of each leader are stored together, as a group.
     followers = np.flatnonzero(~is_leader)
     followers = followers[leaders[followers].argsort(kind="stable")]
     heads, starts, sizes = np.unique(leaders[followers], return_index=True, return_counts=True)

@@ -3,6 +3,9 @@
 No fixed number suits all data: embeddings of sentences need about a hundred, and random vectors need thousands.
 
 The test uses stored vectors, so queries of quite another kind can have a lower recall.
+
+A *probe* is such a vector, the *recall* is the share of its ten true neighbours that a search finds, and the *effort*
+multiplies the candidates. If the recall is 0.93 at an effort of 1 and 0.98 at 2, the graph is stored with the effort 2.
 """
 
 from __future__ import annotations
@@ -59,6 +62,7 @@ def _find_limits(probes: np.ndarray, matrices: Iterable[np.ndarray], measure: Me
         doubles: np.ndarray = matrix.astype(np.float64)
         distances = -(probes @ doubles.T)
         if measure is not Measure.DOT_PRODUCT:
+            # The squared distance of p and v is p·p - 2 p·v + v·v.
             distances = np.abs(2 * distances + squares[:, None] + (doubles * doubles).sum(axis=1))
         best = np.partition(np.hstack([best, distances]), _NEIGHBOURS - 1)[:, :_NEIGHBOURS]
     return best[:, -1] + _TOLERANCE * np.abs(best[:, -1])

@@ -2,6 +2,10 @@
 
 A graph is usearch's HNSW (Malkov and Yashunin, 2016), keyed by row numbers, together with the vectors that are kept out
 of it (see :mod:`cratepy.storage.vectors.grouping`). docs/architecture/formats/segment.md describes the file.
+
+The vectors in the HNSW are *linked*. A *follower* is a duplicate or near duplicate of another vector, its *leader*, and
+the followers of one leader are a *group*. A search walks the links, compares the few unlinked vectors that follow no
+leader, and then compares the groups that can have a row among the nearest.
 """
 
 from __future__ import annotations
@@ -91,15 +95,18 @@ class Graph(NamedTuple):
         self, rows: np.ndarray, distances: np.ndarray, farthest: float, count: int, is_allowed: RowTest
     ) -> np.ndarray:
         """Return the positions of the allowed followers of ``rows`` that may be within the distance ``farthest``."""
+        # This takes a group for each row. Those of rows that are no leaders are dropped below.
         groups = self.groups[self.groups["leader"][:-1].searchsorted(rows)]
         if self.measure is Measure.DOT_PRODUCT:
             closest = distances - groups["radius"]
         else:
+            # No follower is nearer than its leader less the radius. These distances are squared.
             closest = np.maximum(np.sqrt(distances) - groups["radius"], 0) ** 2
         groups = groups[(groups["leader"] == rows) & (closest <= farthest)]
         if not len(groups):
             return rows[:0]
         sizes = groups["size"]
+        # List the position of each follower of these groups, with the index of its group.
         owners: np.ndarray = np.repeat(np.arange(len(groups)), sizes)
         positions = np.arange(len(owners)) + (groups["start"] + sizes - sizes.cumsum())[owners]
         is_kept = is_allowed(self.rows[positions])

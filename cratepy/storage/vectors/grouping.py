@@ -17,11 +17,13 @@ import numpy as np
 from cratepy.storage.vectors.matrices import compute_distances, compute_norms, find_smallest, slice_rows
 from cratepy.types.vector_measures import Measure
 
+#: The vectors from which the usual spacing and the centre are estimated. The former compares all their pairs.
 _SAMPLE_ROWS: Final = 256
 #: Near duplicates are within this fraction of the distance between neighbours in a sample.
 _NEAR_FRACTION: Final = 0.25
 #: Each round puts the vectors into the cells of another random grid, because a border may separate close vectors.
 _ROUNDS: Final = 6
+#: More axes put fewer distant vectors into one cell, but separate more close ones.
 _GRID_AXES: Final = 20
 #: The width of a cell, as a multiple of the distance of near duplicates.
 _CELL_WIDTH: Final = 8
@@ -36,6 +38,7 @@ def find_leaders(matrix: np.ndarray, chance: np.random.Generator, check: Callabl
 
     This is locality-sensitive hashing (Datar et al., 2004): a row is compared only with the first row in its cell.
     """
+    # ``left`` has the rows that follow no other yet.
     leaders, left = np.arange(len(matrix)), np.arange(len(matrix))
     length = matrix.shape[1]
     reach = _NEAR_FRACTION * _measure_spacing(matrix[chance.permutation(len(matrix))[:_SAMPLE_ROWS]])
@@ -43,6 +46,7 @@ def find_leaders(matrix: np.ndarray, chance: np.random.Generator, check: Callabl
         check()
         axes = (chance.normal(size=(length, _GRID_AXES)) / (_CELL_WIDTH * reach or 1)).astype(np.float32)
         shifts, factors = chance.random(_GRID_AXES), chance.integers(2**62, size=_GRID_AXES)
+        # A cell's coordinates along the random axes are hashed into one number by the random factors.
         cells: np.ndarray = np.empty(len(left), np.int64)
         for part in slice_rows(len(left), length):
             cells[part] = np.floor(matrix[left[part]] @ axes + shifts).astype(np.int64) @ factors
@@ -51,7 +55,7 @@ def find_leaders(matrix: np.ndarray, chance: np.random.Generator, check: Callabl
         others, heads = left[heads != left], heads[heads != left]
         is_near = measure_gaps(matrix, others, heads) <= reach
         leaders[others[is_near]] = heads[is_near]
-        leaders = leaders[leaders]
+        leaders = leaders[leaders]  # A row that has become a follower passes its own followers on.
         left = left[leaders[left] == left]
     return leaders
 

@@ -1,5 +1,10 @@
 """Checks a decided write against the locks of transactions, and adds the write of a transaction to its draft.
 
+A write is *decided* once it is known which of its rows are accepted, and why the others fail. A *draft* is a
+transaction's private rows and locks on the shard. An insert whose id is in another draft, for example, is neither
+accepted nor refused: :func:`check_locks` raises RowLocked, and the statement waits and decides again. At the commit,
+:func:`decide_committed` selects the draft's changes that the shard still has to write.
+
 The caller holds the write lock.
 """
 
@@ -157,6 +162,7 @@ def decide_committed(
 ) -> Decision:
     """Accept the changes that the shard does not have yet: those whose rows are as the transaction has found them."""
     ids, bases = changes.deleted_ids if batch.rows is None else changes.ids, changes.bases
+    # A change expects the version that it replaces. An insert has none, and is skipped if its id has a row by now.
     if isinstance(locations, RowLocations):
         pairs = zip(ids, (locations.holder_of >= 0).tolist(), strict=True)
         expected = [bases[row_id] or (_NO_VERSION if exists else None) for row_id, exists in pairs]

@@ -1,6 +1,9 @@
 """Reads what a transaction's write does to the columns of foreign keys, for the checks at the end of its statement.
 
 Only the primary knows both the old and the new version of each row, whichever statement has sent it.
+
+An UPDATE that sets ``parent_id`` of the row 'a' from 1 to 2 gives the ids ['a'], the old values [1] and the new values
+[2], each under the column's stored name. An insert has no old values, and a delete has no new ones.
 """
 
 from __future__ import annotations

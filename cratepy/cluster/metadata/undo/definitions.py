@@ -2,6 +2,10 @@
 
 Only the fields that are listed here can be restored. A change of any other counts as destructive, so a new field is
 safe until somebody lists it.
+
+Restoring is a three-way merge of the definitions *before* and *after* a change with the *current* one. If a transaction
+has added the check A, and another session has since added B, the undo removes A and keeps B. If both have changed the
+same thing, it raises VersionConflict. `recording` compares, and `rollback` restores.
 """
 
 from __future__ import annotations
@@ -87,6 +91,7 @@ def is_loosened(before: TableDefinition, after: TableDefinition) -> bool:
     new = {column.oid: column for column in after.columns}
     for old in before.columns:
         changed = list_differences(old, new[old.oid]) & _COLUMN_RULES if old.oid in new else set()
+        # Of the changes to a column's rules, only SET NOT NULL is known to be stricter.
         if changed - {"is_nullable"} or (changed and not old.is_nullable):
             return True
     return (
@@ -100,9 +105,9 @@ def is_loosened(before: TableDefinition, after: TableDefinition) -> bool:
 def has_lost_key(before: TableDefinition, after: TableDefinition) -> bool:
     """Return True if a change has removed a unique or foreign key. Primaries, and not statements, check those."""
     numbers = {index.number for index in after.unique_indexes}
-    return any(index.number not in numbers for index in before.unique_indexes) or bool(
-        list_loosened_keys(before, after)
-    )
+    if any(index.number not in numbers for index in before.unique_indexes):
+        return True
+    return bool(list_loosened_keys(before, after))
 
 
 def list_loosened_keys(before: TableDefinition, after: TableDefinition) -> list[ForeignKey]:
@@ -130,6 +135,7 @@ def describe_change(before: TableDefinition, after: TableDefinition) -> ChangedT
 
 
 def _without_progress(table: TableDefinition) -> TableDefinition:
+    """Return a definition in which all indexes count as built, so that the end of a build is no difference."""
     return replace(table, sorted_indexes=tuple(map(_as_built, table.sorted_indexes)))
 
 
@@ -193,6 +199,7 @@ def restore_definition(current: TableDefinition, change: ChangedTable) -> TableD
 
 
 def _restore_value(current: Any, before: Any, after: Any) -> Any:
+    """Return the former value if the change is still in effect. Raise VersionConflict if a third has replaced it."""
     if before in (after, current):
         return current
     if current != after:
@@ -224,6 +231,7 @@ def _restore_list(
 def _restore_columns(
     current: TableDefinition, before: TableDefinition, after: TableDefinition
 ) -> Iterator[ColumnDefinition]:
+    """Yield the current columns without those that the change has added, and with what it has altered restored."""
     old, new = ({column.oid: column for column in table.columns} for table in (before, after))
     for column in current.columns:
         if column.oid not in new:

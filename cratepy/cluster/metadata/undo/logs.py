@@ -6,6 +6,12 @@
       │         │          └────► forgotten, if it has it
       │         └───────────────► forgotten, once its session has committed
       └─────────────────────────► undone, or committed without rows
+
+An *undo log* has a *step* with the inverses of each command of a transaction's DDL. All functions here run on the
+master, and return the next cluster state.
+
+A step *guards* the tables and columns that its undo would harm. If another session writes to a table that the
+transaction has created, the guard is marked as *used*, and the step *stays*: a ROLLBACK keeps the table and reports it.
 """
 
 from __future__ import annotations
@@ -122,6 +128,7 @@ def note_uses(before: ClusterState, after: ClusterState, command: Command, *, lo
 
 
 def _list_altered(before: ClusterState, after: ClusterState) -> Iterator[Subject]:
+    """Yield the tables and columns that differ between two states. A partition stands for its table."""
     for old, new in pair_tables(before, after):
         entry, state = (new, after) if new is not None else (old, before)
         assert entry is not None
@@ -146,6 +153,7 @@ def _list_altered_columns(old: TableDefinition, new: TableDefinition) -> Iterato
 
 
 def _mark_used(state: ClusterState, subjects: Collection[Subject], *, log_id: str) -> ClusterState:
+    """Mark the guards on some tables and columns as used, except in the log ``log_id`` of the user itself."""
     guards = index_guards(state.undo_steps)
     if not any(oid in guards for oid, _ in subjects):
         return state
@@ -181,6 +189,7 @@ def _make_undone_error() -> TransactionAborted:
 
 
 def _undo(state: ClusterState, log_id: str, first_statement: int, apply: Apply) -> tuple[ClusterState, tuple[str, ...]]:
+    """Undo a log's steps from a statement on. Return the state, and descriptions of the statements that stay."""
     steps = list_steps(state.undo_steps, log_id, first_statement)
     state, staying = undo_steps(state, steps, apply)
     undone = {step.key for step in steps if step.number not in staying}
@@ -189,6 +198,7 @@ def _undo(state: ClusterState, log_id: str, first_statement: int, apply: Apply) 
 
 
 def _undo_all(state: ClusterState, log: UndoLog, apply: Apply) -> ClusterState:
+    """Undo and remove a log. If statements stay, it remains as a report, which may displace the oldest."""
     state, staying = _undo(state, log.id, 0, apply)
     state = _without_log(state, log.id)
     if not staying:

@@ -1,6 +1,14 @@
 """Derives the step of an undo log from the cluster states before and after a command.
 
 Whatever differs, and is not known here to be restorable, counts as destroyed.
+
+A step lists *inverses*, which take the command back, and *subjects*, each of which is an object or one of its columns:
+
+    CREATE TABLE t          the inverse drops t; t is *created*, and *guarded* against the writes of other sessions
+    ALTER … ADD COLUMN c    the inverse has the former definition; c is created and guarded
+    DROP TABLE t            there is no inverse; t is *destroyed*
+
+A *reader* is a view or a materialized view.
 """
 
 from __future__ import annotations
@@ -111,6 +119,7 @@ def list_readers(state: ClusterState) -> Iterator[tuple[int, RelationName, tuple
 
 
 def _pair_entries(old: Mapping[str, _T], new: Mapping[str, _T]) -> Iterator[tuple[_T | None, _T | None]]:
+    """Yield both versions of each entry that differs. None stands for a missing one."""
     for key in () if old is new else dict.fromkeys((*old, *new)):
         if old.get(key) is not new.get(key) and old.get(key) != new.get(key):
             yield old.get(key), new.get(key)
@@ -130,6 +139,7 @@ class _Effect:
         self.earlier_readers: set[int] = set()
 
     def compare_states(self) -> None:
+        """Record all differences between the two states."""
         before, after = self._before, self._after
         if not definitions.list_differences(before, after) <= _KNOWN_FIELDS:
             self.destroyed.append(UNKNOWN_SUBJECT)
@@ -172,6 +182,7 @@ class _Effect:
             self.inverses.append(ChangedPrivileges(role=new.name, role_id=new.id, added=added, removed=removed))
 
     def _compare_tables(self, old: TableDefinition | None, new: TableDefinition | None) -> None:
+        """Record the change of one table or partition. Dropping a table and any change of partitions is final."""
         if old is not None and (new is None or old.partition is not None):
             self.destroy_table(old, self._before)
         elif old is not None and new is not None:

@@ -1,5 +1,9 @@
 """Takes back the steps of an undo log, as far as that destroys nothing of other sessions.
 
+A *step* is the effect of one command, and it *stays* if it is not undone. Suppose that a transaction has created a type
+and then a table that uses it, and that another session has written to the table. The table stays for the sake of those
+rows. Dropping the type is then refused, so that stays too. `logs` calls :func:`undo_steps` on the master.
+
 An *attempt* drops the new tables, and applies the other inverses from the last to the first, mostly as ordinary
 commands. If a step turns out to stay, other steps may have counted on it, so the attempt is made again without it.
 """
@@ -102,6 +106,7 @@ def _find_used(steps: Iterable[UndoStep]) -> Reasons:
 
 
 def _list_vanishing(steps: Iterable[UndoStep], staying: Collection[int]) -> set[Subject]:
+    """Return the objects and columns that the undo removes, because the steps that have created them do not stay."""
     return {subject for step in steps if step.number not in staying for subject in step.created}
 
 
@@ -111,6 +116,7 @@ def _add_destructive(steps: Sequence[UndoStep], staying: Reasons) -> Reasons:
         step.statement: staying[step.number] for step in steps if step.number in staying and _decides_statement(step)
     }
     staying = {step.number: statements[step.statement] for step in steps if step.statement in statements} | staying
+    # Destroying is harmless if the undo removes the object anyway, as after CREATE TABLE t and DROP TABLE t.
     vanishing = _list_vanishing(steps, staying)
     destructive = (step for step in steps if not all(is_within(subject, vanishing) for subject in step.destroyed))
     return {step.number: "" for step in destructive} | staying
@@ -177,7 +183,12 @@ class _Attempt:
         """Drop the new tables together, so that the references among them are no obstacle. Return those that stay."""
         steps = [step for step in self._steps if step.number not in self.staying]
         inverses = [(step, inverse) for step in steps for inverse in step.inverses]
-        created = {i.oid: step.number for step, i in inverses if isinstance(i, CreatedTable) and i.oid in self._tables}
+        # The number of the step that has created each table, by its oid and then by its name.
+        created = {
+            inverse.oid: step.number
+            for step, inverse in inverses
+            if isinstance(inverse, CreatedTable) and inverse.oid in self._tables
+        }
         if not created:
             return {}
         numbers = {self._tables[oid].name: number for oid, number in created.items()}
@@ -196,6 +207,7 @@ class _Attempt:
         return obstacles
 
     def _undo_step(self, step: UndoStep, destroyed: Collection[Subject]) -> None:
+        """Apply a step's inverses. ``destroyed`` has what later steps have changed for good. Raises CrateError."""
         for inverse in step.inverses:
             if isinstance(inverse, ChangedTable) and self._find_table(inverse.after.oid) is not None:
                 columns = {WHOLE, *(column.oid for column in (*inverse.needed_columns, *inverse.after.columns))}
@@ -383,5 +395,6 @@ def _list_moved(
 
 def _explain(error: CrateError) -> str:
     """Return why an inverse was refused. The messages of commands may name objects that the user may not see."""
+    # The reasons that this package gives begin with a small letter.
     is_own = type(error) is VersionConflict and error.message[:1].islower()
     return error.message if is_own else "later changes depend on it, or are in its way"
