@@ -65,7 +65,7 @@ def create_tables(site):
     "guides/ingest-opentelemetry.md",
     "guides/clients.md#connection-pools",
     "guides/rollups.md",
-    "operations/snapshot-policies.md",
+    "operations/backups.md#taking-snapshots-on-a-schedule",
 )
 def connect_programs(site):
     site.programs = Programs(site)

@@ -51,7 +51,7 @@ def look_for_needless_files(site):
     first_day.create_snapshot_policy(site)
 
 
-@follows("operations/snapshot-policies.md#changing-a-policy")
+@follows("operations/backups.md#changing-a-policy")
 def lose_the_cluster(site):
     """Kill all nodes soon after a snapshot. The real programs go on trying."""
     site.journal.extend(site.programs.check(site.survivor))

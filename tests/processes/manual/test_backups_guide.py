@@ -1,6 +1,7 @@
 """Runs the statements of docs/operations/backups.md verbatim and in order.
 
-Only the server's address and secret are replaced.
+Only the server's address and secret and the name of the policy's repository are replaced. The weekly policy and the
+query of the policies run in tests/processes/storage/test_background_work.py.
 """
 
 from __future__ import annotations
@@ -27,7 +28,12 @@ def _check(node: Node) -> None:
 def test_each_procedure_of_the_guide_does_what_it_says(tmp_path: Path) -> None:
     (directory,) = re.findall(r"^ *path.repo: (.*)$", GUIDE.read_text(), re.MULTILINE)
     settings = (f"path.repo={tmp_path}{directory}",)
-    statements = [statement for block in sql_blocks("operations/backups.md") for statement in block]
+    statements = [
+        statement.replace("REPOSITORY backups", "REPOSITORY hourly")
+        for block in sql_blocks("operations/backups.md")
+        for statement in block
+        if "POLICY weekly" not in statement and "sys.snapshot_policies" not in statement
+    ]
     there = next(place for place, text in enumerate(statements) if "readonly = true" in text)
     takeover = statements.index("RESET GLOBAL cluster.retention.interval")
     back = next(place for place, text in enumerate(statements) if text.startswith("CREATE REPOSITORY offsite"))

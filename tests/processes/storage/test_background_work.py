@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -29,9 +31,10 @@ def samples(node, name):
 
 
 def test_the_steps_of_the_guide_work(node):
-    for block in sql_blocks("operations/snapshot-policies.md"):
-        for statement in block:
-            node.sql(statement)
+    for block in sql_blocks("operations/backups.md"):
+        if re.search("POLICY (hourly|weekly)", " ".join(block)):
+            for statement in block:
+                node.sql(statement)
     query = "SELECT name, last_success_snapshot = last_verified_snapshot, last_error FROM sys.snapshot_policies"
     wait_for(node, query, [["hourly", True, None]])
     assert node.sql(FAILING)["rows"] == []
