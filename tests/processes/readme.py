@@ -1,4 +1,4 @@
-"""Runs the examples of the README, which start further nodes in the background of one terminal."""
+"""Runs the examples of the README and of Getting started, which start further nodes in one terminal."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pathlib import Path
 import psycopg
 
 from cratepy.library.launcher import free_ports
-from tests.processes.examples import ROOT, find_examples, run_sql
+from tests.processes.examples import ROOT, Example, find_examples, run_sql
 
 _DIRECTORIES = ("data", "data2", "data3")
 _DEFAULT_PORTS = {"http": 4200, "psql": 5432, "transport": 4300}
@@ -27,22 +27,37 @@ _END = "end of the example\n"
 
 def check_readme(environment: Path, directory: Path) -> None:
     """Run the examples in ``directory``, with ``environment`` as its ``.venv``, and compare their output."""
+    with start_first_node(environment, directory) as run:
+        check_examples((ROOT / "README.md").read_text(), run)
+
+
+def check_examples(text: str, run: Callable[[Example], str]) -> None:
+    """Run the examples of a page in order, and compare their output."""
+    examples = find_examples(text)
+    assert examples
+    for example in examples:
+        output = run(example)
+        assert '"error"' not in output, output  # curl succeeds even if the server answers with an error.
+        if example.output is not None:
+            assert _DURATION.sub("", output) == _DURATION.sub("", example.output), f"{example.code}\n{output}"
+
+
+@contextlib.contextmanager
+def start_first_node(environment: Path, directory: Path) -> Iterator[Callable[[Example], str]]:
+    """Yield a function that runs an example and returns its output. All SQL runs in one session of the first node."""
+
+    def run(example: Example) -> str:
+        if example.language == "sql":
+            return run_sql(example.code, connection)
+        return run_commands(_replace_ports(example.code, ports))
+
     (directory / ".venv").symlink_to(environment)
     shown = [first + number for first in _DEFAULT_PORTS.values() for number in range(len(_DIRECTORIES))]
     ports = dict(zip(shown, free_ports(len(shown)), strict=True))
-    examples = find_examples((ROOT / "README.md").read_text())
-    assert examples
-    with _open_terminal(directory) as run:
-        run(_replace_ports(_FIRST_NODE, ports))
-        for example in examples:
-            if example.language == "sql":
-                with psycopg.connect(f"postgresql://crate@127.0.0.1:{ports[5432]}/doc", autocommit=True) as connection:
-                    output = run_sql(example.code, connection)
-            else:
-                output = run(_replace_ports(example.code, ports))
-            assert '"error"' not in output, output  # curl succeeds even if the server answers with an error.
-            if example.output is not None:
-                assert _DURATION.sub("", output) == _DURATION.sub("", example.output), f"{example.code}\n{output}"
+    with _open_terminal(directory) as run_commands:
+        run_commands(_replace_ports(_FIRST_NODE, ports))
+        with psycopg.connect(f"postgresql://crate@127.0.0.1:{ports[5432]}/doc", autocommit=True) as connection:
+            yield run
 
 
 def _replace_ports(code: str, ports: dict[int, int]) -> str:

@@ -22,7 +22,7 @@ from tests.processes.examples import ROOT, check_page, text_rows
 from tests.processes.readme import check_readme
 
 PAGES = [
-    "docs/start/getting-started.md",
+    "docs/start/telemetry.md",
     "docs/guides/clients.md",
     "docs/guides/http.md",
     "docs/reference/errors.md",
