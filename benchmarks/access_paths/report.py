@@ -1,7 +1,7 @@
 """Measures each access path, open and closed, on the work that it exists for, and prints a table in Markdown.
 
 The figures are the processor time of the nodes for one request. The run fails if the nodes' metrics show that a
-workload did not take its path. docs/architecture/access-paths.md publishes the table.
+workload did not take its path. docs/architecture/indexes.md publishes the table.
 """
 
 from __future__ import annotations

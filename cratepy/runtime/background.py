@@ -4,7 +4,7 @@ A task gives the supervisor one round of its work, and the supervisor owns the l
 counts it, backs off and runs the round again, so a round must be safe to repeat. Work for one table, view or policy
 names that as its *subject*, and fails alone. The model is CrateDB's ``AbstractAsyncTask``.
 
-docs/architecture/background-tasks.md lists the few tasks that run outside the supervisor and stop the node.
+docs/architecture/coordination.md lists the few tasks that run outside the supervisor and stop the node.
 """
 
 from __future__ import annotations

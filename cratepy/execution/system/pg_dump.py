@@ -1,4 +1,4 @@
-"""Adapts the rows of pg_catalog for a session that serves pg_dump (docs/architecture/dumps.md).
+"""Adapts the rows of pg_catalog for a session that serves pg_dump (docs/architecture/clients.md).
 
 pg_dump writes a statement for everything that differs from PostgreSQL's defaults, and orders its statements by
 pg_depend. So this module hides what cannot be restored from a dump, gives the defaults, and adds the dependencies.

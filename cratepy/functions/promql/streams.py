@@ -7,7 +7,7 @@ whose mixed values would look like a reset at every other sample::
     host b          0        10        20        rate = rate(a) + rate(b)
 
 The reader (``execution.promql.otlp_streams``) keeps streams apart by internal labels, which no result has.
-See docs/architecture/promql.md#streams-of-otlp.
+See docs/architecture/telemetry.md#streams-of-otlp.
 """
 
 from __future__ import annotations

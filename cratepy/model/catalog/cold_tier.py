@@ -6,7 +6,7 @@
                                         ▲───────────────┘ a shard is lost before it has replicas
 
 The partition refuses writes in all four phases. For the protocol, see
-docs/architecture/repositories.md#cold-partitions.
+docs/architecture/lifecycle.md#cold-partitions.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ The results that pg_dump reads have an escape sequence in its place, wherever it
 definition. pg_dump copies the sequence into its own queries and into the dump, and a session that serves or restores a
 dump turns it back before it parses a statement. The data of COPY has ``\\000`` instead.
 
-See docs/architecture/dumps.md#text-that-psql-can-read.
+See docs/architecture/clients.md#dumps.
 """
 
 from __future__ import annotations

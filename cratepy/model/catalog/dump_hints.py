@@ -1,7 +1,7 @@
 """Describes a table's columns for pg_dump, so that PostgreSQL can restore the table and cratepy loses nothing of it.
 
 pg_dump copies the name of a column's type into CREATE TABLE as the server gives it. That name is PostgreSQL's nearest
-type, followed by *hints*: comments that PostgreSQL skips and our grammar reads (docs/architecture/dumps.md)::
+type, followed by *hints*: comments that PostgreSQL skips and our grammar reads (docs/architecture/clients.md)::
 
     body json /* cratepy column: OBJECT(DYNAMIC) AS ("n" BIGINT) */ /* cratepy guessed: [["n"]] */
 

@@ -2,7 +2,7 @@
 
 A row is counted in one place at a time: as a row of the table, or in an expired row of a rollup. Where a table has rows
 that a rollup has counted, the rollup *skips* the table's rows before a :class:`Boundary`, and a :class:`Seal` keeps
-writes away from those times. ``docs/architecture/rollups.md`` has the whole protocol.
+writes away from those times. ``docs/architecture/lifecycle.md`` has the whole protocol.
 """
 
 from __future__ import annotations

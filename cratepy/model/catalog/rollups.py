@@ -2,7 +2,7 @@
 
 A rollup's table has a row of partial aggregates for each group. Every refresh writes its rows under a new *generation*
 and then publishes a new :class:`RollupProgress`, which says which rows count. No row is ever changed, and rows are
-deleted only after they have stopped counting. ``docs/architecture/rollups.md`` explains why readers are always right.
+deleted only after they have stopped counting. ``docs/architecture/lifecycle.md`` explains why readers are always right.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The name of a column cannot hold a dot, so the key ``user.id`` gets the column ``user_id``. That is also the name of
 another key. A column therefore remembers the key that it was made for (``ColumnDefinition.source_key``), and a key that
-finds its name taken gets a numbered one. See docs/architecture/life-of-a-write.md#keys-with-dots.
+finds its name taken gets a numbered one. See docs/architecture/writes.md#the-write-program.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Stored SQL is the text that its author wrote, and psql would read some of it differently: it nests comments, takes
 ``:name`` for a variable, and knows other white space and other characters in names. So the text is never copied. It is
 parsed into a tree of tokens and brackets, and each token is printed in a form that has one reading
-(docs/architecture/dumps.md#text-that-psql-can-read). The author's spelling and line breaks are kept, because the names
+(docs/architecture/clients.md#dumps). The author's spelling and line breaks are kept, because the names
 of output columns depend on the spelling.
 
 For example, ``print_stored_sql`` prints ``SELECT $$it's$$ -- note`` as ``SELECT 'it''s'``.

@@ -7,7 +7,7 @@ A digest id has the form of a generated id, 12 characters of prefix and 8 of cou
 The time is in seconds. It wraps around after 194 days, and is 0 if it is not known. Its digits ascend in ASCII, so
 segments skip the blocks of other times. The counters of generated ids never have the highest bit set. Ids are stored,
 so a change of this layout would make a retry during an upgrade store its rows again. See
-docs/architecture/logs.md#repeated-requests.
+docs/architecture/telemetry.md#repeated-requests.
 """
 
 from __future__ import annotations

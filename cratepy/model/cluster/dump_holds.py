@@ -4,7 +4,7 @@ pg_dump reads a table and its rollup at different moments. A row that retention 
 be dumped twice or not at all. A dump therefore puts a *hold* into the cluster state, and retention waits while
 ``is_held_by_dump`` is true: by default for up to six hours, but not while a full disk blocks the table's writes.
 
-See docs/architecture/dumps.md#dumps-and-retention.
+See docs/architecture/clients.md#dumps-and-retention.
 """
 
 from __future__ import annotations

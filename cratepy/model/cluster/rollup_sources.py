@@ -3,7 +3,7 @@
 Before retention removes January from a table, a rollup by hour stores January's aggregates as *expired rows*. If
 January's rows came back, for example from a snapshot, they would be counted twice. A rollup therefore records two
 *boundaries* in time: all rows that it has taken over were before ``expired``, and it ignores the table's rows before
-``skipped``. A rollup is *above* the relation that it reads. See docs/architecture/rollups.md#expiry.
+``skipped``. A rollup is *above* the relation that it reads. See docs/architecture/lifecycle.md#expiry.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Counts the shard copies of each schema, and reads the limits that an operator has set for them.
 
-See docs/architecture/security.md#limits-of-schemas.
+See docs/architecture/clients.md#limits-of-schemas.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@
 A target that the patterns choose gives all its series the same value. Every other series has a value of its own. The
 column is an ordinary generated column of the primary key, so every write computes or checks it, and no UPDATE changes
 it. Recognizing it only saves work. The values are stored, so they must never change. See
-docs/architecture/ingest.md#placing-series-by-target.
+docs/architecture/telemetry.md#metrics.
 """
 
 from __future__ import annotations

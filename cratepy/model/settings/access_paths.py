@@ -246,7 +246,7 @@ class AccessPath(StrEnum):
     )
     JOIN_RULES = (
         "join_rules", _READS, _ANY_SESSION, "sql.plan.join_rules.rewriting",
-        "[Joins that would test many pairs](join-rules.md): EXISTS on keys that repeat, joins on OR and on arrays, "
+        "[Joins that would test many pairs](compiler.md): EXISTS on keys that repeat, joins on OR and on arrays, "
         "and long lists of row values",
         "All pairs with equal keys are tested.",
     )
@@ -262,7 +262,7 @@ class AccessPath(StrEnum):
     )
     RANGE_JOINS = (
         "range_joins", _READS, _ANY_SESSION, "execution.engine.rewrite.range_joins",
-        "Joins and subqueries on inequalities, ranges and overlaps, which [search a sorted side](range-joins.md)",
+        "Joins and subqueries on inequalities, ranges and overlaps, which [search a sorted side](queries.md)",
         "All pairs with equal keys are tested.",
     )
     SHARED_GROUPS = (
@@ -277,7 +277,7 @@ class AccessPath(StrEnum):
     )
     ROLLUPS = (
         "rollups", _READS, _NO_TRANSACTIONS, "sql.plan.rollups.matching",
-        "Aggregations of a table that can be computed from one of its [incremental materialized views](rollups.md)",
+        "Aggregations of a table that can be computed from one of its [rollups](lifecycle.md#rollups)",
         "The table's rows are aggregated.",
     )
     WHOLE_SCANS = (

@@ -3,7 +3,7 @@
 A view is stored as text and analyzed whenever it is used. It also stores its *sources*: the relations that it names,
 with the columns that it reads. While the text is analyzed, the other columns of those relations are hidden, so a column
 that was added later cannot capture an alias or an outer reference, or make a name ambiguous
-(docs/architecture/rollups.md#when-the-table-changes).
+(docs/architecture/lifecycle.md#rollups).
 
 For example, ``SELECT x, y FROM a, b`` still reads ``a.x`` after ``b`` has got a column ``x`` too.
 """

@@ -16,7 +16,7 @@ only if both schemas are in ``promql.schema_order``, or neither is. For example:
 The metrics of line protocol are columns, so the compiler knows them. Those of the other tables are rows, and a query
 lists them just before the evaluation.
 
-See docs/architecture/promql.md#one-schema-for-each-metric.
+See docs/architecture/telemetry.md#one-schema-for-each-metric.
 """
 
 from __future__ import annotations

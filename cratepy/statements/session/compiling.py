@@ -1,7 +1,7 @@
 """Compiles SQL text to statements, through the node's plan cache.
 
 A cache hit costs one dictionary lookup. After the cluster state or the table sizes have changed, the first hit also
-checks that what the plan was made from is still the same (docs/architecture/plan-cache.md#when-a-plan-is-outdated).
+checks that what the plan was made from is still the same (docs/architecture/compiler.md#when-a-plan-is-outdated).
 Queries that differ only in their literals share a plan too (:mod:`plan_templates`). A statement is compiled on the
 event loop only if that is quick. Otherwise it is compiled on a worker thread, where it can be cancelled. All sessions
 of a node share one compiler, and use it only on the event loop.

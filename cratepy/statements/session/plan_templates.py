@@ -9,7 +9,7 @@ parameters in place of the literals that have varied. Later texts get that very 
 
 A template is accepted if filling it in gives the statement that the compiler made of the literal text, with the same
 types, output names and shards. Another value is filled in only if it is the same kind of literal and converts without
-loss; otherwise its text is compiled. For the reasons, see docs/architecture/plan-cache.md#plan-templates.
+loss; otherwise its text is compiled. For the reasons, see docs/architecture/compiler.md#plan-templates.
 
 The parameters of a template are, in this order: the client's own, the literals, the words of searches
 (:mod:`search_templates`), and the constants that are computed from those.

@@ -1,4 +1,4 @@
-"""Encodes an index as a file of its segment, and opens it in place. See docs/architecture/formats/sorted-index.md.
+"""Encodes an index as a file of its segment, and opens it in place. See docs/architecture/formats/indexes.md.
 
     magic (8) | arrays, each padded to 8 bytes | msgpack: where the arrays of each section are | its size (u64)
 

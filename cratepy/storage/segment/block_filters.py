@@ -8,7 +8,7 @@ of the block's values. The filter of a column is one ascending list for up to 64
 The entries of one value are therefore adjacent, and a probe reads one page for all the blocks. The list is stored as
 compressed differences, like a Golomb-coded set. That takes about 2 + log2(1 / p) bits for a value, where p is the share
 of the other blocks that a probe fails to rule out. Deleted rows are included. See
-docs/architecture/indexes.md#filters-of-blocks.
+docs/architecture/indexes.md#how-a-scan-chooses-its-rows.
 """
 
 from __future__ import annotations

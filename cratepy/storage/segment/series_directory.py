@@ -8,7 +8,7 @@ label of an object column, the directory has the sorted values and the posting l
     starts       0     2     3     4         stretches: first row, length, first and last time
     postings   0 3     1     2
 
-The directory includes deleted rows. See docs/architecture/indexes.md#the-directory-of-series.
+The directory includes deleted rows. See docs/architecture/indexes.md#how-a-scan-chooses-its-rows.
 
 The directory is written if the stretches have 16 rows on average, or 2 if an object is among the columns. The sort key
 must not divide the segment into more than 2.5 million stretches. An object with more than 4,096 labels is left out, as

@@ -2,7 +2,7 @@
 
 A word is here a run of ASCII letters and digits in any case, so the format depends on no version of Unicode. The list
 has the form of the filters of values (:mod:`cratepy.storage.segment.block_filters`), but serves all columns at once.
-One page therefore answers a search of the whole record. See docs/architecture/indexes.md#searching-for-words.
+One page therefore answers a search of the whole record. See docs/architecture/search.md#searching-for-words.
 
 A filter is a sorted list of ``fingerprint * slice count + slice``, each with a chunk's number. A *fingerprint* is a
 shortened hash of a word. With 10 slices, the entries 70 and 73 place fingerprint 7 in slices 0 and 3.

@@ -2,7 +2,7 @@
 
 A barrier keeps a reader's expressions away from the rows that a view hides. Filter pushdown takes the harmless
 conditions through it. If nothing is left that could leak, the barrier goes, so that joins are reordered and limits
-reach the scans as they would without it. See docs/architecture/security.md#views-as-barriers.
+reach the scans as they would without it. See docs/architecture/clients.md#views-as-barriers.
 """
 
 from __future__ import annotations
