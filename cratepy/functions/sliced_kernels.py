@@ -2,6 +2,10 @@
 
 A kernel that splits documents or lists needs many times their size, and may hold the interpreter's lock. Slices bound
 both and fit the processor's cache. Between two slices, the statement can be cancelled.
+
+A *kernel* computes a function for whole Arrow arrays. It returns an array, a ``PartialResult`` that leaves some rows to
+the *row function*, or None to leave all. For example, arguments of 3 MiB are computed in four slices, whose results are
+joined. A slice that is still too large is divided again.
 """
 
 from __future__ import annotations
@@ -22,7 +26,9 @@ from cratepy.runtime.loop_priority import give_way
 
 #: The arguments of one call of a kernel. A larger row goes to the row function, which checks the node's memory.
 KERNEL_SLICE_BYTES_MAX: Final = limits.MIB
+#: The share of that limit at which slices aim, because rows differ in size.
 _SLICE_FILL: Final = 0.9
+#: The rough time in nanoseconds that a kernel takes for each byte of its arguments.
 _BYTE_NS: Final = 15
 
 
@@ -36,6 +42,7 @@ def in_slices(kernel: Callable[..., Any]) -> Callable[..., Any]:
 
     def sliced(*arrays: pa.Array) -> Any:
         pieces = list(_compute_slices(kernel, [array.cast(_without_views(array.type)) for array in arrays]))
+        # A slice that the kernel has left entirely has no type. It gets that of the others.
         kind = next((piece.values.type for piece in pieces if piece.values.type != pa.null()), None)
         if kind is None:
             return None

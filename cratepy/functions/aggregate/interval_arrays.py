@@ -2,6 +2,9 @@
 
 For a sum, an interval is split into its months, its days, and the high and the low bits of its microseconds. Each part
 has at most 32 bits, so the sums of two billion of them fit in a bigint.
+
+The engine adds up the parts of ``split_intervals`` like any integers, and ``join_interval_sums`` makes intervals of the
+totals. For example, "1 month 2 days 1 minute" has the parts (1, 1, 2, 3, 9668352), of which the first counts the value.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from cratepy.types.temporal import DAYS_PER_MONTH, MICROS_PER_DAY
 
 INTERVAL_SUMS: Final = frozenset({"sum", "_postgres_sum", "avg"})
 INTERVAL_PARTS: Final = pa.struct([(name, pa.int64()) for name in ("count", "months", "days", "high", "low")])
+#: The microseconds are ``high * 2**24 + low``.
 _LOW_BITS: Final = 24
 #: Sums with a field of more days than this are finished in Python, because their microseconds could exceed 64 bits.
 _DAYS_MAX: Final = 2**24
@@ -38,16 +42,21 @@ def split_intervals(values: pa.Array) -> pa.Array:
 def join_interval_sums(function: str, *sums: pa.Array) -> pa.Array:
     """Return the results of one of the ``INTERVAL_SUMS``, given the sums of the parts."""
     counts, months, days, high, low = map(to_numbers, sums)
-    is_long = np.abs([months * float(DAYS_PER_MONTH), days, high * (2**_LOW_BITS / MICROS_PER_DAY)]).max(0) > _DAYS_MAX
+    # The size of each field in days, in doubles because those cannot overflow.
+    field_days = [months * float(DAYS_PER_MONTH), days, high * (2**_LOW_BITS / MICROS_PER_DAY)]
+    is_long = np.abs(field_days).max(0) > _DAYS_MAX
     fields = [months, days, (high << _LOW_BITS) + low]
     if function == "avg":
+        # The average is the total in microseconds divided by the count, rounded towards zero.
         lengths = (months * DAYS_PER_MONTH + days) * MICROS_PER_DAY + fields[2]
         fields = [0 * months, 0 * days, np.sign(lengths) * (np.abs(lengths) // np.maximum(counts, 1))]
     if function != "_postgres_sum":
         fields[1:] = _carry_days(fields[1], fields[2])
     found = build_intervals(fields[0], fields[1], fields[2], counts == 0)
-    if not len(rows := np.flatnonzero(is_long | found.needs_fallback)):
+    rows = np.flatnonzero(is_long | found.needs_fallback)
+    if not len(rows):
         return found.values
+    # The remaining rows are finished one by one, with Python's integers.
     totals = zip(*(part[rows].tolist() for part in (counts, months, days, high, low)), strict=True)
     rest = [finish_interval_sum(function, n, m, d, (upper << _LOW_BITS) + lower) for n, m, d, upper, lower in totals]
     return _replace_intervals(found.values, rows, rest)
@@ -59,6 +68,7 @@ def interpolate_intervals(low: pa.Array, high: pa.Array, shares: np.ndarray) -> 
         return low
     months, days, micros = interval_fields(low)
     ends = zip(to_interval_order(low), to_interval_order(high), strict=True)
+    # The distance between the two intervals, in whole days and further microseconds.
     whole, rest = (to_numbers(upper) - to_numbers(lower) for lower, upper in ends)
     days, added = _carry_days(days, np.rint(shares * (whole * MICROS_PER_DAY + rest)).astype(np.int64))
     days, micros = np.where(shares == 0, (days, micros), _carry_days(days, micros + added))

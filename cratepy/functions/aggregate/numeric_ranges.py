@@ -2,6 +2,10 @@
 
 Exact numbers can be subtracted without loss, so the sum of a range is the difference of two running totals. Only the
 ranges that contain a number which is too long for :mod:`cratepy.types.decimal_arrays` are finished in Python.
+
+For example, 1.5, 2 and 4 have the running totals 0, 1.5, 3.5 and 7.5, so the last two rows add up to 7.5 - 1.5. A
+variance also needs the running totals of the squares. The numbers that the arrays can hold are called *short*, and the
+others *long*.
 """
 
 from __future__ import annotations
@@ -58,12 +62,14 @@ class _RunningTotals:
             end_if_abandoned()
             terms = read(values.slice(start, SLICE_ROWS))
             is_known[start : start + SLICE_ROWS] = terms.is_known
+            # Keep the slice's totals at the positions that lie within it, and then its grand total.
             rows = slice(*positions.searchsorted([start, start + SLICE_ROWS], "right"))
             totals = (terms.limbs * (terms.signs * terms.is_known)).cumsum(axis=1)
             parts.append((rows, terms._replace(limbs=totals[:, np.append(positions[rows] - start - 1, -1)])))
         self._point = max((part.point for _, part in parts), default=0)
         whole_limbs = max((part.whole_limbs for _, part in parts), default=1)
         self._totals: Any = np.zeros((self._point + whole_limbs, len(positions)), np.int64)
+        # Give all slices the same point, and add to each the grand total of those before it.
         before = 0
         for rows, part in parts:
             totals = align(part, point=self._point, whole_limbs=whole_limbs) + before
@@ -75,6 +81,7 @@ class _RunningTotals:
 
     def sum_between(self, starts: Any, ends: Any) -> DecimalArray:
         """Return the sums between the positions with these indexes. A sum of no values is unknown."""
+        # Two further limbs take the carry. The last one gets the sign, and negative sums are then negated.
         spare: Any = np.zeros((2, len(starts)), np.int64)
         limbs = carry(np.vstack([self._totals.take(ends, axis=1) - self._totals.take(starts, axis=1), spare]))
         sums = DecimalArray(limbs, self._point, limbs[-1] < 0, self.counts[ends] > self.counts[starts])
@@ -94,13 +101,18 @@ def sum_numeric_ranges(values: pa.Array, starts: Any, ends: Any, *, is_average: 
         sums, counts = totals.sum_between(low, high), totals.counts[high] - totals.counts[low]
         numbers = divide_to_digits(sums, from_integers(counts, counts > 0), QUOTIENT_DIGITS) if is_average else sums
         results = write_numerics(numbers, NUMERIC)
-        low, high = totals.long_rows.searchsorted(low), totals.long_rows.searchsorted(high)
-        if (has_long := low < high).any():
-            shorts, texts = format_numbers(sums).to_pylist(), []
+        first_long = totals.long_rows.searchsorted(low)
+        end_long = totals.long_rows.searchsorted(high)
+        has_long = first_long < end_long
+        if has_long.any():
+            short_sums = format_numbers(sums).to_pylist()
+            texts = []
             for row in np.flatnonzero(has_long):
-                long = EXACT_CONTEXT.subtract(long_before[high[row]], long_before[low[row]])
-                total = EXACT_CONTEXT.add(long, Decimal(shorts[row]))
-                texts.append(numeric_text(decimal_quotient(total, Decimal(int(counts[row]))) if is_average else total))
+                long_sum = EXACT_CONTEXT.subtract(long_before[end_long[row]], long_before[first_long[row]])
+                total = EXACT_CONTEXT.add(long_sum, Decimal(short_sums[row]))
+                if is_average:
+                    total = decimal_quotient(total, Decimal(int(counts[row])))
+                texts.append(numeric_text(total))
             results = pc.replace_with_mask(results, has_long, to_arrow(texts, NUMERIC, for_storage=True))
         found.append(results.cast(pa.string_view()))
     return pa.concat_arrays(found)
@@ -112,7 +124,8 @@ def _accumulate_long_numbers(numerics: pa.Array, rows: Any, result_count: int) -
     for row in rows:
         end_if_abandoned()
         value = numerics[row].as_py()
-        if len(text := decode_sortable(value) if isinstance(value, str) else str(value)) > longest:
+        text = decode_sortable(value) if isinstance(value, str) else str(value)
+        if len(text) > longest:
             longest = len(text)
             reserve("sum", longest * result_count)
         totals.append(EXACT_CONTEXT.add(totals[-1], Decimal(text)))
@@ -129,6 +142,7 @@ def find_range_dispersions(
     name: str, argument: DataType, result: DataType, values: pa.Array, starts: Any, ends: Any
 ) -> pa.Array:
     """Return the variance or the standard deviation of the numerics from each start up to its exclusive end."""
+    # Running totals are needed only where a range starts or ends.
     is_bound: np.ndarray = np.zeros(len(values) + 1, bool)
     is_bound[0] = is_bound[starts] = is_bound[ends] = True
     bounds: Any = np.flatnonzero(is_bound)
@@ -139,14 +153,18 @@ def find_range_dispersions(
         rows = np.stack([starts[first : first + SLICE_ROWS], ends[first : first + SLICE_ROWS]])
         low, high = bounds.searchsorted(rows)
         counts, sums = totals.counts[high] - totals.counts[low], totals.sum_between(low, high)
+        # The variance of n numbers is (n * sum of squares - sum²) / n², or for a sample that over n * (n - 1).
         divisors = counts * (counts - name.endswith("_samp"))
-        is_short = np.equal(*totals.long_rows.searchsorted(rows))
+        long_before_start, long_before_end = totals.long_rows.searchsorted(rows)
+        is_short = np.equal(long_before_start, long_before_end)
         scaled = multiply(squares.sum_between(low, high), from_integers(counts, is_short))
         deviations = subtract(scaled, multiply(sums, sums))
         variances = divide_to_digits(deviations, from_integers(divisors, is_short), _VARIANCE_DIGITS)
         numbers = find_square_roots(variances, RESULT_DIGITS) if name.startswith("stddev") else variances
         found = format_numbers(numbers).cast(pa.float64()) if result == DOUBLE else write_numerics(numbers, result)
-        is_left, rest = (divisors > 0) & ~numbers.is_known, []
+        # The row function computes the ranges that have a result which the arrays could not give.
+        is_left = (divisors > 0) & ~numbers.is_known
+        rest = []
         reserve(name, 0, work_bytes=_OBJECT_BYTES * int(counts[is_left].max(initial=0)))
         for start, end in rows.T[is_left].tolist():
             end_if_abandoned()

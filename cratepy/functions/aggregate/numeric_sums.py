@@ -4,6 +4,8 @@ Such a numeric is a string in Arrow. Its *head* is the number up to the 16th pla
 as an integer. Each has at most 64 digits, so a decimal of 76 holds the sum of 10¹² of them. The rare numbers that are
 longer have neither, and the engine collects them in a list. A sum therefore needs no memory for its ordinary values,
 and works in groups and in windows alike.
+
+For example, 1.00000000000000002 has the head 1, and its tail is a 2 followed by 63 zeros.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from cratepy.types.decimal_conversion import (
 )
 from cratepy.types.values import exact_sum, numeric_text
 
+#: With the 48 digits that an array holds before the point, and its 80 places, head and tail get 64 digits each.
 _HEAD_PLACES: Final = 16
 _HEAD: Final = bounded_numeric(DECIMAL256_DIGITS_MAX, _HEAD_PLACES)
 _TAIL: Final = bounded_numeric(DECIMAL256_DIGITS_MAX, 0)
@@ -71,10 +74,10 @@ def join_sums(
     sums = compute_in_slices(_add_tails, heads, tails)
     has_long = pa.array(to_numbers(pc.list_value_length(long_numbers)) > 0)
     if has_long.true_count:
-        parts = (
-            from_arrow(part, NUMERIC) for part in (sums.filter(has_long), add_lists(long_numbers.filter(has_long)))
-        )
-        totals = [numeric_text(exact_sum([short or 0, long])) for short, long in zip(*parts, strict=True)]
+        short_sums = sums.filter(has_long)
+        long_sums = add_lists(long_numbers.filter(has_long))
+        pairs = zip(from_arrow(short_sums, NUMERIC), from_arrow(long_sums, NUMERIC), strict=True)
+        totals = [numeric_text(exact_sum([short or 0, long])) for short, long in pairs]
         sums = pc.replace_with_mask(sums, has_long, to_arrow(totals, NUMERIC, for_storage=True))
     return sums.cast(arrow_type(NUMERIC))
 

@@ -2,6 +2,11 @@
 
 Most filters look at one word at a time, and most words of a text have occurred before. Neighbouring filters of that
 kind therefore share a cache, and a known word costs one lookup however many filters there are.
+
+The input of each step is a *reading*, which has a tuple of terms for each position. With ``lowercase``, ``stop`` and a
+synonym, the words "The TV" become ``[(), ("tv", "television")]``. A ``RewritingFilter`` may make several readings of
+different lengths. :mod:`cratepy.functions.analysis.readings` explains those, and the *passages* of an index and the
+*stretches* of a query that hold them.
 """
 
 from __future__ import annotations
@@ -58,6 +63,7 @@ class FilterChain:
         self.may_stack = self.has_rewrites or any(cache.expand for cache in self._caches)
         #: True if the terms at a position depend only on the word there.
         self.is_word_by_word = len(self._caches) == len(self._steps)
+        #: Makes the first reading of the words. A leading cache does that itself, which saves a pass over them.
         self._start: Callable[[Sequence[str]], Reading] = lambda words: list(zip(words))
         if self._steps and isinstance(self._steps[0], _WordCache):
             self._start = self._steps[0]
@@ -71,7 +77,10 @@ class FilterChain:
         return (terms,) if isinstance(terms, str) else terms
 
     def sample_positions(self, words: Sequence[str]) -> Iterable[tuple[str | Terms, Terms]]:
-        """Return the terms that unrelated words are likely to get, after the word if it alone decides, else twice."""
+        """Return pairs of a key and the terms that unrelated words are likely to get at one position.
+
+        The key is the word if that alone decides the terms. Otherwise it is the terms themselves.
+        """
         if self.is_word_by_word:
             return zip(words, map(self.filter_word, words), strict=True)
         reading = self._start(words)
@@ -108,16 +117,18 @@ class FilterChain:
                 else:
                     passages.append(step(passage))
                     origins.append(sources)
-        firsts = itertools.accumulate((len(sources) + POSITION_GAP for sources in origins), initial=0)
-        return to_tokens(*passages), dict(itertools.chain.from_iterable(map(enumerate, origins, firsts)))
+        first_positions = itertools.accumulate((len(sources) + POSITION_GAP for sources in origins), initial=0)
+        numbered_origins = map(enumerate, origins, first_positions)
+        return to_tokens(*passages), dict(itertools.chain.from_iterable(numbered_origins))
 
     def list_readings(self, words: Sequence[str]) -> list[Reading]:
         """Return the readings of a whole phrase."""
         readings = [self._start(words)]
         for step in self._steps:
-            readings = (
-                rewrite_phrases(readings, step.find) if isinstance(step, RewritingFilter) else list(map(step, readings))
-            )
+            if isinstance(step, RewritingFilter):
+                readings = rewrite_phrases(readings, step.find)
+            else:
+                readings = list(map(step, readings))
         return readings
 
     def list_stretches(self, groups: Iterable[Sequence[str]], *, may_split: bool) -> list[Sequence[Reading]]:
@@ -147,7 +158,12 @@ class _WordCache(dict[str | Terms, Terms]):
 
     def __init__(self, changes: Sequence[Callable[[str], str]], last: StackingFilter | VariantsFilter | None) -> None:
         self._changes = changes
-        self.expand = _call_each(last) if isinstance(last, VariantsFilter) else last.expand if last else None
+        #: Makes several terms of one changed word, if a filter does that.
+        self.expand: Callable[[str], Iterable[str]] | None = None
+        if isinstance(last, VariantsFilter):
+            self.expand = _call_each(last)
+        elif last is not None:
+            self.expand = last.expand
         self._is_charged = isinstance(last, StackingFilter)
         self._bytes = 0
 
@@ -211,6 +227,7 @@ def _wrap_native_filters(filters: Sequence[ChainedFilter]) -> Iterator[TokenFilt
 
 
 def _call_native(filters: Sequence[NativeFilter]) -> Callable[[str], str]:
+    """Return a function that applies tantivy's filters to one word. ASCII needs no tantivy just for its lower case."""
     analyze = build_native_analyzer(tantivy.Tokenizer.raw(), filters).analyze
     if {token_filter.kind for token_filter in filters} - {"ascii_fold"} == {"lowercase"}:
         return lambda word: word.lower() if word.isascii() else "".join(analyze(word))
@@ -218,6 +235,7 @@ def _call_native(filters: Sequence[NativeFilter]) -> Callable[[str], str]:
 
 
 def _call_each(variants: VariantsFilter) -> Callable[[str], Iterable[str]]:
+    """Return a function that gives the distinct results of the filters for one word."""
     changes = [_call_native([part]) if isinstance(part, NativeFilter) else part.change for part in variants.filters]
     return lambda word: dict.fromkeys([change(word) or word for change in changes])
 

@@ -16,6 +16,7 @@ def first_synonym_filter(settings: Settings) -> StackingFilter:
     Only single words are supported, not phrases.
     """
     ignore_case = boolean_setting(settings, "ignore_case", False)
+    # The replacements of each word, as an ordered set. ``count`` is their total.
     table: dict[str, dict[str, None]] = {}
     rules = [
         rule.strip()
@@ -35,5 +36,6 @@ def first_synonym_filter(settings: Settings) -> StackingFilter:
             known.update(dict.fromkeys(targets))
             count += len(known)
             check_synonym_count(len(table), count)
+    # The most characters that replace one character of a word.
     growth = max((sum(map(len, found)) / len(word) for word, found in table.items()), default=0)
     return StackingFilter(lambda text: table.get(text.lower() if ignore_case else text, (text,)), 1 + growth)

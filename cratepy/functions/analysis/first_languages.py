@@ -106,11 +106,12 @@ def define_analyzer(name: str) -> AnalyzerDefinition:
     filters.append(("lowercase", ()))
     if name == "cjk":
         filters = [("cjk_width", ()), ("lowercase", ()), ("cjk_bigram", ())]
-    spoken = "portuguese" if name == "brazilian" else name
-    if spoken in STOP_LANGUAGES or name == "cjk":
-        filters.append(("stop", (("stopwords", f"_{'english' if name == 'cjk' else spoken}_"),)))
-    if spoken in STEMMERS:
-        filters.append(("stemmer", (("language", spoken),)))
+    language = "portuguese" if name == "brazilian" else name
+    if language in STOP_LANGUAGES or name == "cjk":
+        stop_language = "english" if name == "cjk" else language
+        filters.append(("stop", (("stopwords", f"_{stop_language}_"),)))
+    if language in STEMMERS:
+        filters.append(("stemmer", (("language", language),)))
     return AnalyzerDefinition(name=name, token_filters=tuple(filters))
 
 
@@ -151,9 +152,9 @@ def _stemmer_filter(settings: Settings) -> NativeFilter:
 
 def _normalize_german(text: str) -> str:
     """Replace ß with ss, and reduce umlauts and their spellings ae, oe and ue to a, o and u."""
-    return re.sub("ae|oe|(?<![aeq])ue", lambda m: m.group()[0], text.replace("ß", "ss")).translate(
-        str.maketrans("äöü", "aou")
-    )
+    text = text.replace("ß", "ss")
+    text = re.sub("ae|oe|(?<![aeq])ue", lambda found: found.group()[0], text)
+    return text.translate(str.maketrans("äöü", "aou"))
 
 
 def _cjk_bigrams(tokens: list[Token]) -> list[Token]:

@@ -1,9 +1,12 @@
-"""Converts the texts of a field into the values that tantivy indexes.
+"""Converts the texts of a field into the values that tantivy indexes. Start at ``FieldEncoder``.
 
 tantivy indexes a string three times as fast as a list of tokens, so the terms of a row are spelled as a string wherever
 its own filters can restore them. Blanks separate the positions. A filler, which tantivy drops, stands for an empty
 position and joins the terms of one position, where the filter for compound words takes them apart again. With ``|`` as
 the filler, "the TV stand" may become ``| tv|television stand``. A row that cannot be spelled is passed as tokens.
+
+That string is the row's *spelling*. Terms that the filler joins are a *compound*, and each of them is one of its
+*parts*. tantivy must know all parts before the first row, so they are learned from a sample of the field.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ COMPOUND_STATES_MAX: Final = 100_000
 
 #: Our tokenizers of words take these control characters for blanks, and tantivy takes them for letters.
 _FILLER: Final = "\x1f"
+#: Stands for a position that has no spelling. A row in which it occurs is passed as tokens.
 _UNSPELLABLE: Final = "\x1e"
 _GAP: Final = f" {_FILLER}" * POSITION_GAP + " "
 #: The memory of a remembered spelling and its word, without their characters.
@@ -83,12 +87,13 @@ class FieldEncoder:
             return None
 
     def _encode_texts(self, texts: Sequence[str], *, counts_tokens: bool) -> Value:
+        """Return the cheapest value from which tantivy gets the terms of these texts: a string, or else tokens."""
         analyzer, chain = self._analyzer, self._analyzer.chain
         if analyzer.is_whole:
             terms = list(map(analyzer.make_whole_term, texts))
-            return (
-                terms[0] if len(terms) == 1 else _encode_tokens([[chain.filter_word(term)] for term in terms if term])
-            )
+            if len(terms) == 1:
+                return terms[0]
+            return _encode_tokens([[chain.filter_word(term)] for term in terms if term])
         lines = list(map(analyzer.split_prepared, texts))
         if analyzer.native_filters is not None:
             return _GAP.join(map(" ".join, lines))
@@ -107,7 +112,8 @@ class FieldEncoder:
         chars = 0
         for rows in samples:
             for text in itertools.chain.from_iterable(self._analyzer.prepare_rows(rows)):
-                if (chars := chars + len(text)) > SAMPLE_CHARS_MAX or len(seen) > COMPOUND_STATES_MAX:
+                chars += len(text)
+                if chars > SAMPLE_CHARS_MAX or len(seen) > COMPOUND_STATES_MAX:
                     return
                 give_way()
                 words = list(itertools.filterfalse(seen.__contains__, self._analyzer.split_prepared(text)))
@@ -133,6 +139,7 @@ class _Spellings(dict[str | Terms, str]):
             padding = _UNSPELLABLE * (len(self._parts) // 4 + 1)
             builder = builder.filter(tantivy.Filter.split_compound([padding, _FILLER, *self._parts]))
         self.native = builder.filter(tantivy.Filter.custom_stopword([_FILLER])).build()
+        # Only now can tantivy tell which single terms of the sample it would take for compounds.
         for key, spelling in self.items():
             if _FILLER not in spelling and self._looks_compound(spelling):
                 self[key] = _UNSPELLABLE
@@ -146,6 +153,7 @@ class _Spellings(dict[str | Terms, str]):
                     self._remember(key, terms[0])
                 elif len(terms) > 1 and _is_plain(terms):
                     for term in itertools.filterfalse(parts.__contains__, terms):
+                        # The automaton is a trie of bytes, so a term that extends a known one adds about one state.
                         states += 1 if term[:-1] in parts else len(term.encode())
                         if states > COMPOUND_STATES_MAX:
                             return

@@ -4,6 +4,10 @@ A word's *shift* is its position in the text less its position in the phrase. Th
 shift less the smallest, and must not exceed the slop. In ``solid dark oak dining table``, the words of ``solid oak
 table`` have the shifts 0, 1 and 2. Swapping two neighbours also costs 2. Words that have a term in common need
 different positions, so ``very very`` does not find a single ``very``.
+
+``find_phrase`` takes every shift of any word as a candidate for the smallest shift of a match (``starts``). It then
+gives each word its first position that is not before that, which raises the largest shift (``ends``), and drops the
+candidates whose distance exceeds the slop. All candidates are handled at once, in arrays.
 """
 
 from __future__ import annotations
@@ -59,11 +63,15 @@ def find_phrase(positions: Mapping[PhraseWord, np.ndarray], slop: int) -> tuple[
         starts = merge_positions([starts, found - word.offset])
     ends = starts
     for group in group_repeats(list(positions)):
-        lists = list({(word.terms, word.is_prefix): positions[word] for word in group}.values())
-        starts, ends = _place_in_order(group, merge_positions(lists) if lists[1:] else lists[0], starts, ends, slop)
+        positions_by_terms = {(word.terms, word.is_prefix): positions[word] for word in group}
+        lists = list(positions_by_terms.values())
+        shared = merge_positions(lists) if len(lists) > 1 else lists[0]
+        starts, ends = _place_in_order(group, shared, starts, ends, slop)
+        # That is exact only if all words of the group can stand at the same positions.
         if any(not np.array_equal(found, lists[0]) for found in lists[1:]):
-            place = _place_prefix if _ends_with_common_prefix(group) else _place_rivals
+            place = _place_prefix if _ends_with_common_prefix(group) else _place_overlapping
             starts, ends = place({word: positions[word] for word in group}, starts, ends, slop)
+    # Of the matches that end alike, the last one starts latest.
     is_tight = ends != np.append(ends[1:], _FAR)
     return starts[is_tight], (ends - starts)[is_tight]
 
@@ -106,12 +114,13 @@ def _place_prefix(
     return starts[nearest < _FAR], nearest[nearest < _FAR]
 
 
-def _place_rivals(
+def _place_overlapping(
     positions: Mapping[PhraseWord, np.ndarray], starts: np.ndarray, ends: np.ndarray, slop: int
 ) -> tuple[np.ndarray, np.ndarray]:
     """Place words that share only some positions, as overlapping sets of synonyms do."""
     for word, found in positions.items():
         starts, ends = _place_in_order([word], found, starts, ends, slop)
+    # Each word takes its first possible position. Only the matches in which two words collide need a search.
     firsts = np.array([found.searchsorted(starts + word.offset) for word, found in positions.items()])
     taken = np.sort([found[first] for found, first in zip(positions.values(), firsts, strict=True)], axis=0)
     for match in np.flatnonzero((taken[1:] == taken[:-1]).any(axis=0)).tolist():
@@ -131,6 +140,7 @@ def _assign_positions(choices: Mapping[int, Sequence[int]]) -> int:
     """
     owners: dict[int, int] = {}
     for offset, wanted in choices.items():
+        # Search breadth first for a chain of positions that ends at a free one. Each owner then moves one link on.
         chains, seen = [[position] for position in wanted], set(wanted)
         for chain in chains:
             if chain[-1] not in owners:

@@ -21,6 +21,7 @@ from cratepy.functions.analysis.settings import VERSION
 from cratepy.model.catalog.full_text import NEWEST_ANALYZER_VERSION, AnalyzerDefinition
 from cratepy.support.decoders import make_json_decoder
 
+#: The results that are kept, because each shard of each search asks for them again.
 _ANALYZERS_CACHED_MAX: Final = 64
 
 

@@ -6,6 +6,11 @@ of the whole text, and then each other reading with its neighbouring words as a 
 any of its readings.
 
 The price is that the words near another reading are counted more than once, which raises their score.
+
+For ``cheap ny pizza``, a filter finds one *rewrite*, which gives position 1 the readings ``ny`` and ``new york``. A
+rewrite with several readings is a *fork*. The index gets the *passages* ``cheap ny pizza`` and ``cheap new york
+pizza``. A query that is no phrase is cut into *stretches*, which are searched separately: ``cheap``, then ``ny`` or
+``new york``, and then ``pizza``.
 """
 
 from __future__ import annotations
@@ -61,6 +66,7 @@ def list_passages(reading: Sequence[Any], rewrites: Sequence[Rewrite]) -> list[S
     if not rewrites:
         return [reading]
     first = _splice(reading, rewrites, [rewrite.readings[0] for rewrite in rewrites], 0, len(reading))
+    # Forks that lie in each other's context share their passages.
     groups: list[list[Rewrite]] = []
     for fork in _list_forks(rewrites):
         if not groups or fork.start - groups[-1][-1].end > CONTEXT_WORDS:
@@ -69,6 +75,7 @@ def list_passages(reading: Sequence[Any], rewrites: Sequence[Rewrite]) -> list[S
     passages = [first]
     for group in groups:
         start, end = max(0, group[0].start - CONTEXT_WORDS), group[-1].end + CONTEXT_WORDS
+        # The first combination is part of the first reading already.
         others = itertools.islice(_combine(group, INDEXED_COMBINATIONS_MAX), 1, None)
         passages.extend(_splice(first, group, chosen, start, end) for chosen in others)
     return passages
@@ -140,6 +147,7 @@ def _combine(rewrites: Sequence[Rewrite], count_max: int) -> Iterable[Sequence[S
     choices = [rewrite.readings for rewrite in rewrites]
     if math.prod(float(len(readings)) for readings in choices) <= max(count_max, 1):
         return itertools.product(*choices)
+    # A pick is the number of the reading for the rewrites at even indexes, and of that for those at odd ones.
     counts = [max(map(len, choices[parity::2]), default=1) for parity in (0, 1)]
     has_room = count_max >= INDEXED_COMBINATIONS_MAX and len(choices) <= PAIRED_REWRITES_MAX
     if has_room and math.prod(counts) <= PAIR_COMBINATIONS_MAX:
@@ -166,6 +174,7 @@ def _splice(
 def _join_stretches(stretches: Sequence[Sequence[Reading]], find: FindRewrites) -> list[Sequence[Reading]]:
     """Join the neighbouring stretches that one rewrite spans."""
     first = [terms for readings in stretches for terms in readings[0]]
+    # These are the positions that a rewrite covers together with the one before them.
     spanned = {at for rewrite in find(first) for at in range(rewrite.start + 1, rewrite.end)}
     joined: list[Sequence[Reading]] = []
     at = 0

@@ -1,4 +1,8 @@
-"""Parses the settings of tokenizers and filters, which an analyzer's definition stores as strings."""
+"""Parses the settings of tokenizers and filters, which an analyzer's definition stores as strings.
+
+A list may be stored as a JSON array, ``["the", "a"]``, or as one string, ``the, a``. Version 1 of the analyzers splits
+both at every comma. It must go on doing so, because existing indexes hold its tokens.
+"""
 
 from __future__ import annotations
 
@@ -69,9 +73,15 @@ def rules_setting(settings: Settings, name: str) -> dict[str, str]:
         return dict(_split_rule(rule, is_strict=True) for rule in split_list(text))
     elements = parse_array(text)
     if elements is None:
-        elements = split_list(text) if _is_rule_list(text) and text.lstrip().startswith(("[", '"', "'")) else [text]
-    lists = (split_list(part) if part.count("=>") > 1 and _is_rule_list(part) else [part] for part in elements if part)
-    return {unescape(left): unescape(right) for rules in lists for left, right in map(_split_rule, rules)}
+        is_written_as_list = _is_rule_list(text) and text.lstrip().startswith(("[", '"', "'"))
+        elements = split_list(text) if is_written_as_list else [text]
+    rules: dict[str, str] = {}
+    for element in filter(None, elements):
+        has_several_rules = element.count("=>") > 1 and _is_rule_list(element)
+        for rule in split_list(element) if has_several_rules else [element]:
+            left, right = _split_rule(rule)
+            rules[unescape(left)] = unescape(right)
+    return rules
 
 
 def _is_rule_list(text: str) -> bool:
@@ -81,7 +91,8 @@ def _is_rule_list(text: str) -> bool:
 
 def _split_rule(rule: str, *, is_strict: bool = False) -> tuple[str, str]:
     """Split a rule at its arrow. Unless ``is_strict``, what it replaces may be a blank or an arrow."""
-    if (at := rule.find("=>", 1)) < 0 or (is_strict and rule.lstrip().startswith("=>")):
+    at = rule.find("=>", 1)
+    if at < 0 or (is_strict and rule.lstrip().startswith("=>")):
         raise BadRequest(f"Invalid Mapping Rule : [{rule}]")
     return rule[:at].strip() or rule[0], rule[at + 2 :].strip()
 
@@ -94,7 +105,9 @@ def list_setting(settings: Settings, name: str, default: str) -> list[str]:
     if (elements := parse_array(text)) is None:
         items = [text] if len(text) == 1 else split_list(text)
     else:
-        items = [item for part in elements for item in (split_list(part) if _INNER_LIST.search(part) else [part])]
+        items = []
+        for element in elements:
+            items += split_list(element) if _INNER_LIST.search(element) else [element]
     return [unescape(item) for item in items if item]
 
 

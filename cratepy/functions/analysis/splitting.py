@@ -1,9 +1,13 @@
-"""Chooses how an analyzer gets from a text to its words: which spellings it unites, and which tokenizer splits them."""
+"""Chooses how an analyzer gets from a text to its words: which spellings it unites, and which tokenizer splits them.
+
+For example, the ``standard`` analyzer first *respells* a text, so that a curly apostrophe becomes a straight one (see
+``words.spelling``), and then splits it. The choice depends on the token filters too, which run later.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from cratepy.errors import UnsupportedFeature
 from cratepy.functions.analysis import first_tokenizers
@@ -69,9 +73,16 @@ def _choose_spelling(kind: str, filters: dict[str, Settings]) -> Callable[[str],
         return str  # The tokens are identifiers, which are compared exactly.
     language = filters.get("lowercase", {}).get("language", "").lower()
     ignores_case = (kind == "lowercase" or "lowercase" in filters) and language not in LOWER_CASES
-    return Spelling(
+    cases: Literal["none", "dotted", "all"]
+    if not ignores_case:
+        cases = "none"
+    elif filters.keys() - {"lowercase"}:
         # Any further filter may know a language, and then needs the letters that it tells apart.
-        cases="none" if not ignores_case else "dotted" if filters.keys() - {"lowercase"} else "all",
+        cases = "dotted"
+    else:
+        cases = "all"
+    return Spelling(
+        cases=cases,
         ignores_typography=kind in _LANGUAGE_TOKENIZERS,
         keeps_ascii_words=kind == "logs",
         replacements=tuple(pair for name, pair in _NON_JOINERS.items() if name in filters),

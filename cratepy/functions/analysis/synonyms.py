@@ -3,6 +3,10 @@
 ``tv, television set`` makes its entries equivalent, and ``telly, tv => television`` replaces those on the left. Each
 entry is analyzed by the tokenizer and the filters before this one, so ``Trousers`` also works after a stemmer. As in
 Lucene, the longest entry that starts at a word wins, and what a rule has put in is not rewritten again.
+
+``parse_synonyms`` reads the rules, the analyzer turns their entries into terms, and ``build_synonym_filter`` puts those
+into a trie with one level for each word. ``television set`` is the path ``television``, ``set``, and its last node
+lists the replacements, which are called *targets*.
 """
 
 from __future__ import annotations
@@ -53,7 +57,10 @@ def parse_synonyms(settings: Settings) -> SynonymRules:
     table: dict[str, dict[str, None]] = {}
     count = 0
     for entries, replacements in _parse_rules(settings):
-        targets = dict.fromkeys((entries if expands else entries[:1]) if replacements is None else replacements)
+        if replacements is not None:
+            targets = dict.fromkeys(replacements)
+        else:  # Equivalent entries become all of them, or only the first.
+            targets = dict.fromkeys(entries if expands else entries[:1])
         for entry in entries:
             known = table.setdefault(entry, {})
             count -= len(known)
@@ -73,7 +80,8 @@ def _parse_rules(settings: Settings) -> Iterator[tuple[list[str], list[str] | No
     text = settings.get("synonyms", "")
     is_wordnet = settings.get("format", "").lower() == "wordnet"
     meanings: dict[str, list[str]] = {}
-    for line in _RULE_END.split("\n".join(parse_array(text) or [text.strip("[]\"'")])):
+    elements = parse_array(text) or [text.strip("[]\"'")]
+    for line in _RULE_END.split("\n".join(elements)):
         if is_wordnet and (found := _WORDNET.match(line.strip())):
             meanings.setdefault(found[1], []).append(found[2].replace("''", "'"))
         elif not line.lstrip().startswith("# "):
@@ -106,7 +114,9 @@ def build_synonym_filter(
     root = _Node()
     for entry, written in rules.targets.items():
         targets = [reading for target in written for reading in analyzed[target]]
-        for reading in analyzed[entry] if targets or not written else ():
+        if written and not targets:
+            continue  # The analyzer has removed all replacements, so the entry stays as it is.
+        for reading in analyzed[entry]:
             node = root
             for terms in reading:
                 node = node.children.setdefault(fold(terms[0]) if terms else _REMOVED, _Node())
@@ -114,6 +124,7 @@ def build_synonym_filter(
             node.keeps_original |= reading in targets
     _add_written_stems(root, analyzed, fold)
     trie = _Trie(root, fold)
+    # If every entry is one word, the filter can work word by word, and its results can be cached.
     if all(len(reading) == 1 for readings in analyzed.values() for reading in readings):
         growths = (
             sum(len(term) for (terms,) in node.targets or () for term in terms) / len(word)
@@ -151,7 +162,8 @@ class _Trie:
     def find_rewrites(self, reading: Reading) -> list[Rewrite]:
         firsts, fold = self.root.children, self.fold
         rewrites: list[Rewrite] = []
-        for start in [at for at, terms in enumerate(reading) for term in terms if fold(term) in firsts]:
+        starts = [at for at, terms in enumerate(reading) for term in terms if fold(term) in firsts]
+        for start in starts:
             if (not rewrites or start >= rewrites[-1].end) and (found := self._match(reading, start)):
                 rewrites.append(charge_rewrite(found))
         return rewrites
@@ -169,6 +181,7 @@ class _Trie:
         charge_tokens(at - start - 1, 0)  # A long entry that almost matches at every word would take quadratic time.
         if not longest:
             return None
+        # The original words stay if a rule lists them as a target. So do the other terms at a replaced position.
         kept: list[Reading] = []
         if any(node.keeps_original for node in longest):
             kept = [reading[start:end]]

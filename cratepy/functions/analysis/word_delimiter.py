@@ -2,6 +2,9 @@
 
 The options and the rules are those of Lucene's ``WordDelimiterGraphFilter``. The parts, the joined parts and the
 original are readings of the word, so a phrase may use any of them.
+
+For example, ``Wi-Fi6`` has the parts ``Wi``, ``Fi`` and ``6``. With ``catenate_words`` it is also read as ``WiFi 6``,
+and with ``catenate_all`` as ``WiFi6``.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ _POSSESSIVE: Final = re.compile("(?<=.)['\u2019][sS]")
 _POSSESSIVE_OUTLINE: Final = re.compile(r"[aAx*]-.(?![^-])")
 #: The kinds of parts.
 _WORD, _NUMBER = range(2)
+#: The characters whose symbols are remembered. This bounds the memory for texts with large alphabets.
 _CHARACTERS_CACHED_MAX: Final = 4096
 
 
@@ -45,6 +49,7 @@ class _WordDelimiter:
         self._catenates = {_WORD: flag("catenate_words", False), _NUMBER: flag("catenate_numbers", False)}
         self._catenates_all = flag("catenate_all", False)
         self._keeps_original = flag("preserve_original", False)
+        # A part ends with the character before a delimiter, with the first of a separated pair, or with the word.
         cuts = "|".join([".-", *(pair for option, pair in _CUTS.items() if flag(option, True))])
         self._find_parts = re.compile(f"(?=[^-]).*?(?={cuts}|.$).").finditer
         self._drops_possessive = flag("stem_english_possessive", True)

@@ -63,7 +63,11 @@ def add_typed_prefix(definition: AnalyzerDefinition, text: str, tokens: Sequence
     The stem of ``poly`` is ``poli``, which is no prefix of ``polygon``. We do not guess how the word goes on, because a
     stemmer also accepts words that do not exist: by way of ``panely``, ``panel`` would find ``pane``.
     """
-    if not tokens or (steps := _split_at_stemmer(definition)) is None or not (typed := steps.spelling.tokens(text)):
+    steps = _split_at_stemmer(definition) if tokens else None
+    if steps is None:
+        return list(tokens)
+    typed = steps.spelling.tokens(text)
+    if not typed:
         return list(tokens)
     word, position = typed[-1].text, tokens[-1].position
     prefixes = tuple(token.text for token in tokens if token.position == position)
@@ -95,11 +99,14 @@ def _correct(steps: _Stemming, word: str, stem: str, options: MatchOptions) -> s
 def _list_corrections(word: str, options: MatchOptions, changed_chars: int) -> list[str]:
     """Return the words that one slip turns into this one. Letters are added or replaced in the last characters."""
     cuts = [(word[:at], word[at:]) for at in range(options.prefix_length, len(word) + 1)]
-    words = [start + rest[1:] for start, rest in cuts]
+    words = [start + rest[1:] for start, rest in cuts]  # One letter is removed.
     if options.has_transpositions or options.edits(word) > 1:
+        # Two neighbours are swapped.
         words += [start + rest[:2][::-1] + rest[2:] for start, rest in cuts]
+    # One letter is inserted before the rest, or replaces its first letter.
     gaps = [(start, end) for start, rest in cuts[-changed_chars - 1 :] for end in {rest, rest[1:]}]
     words += [start + letter + end for letter in _choose_letters(word) for start, end in gaps]
+    # A special beginning replaces the first letters, of which there may be up to two more than it has.
     restored = [beginning + word[at:] for beginning in _SPECIAL_BEGINNINGS for at in range(len(beginning) + 3)]
     return words + options.select_similar(word, restored)
 

@@ -1,4 +1,8 @@
-"""Provides the kernels of ``=``, ``<>`` and IS DISTINCT FROM for ``jsonb`` and for arrays."""
+"""Provides the kernels of ``=``, ``<>`` and IS DISTINCT FROM for ``jsonb`` and for arrays.
+
+Two arrays are equal if they have the same length, and all pairs of their elements are equal. Two documents with the
+same text are equal. Cheap tests show that most others differ, and the *undecided* rest goes to the row function.
+"""
 
 from __future__ import annotations
 
@@ -34,12 +38,13 @@ def equality_kernel(*, is_negated: bool, compares_nulls: bool) -> ArrowMaker:
             return None
 
         def kernel(left: pa.Array, right: pa.Array) -> PartialResult:
-            is_equal, is_unsure = (_compare_lists if is_plain_array else _compare_documents)(left, right)
+            compare = _compare_lists if is_plain_array else _compare_documents
+            is_equal, is_unsure = compare(left, right)
+            # The number of NULLs in each pair. If there is any, the pair is equal only if both are NULL.
             nulls = to_mask(left.is_null()).astype(np.int8) + to_mask(right.is_null())
             answers = np.where(nulls, nulls == 2, is_equal) != is_negated
-            return PartialResult(
-                pa.array(answers, mask=None if compares_nulls else nulls > 0), is_unsure & (nulls == 0)
-            )
+            mask = None if compares_nulls else nulls > 0
+            return PartialResult(pa.array(answers, mask=mask), is_unsure & (nulls == 0))
 
         return in_slices(kernel)
 
@@ -62,10 +67,10 @@ def _compare_documents(left: pa.Array, right: pa.Array) -> tuple[np.ndarray, np.
     Equal documents can differ only in how they spell their numbers, as ``[1.0]`` and ``[1]`` do.
     """
     is_equal, kinds = to_mask(pc.equal(left, right)), kinds_of(left)
-    is_open = ~is_equal & (kinds == kinds_of(right)) & (kinds >= NUMBER)
-    numbers = np.flatnonzero(is_open & (kinds == NUMBER))
-    is_open[numbers] = to_mask(pc.equal(*(side.take(numbers).cast(pa.float64()) for side in (left, right))))
-    rows = np.flatnonzero(is_open)
+    may_be_equal = ~is_equal & (kinds == kinds_of(right)) & (kinds >= NUMBER)
+    numbers = np.flatnonzero(may_be_equal & (kinds == NUMBER))
+    may_be_equal[numbers] = to_mask(pc.equal(*(side.take(numbers).cast(pa.float64()) for side in (left, right))))
+    rows = np.flatnonzero(may_be_equal)
     rows = rows[_count_spaces_and_quotes(left.take(rows)) == _count_spaces_and_quotes(right.take(rows))]
     is_unsure: np.ndarray = np.zeros(len(left), bool)
     for side in (left, right):

@@ -1,6 +1,8 @@
 """Takes Arrow lists apart and builds them, for the kernels of arrays and JSON.
 
 The elements of all rows are flattened into one Arrow array, and NumPy arrays record which row each belongs to.
+
+For example, ``[7, 8]``, ``[]`` and ``[9]`` have the values 7, 8, 9, the rows 0, 0, 2, and the lengths 2, 0, 1.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Provides the kernels that build, join and cut SQL arrays of any element type. They take slices (``in_slices``)."""
+"""Provides the kernels that build, join and cut SQL arrays of any element type. They take slices (``in_slices``).
+
+They compute indexes into the flattened elements (:mod:`cratepy.functions.scalar.list_elements`). To join two columns
+of lists, for example, the elements of both are sorted by their rows, and a stable sort keeps the left ones first. The
+rows with invalid arguments go to the row function.
+"""
 
 from __future__ import annotations
 
@@ -21,9 +26,9 @@ def for_same_elements(kernel: Callable[..., Any], *, operands: int | None = None
 
     def choose(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
         is_known = result.element is not None and innermost(result).kind != TypeKind.UNDEFINED
-        return (
-            in_slices(kernel) if is_known and set(map(innermost, arguments[:operands])) == {innermost(result)} else None
-        )
+        if is_known and set(map(innermost, arguments[:operands])) == {innermost(result)}:
+            return in_slices(kernel)
+        return None
 
     return choose
 
@@ -59,8 +64,11 @@ def cut(lists: pa.Array, firsts: pa.Array, lasts: pa.Array) -> PartialResult:
 
 def trim(lists: pa.Array, counts: pa.Array) -> PartialResult:
     """Compute ``trim_array``."""
-    elements, count, is_null = Elements(lists), to_numbers(counts), pc.or_(lists.is_null(), counts.is_null())
-    is_kept = np.arange(len(elements.values)) < ((elements.ends - count) * ~to_mask(is_null))[elements.rows]
+    elements = Elements(lists)
+    count = to_numbers(counts)
+    is_null = pc.or_(lists.is_null(), counts.is_null())
+    new_ends = (elements.ends - count) * ~to_mask(is_null)  # A NULL row keeps no element.
+    is_kept = np.arange(len(elements.values)) < new_ends[elements.rows]
     is_refused = ((count < 0) | (count > elements.lengths)) & ~to_mask(is_null)
     return PartialResult(elements.select(is_kept, is_null), is_refused)
 

@@ -1,4 +1,8 @@
-"""Provides the kernels that build, merge and read objects and records, which Arrow holds as JSON texts."""
+"""Provides the kernels that build, merge and read objects and records, which Arrow holds as JSON texts.
+
+An object is a text such as ``{"x":1}``, and a record is the array of its fields, such as ``[1,"a"]``. NULL among the
+texts marks a row that the row function has to compute (see :mod:`cratepy.types.json_columns`).
+"""
 
 from __future__ import annotations
 
@@ -66,7 +70,10 @@ def map_kernel(arguments: tuple[DataType, ...], _result: DataType) -> Callable[.
 
     def kernel(*arrays: pa.Array) -> PartialResult | None:
         names = list(map(constant_value_of, arrays[::2]))
-        return None if None in names else leave_nulls(join_fields(names, list(map(write, arrays[1::2], types))))
+        if None in names:
+            return None
+        values = list(map(write, arrays[1::2], types))
+        return leave_nulls(join_fields(names, values))
 
     return in_slices(kernel)
 
@@ -75,6 +82,7 @@ def field_kernel(source: DataType, result: DataType) -> Callable[..., Any] | Non
     """Return the kernel that reads a constant key of an object or a record, where it has the type that is wanted."""
     is_record = source.kind == TypeKind.RECORD
     target = TEXT if is_record and result.kind in JSON_TEXT_KINDS else result
+    # The kind of JSON value that gives the result without a conversion. Other kinds are left to the row function.
     wanted = {TEXT: STRING, BIGINT: NUMBER, INTEGER: NUMBER, DOUBLE: NUMBER, BOOLEAN: json_columns.BOOLEAN}.get(target)
     is_untyped = target.kind == TypeKind.OBJECT and target.has_untyped_keys and not target.fields
     cast = find_column_cast(TEXT, target) if wanted not in (None, STRING) else None
@@ -90,8 +98,13 @@ def field_kernel(source: DataType, result: DataType) -> Callable[..., Any] | Non
             found = rewrite(read_key(_keep_objects(texts), key), AS_OBJECT)
         kinds = kinds_of(found)
         values = null_rows(found, np.flatnonzero(kinds <= NULL if is_untyped else kinds != wanted))
-        values = cast(values) if cast else values if is_untyped else unquote(values)
-        return PartialResult(values, leave_nulls(values, texts).needs_fallback & (kinds != MISSING) & (kinds != NULL))
+        if cast:
+            values = cast(values)
+        elif not is_untyped:
+            values = unquote(values)
+        # NULL is the right result for a missing key and for JSON's null.
+        needs_fallback = leave_nulls(values, texts).needs_fallback & (kinds != MISSING) & (kinds != NULL)
+        return PartialResult(values, needs_fallback)
 
     return in_slices(kernel) if (wanted or is_untyped) and (is_record or source.kind == TypeKind.OBJECT) else None
 
@@ -120,6 +133,7 @@ def concatenation_kernel(*, keeps_null: bool) -> ArrowMaker:
 
 def _merge_objects(left: pa.Array, right: pa.Array, *, keeps_null: bool) -> PartialResult:
     """Merge two objects, of which NULL counts as empty. With ``keeps_null``, two NULLs give NULL."""
+    # Join the texts between the braces of both sides. Decoding the result keeps the last value of a repeated key.
     sides = [pc.ascii_trim_whitespace(_keep_objects(side.fill_null("{}"))) for side in (left, right)]
     inner = interleave([pc.ascii_trim_whitespace(pc.utf8_slice_codeunits(side, 1, -1)) for side in sides])
     kept = np.flatnonzero(~to_mask(pc.equal(inner, "")))

@@ -2,6 +2,9 @@
 
 A boundary is an integer here: twice a value just before that value, and one more just after it. So ``[1,5)`` starts at
 2 and ends at 10, and the value 4 lies between 8 and 9. Times count microseconds.
+
+In Arrow, a range is its text. The kernels cut the bounds out of it, and cast them to the type of the elements. A row is
+*unsure* if that fails, and the row function then computes it.
 """
 
 from __future__ import annotations
@@ -79,6 +82,7 @@ def bound_kernel(side: int) -> ArrowMaker:
 def constructor_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
     """Return the kernel of a function such as ``daterange``, whose third argument must be constant."""
     of = result.attributes[0].type
+    # The text around a bound. A timestamp has a space, and so needs quotes.
     before, after = {TypeKind.TIMESTAMPTZ: ('"', '+00"'), TypeKind.TIMESTAMP: ('"', '"')}.get(of.kind, ("", ""))
 
     def kernel(lowers: pa.Array, uppers: pa.Array, brackets: pa.Array | None = None) -> PartialResult | None:

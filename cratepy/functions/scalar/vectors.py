@@ -1,6 +1,9 @@
 """Implements ``vector_similarity``, and the distances and lengths of vectors under pgvector's names.
 
 All of them are exact, and compute with double precision.
+
+Each function is a *formula* on two matrices, which have one vector in each row. ``_compute_row`` applies it to a single
+pair, and ``_compute_arrays`` to Arrow's lists, in groups of vectors that have the same length.
 """
 
 from __future__ import annotations
@@ -64,7 +67,8 @@ def _compute_arrays(formula: _Formula, left: pa.Array, right: pa.Array) -> pa.Ar
     results = np.zeros(len(is_known))
     with np.errstate(all="ignore"):
         for length in np.unique(lengths[is_known]).tolist():
-            rows, step = np.flatnonzero(is_known & (lengths == length)), _SLICE_NUMBERS // (length + 1) + 1
+            rows = np.flatnonzero(is_known & (lengths == length))
+            step = _SLICE_NUMBERS // (length + 1) + 1
             read_left, read_right = _open_rows(left, length), _open_rows(right, length)
             for start in range(0, len(rows), step):
                 part = rows[start : start + step]
@@ -74,6 +78,7 @@ def _compute_arrays(formula: _Formula, left: pa.Array, right: pa.Array) -> pa.Ar
 
 def _open_rows(vectors: pa.Array, length: int) -> Callable[[np.ndarray], np.ndarray]:
     """Return a function that copies some rows of this length into a matrix of doubles."""
+    # Row n of this view is the vector that starts at number n, so that a row's offset selects its vector.
     windows = np.lib.stride_tricks.sliding_window_view(np.asarray(vectors.values), length)
     starts = np.asarray(vectors.offsets)[:-1]
     return lambda rows: windows[starts if len(starts) == 1 else starts[rows]].astype(np.float64)

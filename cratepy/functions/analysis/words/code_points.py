@@ -2,6 +2,10 @@
 
 It follows the patterns of :mod:`~cratepy.functions.analysis.words.boundaries` at a fraction of their cost, and leaves
 them the few texts with emoji sequences, quotes between letters, isolated underscores or very long words.
+
+The texts are joined, and each character gets a *kind*, such as letter or separator. A word is a run of one kind.
+Separators become spaces, and a space is inserted where two words touch: ``it's, 東京`` becomes ``it's  東 京``. A
+``_SINGLE`` character is a word by itself, and a ``_HARD`` one leaves its text to the patterns.
 """
 
 from __future__ import annotations
@@ -53,12 +57,14 @@ def separate_texts(texts: Sequence[str], *, has_inner_marks: bool, word_chars_ma
     kinds[kinds == _DIGIT] = _LETTER
     is_kept = kinds >= _LETTER
     begins_word = (kinds[1:] != kinds[:-1]) | (kinds[1:] == _SINGLE)
+    # ``gaps`` are the places at which two words touch, and ``edges`` those at which any run begins.
     gaps = places[1:][begins_word & is_kept[1:] & is_kept[:-1]]
     edges = places[1:][begins_word]
     hard = np.concatenate([places[is_hard], edges[:-1][np.diff(edges) > word_chars_max]])
     if len(places) < len(points):
         is_kept = is_kept.repeat(np.diff(places, append=len(points)))
     joined = np.insert(np.where(is_kept, points, _BLANK), gaps, _BLANK).tobytes().decode("utf-32-le")
+    # The inserted spaces have moved the start of each text.
     cuts = (starts + gaps.searchsorted(starts)).tolist()
     separated: list[str | None] = [joined[start : end - 1] for start, end in itertools.pairwise(cuts)]
     for row in np.unique(starts.searchsorted(hard, side="right") - 1).tolist():
@@ -67,6 +73,7 @@ def separate_texts(texts: Sequence[str], *, has_inner_marks: bool, word_chars_ma
 
 
 def _classify(points: np.ndarray) -> np.ndarray:
+    """Return the kind of each code point. Those that have never occurred are looked up, and remembered."""
     kinds: np.ndarray = _kinds.take(points)
     if kinds.all():
         return kinds

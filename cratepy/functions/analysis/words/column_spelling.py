@@ -1,6 +1,10 @@
 """Respells a column of texts, and calls Python only for the rows that have something unusual.
 
 Most texts are in normal form already, and need at most a few frequent characters replaced, which Arrow does.
+
+To *respell* is to give texts that look alike the same characters (see ``spelling``). The distinct characters of the
+column, its *alphabet*, are respelled once. In ``it’s``, ``café`` and ``ｆｕｌｌ``, Arrow replaces the frequent
+apostrophe, ``é`` does not change, and only the last row goes to Python.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ from cratepy.types import lazy_compute as pc
 _FREQUENT_CHARACTERS: Final = "\u0130\u0131\u017f\u03c2\u2019"
 #: The characters whose spelling may depend on those before them.
 _DEPENDENT: Final = r"[\P{ccc=0}\p{NFC_QC=M}]"
+#: Every code point fits in so many bits, and so three fit in one 64-bit key.
 _POINT_BITS: Final = 21
 _ASCII_COUNT: Final = 128
 
@@ -65,10 +70,13 @@ def _find_unusual(points: np.ndarray, alphabet: str, respell: Callable[[str], st
         is_wanted[_to_points("".join(characters))] = True
         return np.flatnonzero(is_wanted.take(points)) if characters else np.zeros(0, np.int64)
 
+    # The newlines keep the characters from affecting each other.
     pairs = zip(alphabet, respell("\n".join(alphabet)).split("\n"), strict=True)
     alone = locate([old for old, new in pairs if old != new and old not in _FREQUENT_CHARACTERS])
-    if not len(at := locate(find_all(_DEPENDENT, alphabet))):
+    at = locate(find_all(_DEPENDENT, alphabet))
+    if not len(at):
         return alone
+    # Take each dependent character with the two before it, and respell each distinct triple once.
     triples = points.take(at[:, None] + np.arange(-2, 1), mode="clip")
     keys = triples.astype(np.int64) @ (1 << _POINT_BITS * np.arange(3))
     _, firsts, kinds = np.unique(keys, return_index=True, return_inverse=True)

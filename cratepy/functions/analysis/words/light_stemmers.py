@@ -3,6 +3,9 @@
 The algorithms are Jacques Savoy's for French, German, Italian, Portuguese and Spanish, and the others that Lucene has
 chosen for its analyzers. They give Lucene's stems, except for Galician, which has fewer rules here. The file NOTICE
 credits the lists of endings.
+
+A stemmer is a ``chain`` of steps. ``Endings({3: "aux>al x"})`` turns ``aux`` into ``al`` or removes ``x``, if three
+letters remain before it, so ``chevaux`` becomes ``cheval``. A ``Rewriting`` applies patterns and replaces letters.
 """
 
 from __future__ import annotations

@@ -73,15 +73,19 @@ def compose(text: str) -> str:
 
 @functools.cache
 def _compile(spelling: Spelling) -> Callable[[str], str]:
+    """Return the function that respells a text. It first finds the unusual characters, because most texts have none."""
     table = _list_replacements(spelling)
     if not table:
         return compose
     sequences = [(old, new) for old, new in table.items() if len(old) > 1]
     last_characters = "".join(old[-1] for old in table)
-    find_unusual = re.compile(f"[{last_characters}{_INVISIBLE * spelling.ignores_typography}]").findall
+    ignored_characters = _INVISIBLE if spelling.ignores_typography else ""
+    find_unusual = re.compile(f"[{last_characters}{ignored_characters}]").findall
     # A joiner before a picture makes one emoji of two.
     invisible = rf"(?>(?!\u200d\p{{ExtPict}})[{_INVISIBLE}])++"
-    kept = f"(?<=[A-Za-z0-9]){invisible}(?=[A-Za-z0-9])(*SKIP)(*FAIL)|" * spelling.keeps_ascii_words
+    # Removing what stands between two ASCII words would make a new one.
+    between_words = f"(?<=[A-Za-z0-9]){invisible}(?=[A-Za-z0-9])(*SKIP)(*FAIL)|"
+    kept = between_words if spelling.keeps_ascii_words else ""
     replace_invisible = regex.compile(f"{kept}{invisible}").sub
 
     def respell(text: str) -> str:
@@ -93,6 +97,7 @@ def _compile(spelling: Spelling) -> Callable[[str], str]:
                 text = text.replace(old, new)
         for character in table.keys() & unusual:
             text = text.replace(character, table[character])
+        # An unusual character without a replacement may be an invisible one.
         if spelling.ignores_typography and not table.keys() >= unusual:
             text = replace_invisible("", text, concurrent=False)
         return compose(text)

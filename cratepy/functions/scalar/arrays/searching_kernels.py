@@ -1,4 +1,9 @@
-"""Provides the kernels that compare the elements of one-dimensional arrays for equality."""
+"""Provides the kernels that compare the elements of one-dimensional arrays for equality.
+
+The elements of all rows are flattened (:mod:`cratepy.functions.scalar.list_elements`), compared in one step, and then
+counted or selected by row. To remove 2 from ``[1, 2]`` and ``[2, 3]``, the elements 1, 2, 2, 3 get the mask of keeping
+the first and the last, which gives ``[1]`` and ``[3]``.
+"""
 
 from __future__ import annotations
 
@@ -52,6 +57,7 @@ def position(lists: pa.Array, values: pa.Array, starts: pa.Array | None = None) 
     """Compute ``array_position``."""
     elements = Elements(lists)
     start = 1 if starts is None else to_numbers(starts.fill_null(1))
+    # Each row takes the first match from its start on. One in a later row, or the sentinel at the end, gives NULL.
     matches: np.ndarray = np.append(np.flatnonzero(_equals(elements, values)), len(elements.values))
     found = matches.take(np.searchsorted(matches, elements.starts + start - 1), mode="clip")
     return pa.array(found - elements.starts + 1, mask=(found >= elements.ends) | (start < 1))
@@ -77,6 +83,7 @@ def replace(lists: pa.Array, olds: pa.Array, news: pa.Array) -> PartialResult:
     is_match, count = _equals(elements, olds), len(elements.values)
     sizes = to_numbers(pc.binary_length(news)) if news.type == pa.string() else 0
     is_large = elements.count_per_row(is_match) * sizes > _REPLACED_BYTES_MAX
+    # The new values follow the elements, so that of a row has the index ``count + row``.
     indexes = np.where(is_match & ~is_large[elements.rows], count + elements.rows, np.arange(count))
     values = pa.concat_arrays([elements.values, news]).take(indexes)
     return PartialResult(build_lists(elements.lengths, values, lists.is_null()), is_large)
@@ -99,12 +106,14 @@ def difference(left: pa.Array, right: pa.Array) -> pa.Array:
 
 
 def _equals(elements: Elements, values: pa.Array) -> np.ndarray:
+    """Return a mask of the elements that equal the value of their row. NULL equals NULL."""
     codes, wanted = encode_with_rows(elements.rows, elements.values, np.arange(len(values)), values)
     is_equal: np.ndarray = codes == wanted[elements.rows]
     return is_equal
 
 
 def _is_in_list(elements: Elements, lists: pa.Array) -> np.ndarray:
+    """Return a mask of the elements that occur in the list of their row. NULL equals NULL."""
     if is_repeated(lists):
         constants = lists[:1].flatten()
         return is_in_same_row(np.zeros(1, int), elements.values, np.zeros(1, int), constants)

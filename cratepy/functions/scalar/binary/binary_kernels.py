@@ -1,4 +1,8 @@
-"""Provides the kernels that hash and encode strings and ``bytea``. They take slices (``in_slices``)."""
+r"""Provides the kernels that hash and encode strings and ``bytea``. They take slices (``in_slices``).
+
+In Arrow, a ``bytea`` is its text in hexadecimal, such as ``\x4869`` for the bytes of "Hi". A kernel returns None, or
+leaves a row through ``leave_nulls``, where the row function has to compute the result or raise the error.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +74,7 @@ def convert_from(values: pa.Array, encodings: pa.Array) -> pa.Array | None:
 
 def count_bytes(values: pa.Array) -> pa.Array:
     """Compute the length of a ``bytea``."""
-    return pc.subtract(pc.divide(pc.binary_length(values), 2), 1)
+    return pc.subtract(pc.divide(pc.binary_length(values), 2), 1)  # Each byte has two characters, as has the prefix.
 
 
 def join(left: pa.Array, right: pa.Array) -> pa.Array:

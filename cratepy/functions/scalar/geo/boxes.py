@@ -33,8 +33,13 @@ def bound_shape(shape: dict[str, Any], *, is_split: bool = False) -> Box:
     """Return the box of a shape, or with ``is_split``, that of its pieces on both sides of the date line."""
     vertices: list[list[float]] = []
     for kind, coordinates in simple_shapes(shape):
-        for path in coordinates if kind == "polygon" else [[coordinates] if kind == "point" else coordinates]:
-            vertices += path
+        if kind == "polygon":
+            for ring in coordinates:
+                vertices += ring
+        elif kind == "point":
+            vertices.append(coordinates)
+        else:
+            vertices += coordinates
     if not vertices:
         return WORLD  # An empty shape is within every other.
     xs, ys = zip(*vertices, strict=True)

@@ -3,6 +3,9 @@
 An edge between longitudes that are over 180° apart takes the shorter way. The line from 179 to -179 thus becomes one
 from 179 to 180 and one from -180 to -179. A path that only reaches the date line stays flat, because maps draw the
 world so. As in CrateDB, so does a polygon that has the right orientation on a flat map.
+
+A ring is cut into *arcs*, which begin and end on the date line, and the arcs on each side are joined into new rings.
+The *shell* of a polygon is its outer ring.
 """
 
 from __future__ import annotations
@@ -107,8 +110,10 @@ def _close_arcs(arcs: list[Path]) -> list[Path]:
 
     From south to north, the line is inside the polygon between the first two ends, between the next two, and so on.
     """
-    ends = sorted(((number, end) for number in range(len(arcs)) for end in (0, -1)), key=lambda at: arcs[at[0]][at[1]])
-    partners = {end: ends[index ^ 1] for index, end in enumerate(ends)}
+    # An end is the number of an arc with the index 0 or -1 of its vertex. ``~end`` gives the other index.
+    ends = [(number, end) for number in range(len(arcs)) for end in (0, -1)]
+    ends.sort(key=lambda at: arcs[at[0]][at[1]])
+    partners = {end: ends[index ^ 1] for index, end in enumerate(ends)}  # This pairs 0 with 1, 2 with 3, and so on.
     rings = []
     used: set[int] = set()
     for first in range(len(arcs)):
@@ -124,6 +129,7 @@ def _close_arcs(arcs: list[Path]) -> list[Path]:
 
 
 def _encloses(ring: Path, point: list[float]) -> bool:
+    """Return True if a ray from the point to the east crosses the ring an odd number of times."""
     spend_work(_EDGE_NS * len(ring))
     end_if_abandoned()
     x, y = point

@@ -1,6 +1,9 @@
 """Finds the edges of a polygon that cross each other.
 
 This may run on the event loop, which must not wait for the import of shapely.
+
+The search sweeps from west to east. An edge is *open* while the sweep has not passed its eastern end, and each new edge
+is compared with the open ones. Two edges cross if the ends of each lie on different sides of the other.
 """
 
 from __future__ import annotations
@@ -38,11 +41,16 @@ def _is_star_shaped(ring: Path) -> bool:
     """Return True if a ring goes round the mean of its vertices once without turning back, as most small ones do."""
     x, y = (sum(values) / len(ring) for values in zip(*ring, strict=True))
     turns = [(ax - x) * (by - y) - (ay - y) * (bx - x) for (ax, ay), (bx, by) in pairwise(ring)]
-    return (min(turns) > 0 or max(turns) < 0) and sum([a[1] <= y < b[1] for a, b in pairwise(ring)]) == 1
+    keeps_direction = min(turns) > 0 or max(turns) < 0
+    # A ring that goes round once passes the mean's latitude northwards once.
+    return keeps_direction and sum([a[1] <= y < b[1] for a, b in pairwise(ring)]) == 1
 
 
 def _separates(edge: _Edge, other: _Edge) -> bool:
     """Return True if the ends of ``other`` lie on different sides of the line through ``edge``."""
     ((x, y), (end_x, end_y)), (first, second) = edge, other
     dx, dy = end_x - x, end_y - y
-    return (dx * (first[1] - y) - dy * (first[0] - x)) * (dx * (second[1] - y) - dy * (second[0] - x)) < 0
+    # The sign of a cross product tells on which side of the line a point lies.
+    first_side = dx * (first[1] - y) - dy * (first[0] - x)
+    second_side = dx * (second[1] - y) - dy * (second[0] - x)
+    return first_side * second_side < 0

@@ -1,4 +1,9 @@
-"""Provides the kernels that build JSON from SQL values, as ``json_documents.to_document`` defines it."""
+"""Provides the kernels that build JSON from SQL values, as ``json_documents.to_document`` defines it.
+
+A *writer* turns an Arrow array into the JSON text of each value. Containers are made by joining such texts:
+``json_build_array(a, b)`` writes both columns, and puts ``[``, ``,`` and ``]`` around them. NULL among the texts marks
+a row that the row function has to compute (see :mod:`cratepy.types.json_columns`).
+"""
 
 from __future__ import annotations
 
@@ -61,21 +66,20 @@ def _find_value_writer(source: DataType, target: DataType, zone: TimeZone | None
     if kind in STRING_KINDS:
         return lambda array: write_values(array.to_pylist())
     if kind in JSON_TEXT_KINDS:
-        return (
-            partial(make_regular, source=JSON)
-            if not is_jsonb
-            else keep_nestable
-            if source == JSONB
-            else parse_jsonb_column
-        )
+        if not is_jsonb:
+            return partial(make_regular, source=JSON)
+        return keep_nestable if source == JSONB else parse_jsonb_column
     if kind == TypeKind.OBJECT:
         return lambda array: to_jsonb(rewrite(array, AS_OBJECT)) if is_jsonb else rewrite(array, AS_OBJECT)
     is_plain = kind in FLOAT_KINDS or kind == TypeKind.DATE
-    if (write := find_text_writer(source) if is_plain else find_output_writer(source, zone)) is None:
+    write = find_text_writer(source) if is_plain else find_output_writer(source, zone)
+    if write is None:
         return None
     if source.is_numeric:
         return lambda array: _write_numbers(write(array), is_float=kind in FLOAT_KINDS, is_jsonb=is_jsonb)
-    return (lambda array: _write_times(write(array), kind)) if source.is_timestamp or is_plain else None
+    if source.is_timestamp or is_plain:
+        return lambda array: _write_times(write(array), kind)
+    return None
 
 
 def _write_lists(write: Kernel, lists: pa.Array, *, is_jsonb: bool) -> pa.Array:
@@ -84,6 +88,7 @@ def _write_lists(write: Kernel, lists: pa.Array, *, is_jsonb: bool) -> pa.Array:
 
 
 def _write_numbers(texts: pa.Array, *, is_float: bool, is_jsonb: bool) -> pa.Array:
+    """Turn the SQL texts of numbers into JSON. A float loses its ``.0``, and unusual forms are decoded again."""
     if is_float:
         whole = find_rows(pc.ends_with(texts, ".0"))
         texts = change_rows(texts, whole, lambda some: pc.utf8_slice_codeunits(some, 0, -2))
@@ -92,6 +97,7 @@ def _write_numbers(texts: pa.Array, *, is_float: bool, is_jsonb: bool) -> pa.Arr
 
 
 def _write_times(texts: pa.Array, kind: TypeKind) -> pa.Array:
+    """Turn the SQL texts of dates or timestamps into JSON strings such as ``"2000-01-01T12:00:00+01:00"``."""
     if kind != TypeKind.DATE:
         texts = pc.binary_replace_slice(texts, len("2000-01-01"), len("2000-01-01T"), "T")
     if kind != TypeKind.TIMESTAMPTZ:
@@ -149,8 +155,10 @@ def object_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable
         if len(arrays) % 2:
             return None
         values = [write(array) for write, array in zip(writers[1::2], arrays[1::2], strict=True)]
-        if set(arguments[::2]) == {TEXT} and None not in (names := list(map(constant_value_of, arrays[::2]))):
-            return leave_nulls(join_fields(names, values))
+        if set(arguments[::2]) == {TEXT}:
+            names = list(map(constant_value_of, arrays[::2]))
+            if None not in names:  # All rows have the same keys.
+                return leave_nulls(join_fields(names, values))
         keys = interleave([write(array) for write, array in zip(writers[::2], arrays[::2], strict=True)])
         rows: np.ndarray = np.arange(len(keys)) // len(values)
         return leave_nulls(_build_objects(len(arrays[0]), rows, keys, interleave(values), result))
@@ -159,6 +167,7 @@ def object_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable
 
 
 def _build_objects(count: int, rows: np.ndarray, keys: pa.Array, values: pa.Array, result: DataType) -> pa.Array:
+    """Return ``count`` objects, given the row, the key and the value of each member. Keys and values are JSON."""
     kinds = kinds_of(keys)
     names = change_rows(keys, np.flatnonzero(kinds > STRING), lambda some: write_values(some.to_pylist()))
     # Reading the objects again removes repeated keys, but would also remove the sign of a zero.

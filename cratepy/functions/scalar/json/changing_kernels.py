@@ -1,6 +1,10 @@
 """Provides the kernels that change JSON documents: ``||``, ``-``, ``#-``, ``jsonb_set`` and their kin.
 
 Only the containers along a path are split. The other members are copied as the texts that they are.
+
+To set ``{a,b}`` in ``{"a": {"b": 1}, "c": [2]}``, the document and then ``{"b": 1}`` are split into their members
+(:mod:`cratepy.types.json_members`), and ``[2]`` is never parsed. NULL among the texts marks a row that the row function
+has to compute.
 """
 
 from __future__ import annotations
@@ -32,7 +36,10 @@ _Change = Callable[[Members, str, np.ndarray], pa.Array]
 def keep_nestable(texts: pa.Array) -> pa.Array:
     """Return the ``jsonb`` texts that can be copied into another document, and NULL for those that may be too deep."""
     long = find_rows(pc.greater(pc.binary_length(texts), limits.JSONB_DEPTH_MAX))
-    return keep_stable(null_rows(texts, long[Members(texts.take(long)).deep_rows]) if len(long) else texts)
+    if len(long):  # Only a text with more characters than the limit can have more levels.
+        deep = long[Members(texts.take(long)).deep_rows]
+        texts = null_rows(texts, deep)
+    return keep_stable(texts)
 
 
 def merge(left: pa.Array, right: pa.Array) -> PartialResult:
@@ -40,6 +47,7 @@ def merge(left: pa.Array, right: pa.Array) -> PartialResult:
     are_objects = (kinds_of(left) == OBJECT) & (kinds_of(right) == OBJECT)
 
     def split(texts: pa.Array) -> Members:
+        # Unless both sides are objects, what is no array counts as an array of one element.
         bare = np.flatnonzero(~are_objects & (kinds_of(texts) != ARRAY))
         return Members(change_rows(keep_stable(texts), bare, lambda some: concatenate("[", keep_nestable(some), "]")))
 
@@ -47,7 +55,8 @@ def merge(left: pa.Array, right: pa.Array) -> PartialResult:
     rows: np.ndarray = np.append(first.rows, second.rows)
     order = sort_members(rows, pa.concat_arrays([first.keys, second.keys]))
     items = pa.concat_arrays([first.items, second.items]).take(order)
-    return leave_nulls(assemble(np.minimum(first.kinds, second.kinds), rows[order], items), left, right)
+    kinds = np.minimum(first.kinds, second.kinds)  # This is UNSURE if either side is.
+    return leave_nulls(assemble(kinds, rows[order], items), left, right)
 
 
 def delete_items(texts: pa.Array, what: pa.Array) -> PartialResult:
@@ -70,7 +79,9 @@ def put_at_path(
     texts: pa.Array, paths: pa.Array, values: pa.Array, options: pa.Array | None = None, *, replaces: bool
 ) -> PartialResult | None:
     """Compute ``jsonb_set`` or, without ``replaces``, ``jsonb_insert``, for a constant path and option."""
-    if (option := replaces if options is None else constant_value_of(options)) is None:
+    # The option is ``create_if_missing`` of jsonb_set, which is true by default, or ``insert_after``, which is false.
+    option = replaces if options is None else constant_value_of(options)
+    if option is None:
         return None
     new = keep_nestable(values)
 
@@ -116,6 +127,7 @@ def _change_documents(texts: pa.Array, paths: pa.Array, change: _Change) -> pa.A
 
 
 def _change_at(texts: pa.Array, path: Sequence[str], rows: np.ndarray, change: _Change) -> pa.Array:
+    """Follow a path to its last container, change that, and put the result back into each container above it."""
     members = Members(texts)
     if len(path) == 1:
         changed = change(members, path[0], rows)
@@ -134,14 +146,21 @@ def _without(members: Members, indexes: np.ndarray) -> pa.Array:
 
 def _insert(members: Members, step: str, values: pa.Array, *, is_after: bool) -> pa.Array:
     """Return the containers with one more member each, at the key or index ``step``."""
-    key, index, is_object = write_values([step])[0].as_py(), parse_index(step) or 0, members.kinds == OBJECT
-    names, size = members.keys.dictionary_encode(), len(step.encode())
+    key = write_values([step])[0].as_py()
+    index = parse_index(step) or 0
+    is_object = members.kinds == OBJECT
+    # jsonb orders keys by their length, and then by their bytes. Each distinct key is compared once.
+    names = members.keys.dictionary_encode()
+    size = len(step.encode())
     plain = unquote(names.dictionary)
     lengths = to_numbers(pc.binary_length(plain))
-    is_before = ((lengths < size) | ((lengths == size) & to_mask(pc.less(plain, step))))[names.indices.to_numpy()]
+    is_name_before = (lengths < size) | ((lengths == size) & to_mask(pc.less(plain, step)))
+    is_before = is_name_before[names.indices.to_numpy()]
+    # Count the members that precede the new one in each row. A negative index counts from the end.
     in_objects = np.bincount(members.rows[is_before], minlength=len(values))
     in_arrays = np.clip(index + is_after + members.counts * (index < 0), 0, members.counts)
-    places, count = members.offsets[:-1] + np.where(is_object, in_objects, in_arrays), len(members.rows)
+    places = members.offsets[:-1] + np.where(is_object, in_objects, in_arrays)
+    count = len(members.rows)
     items = pa.concat_arrays([members.items, concatenate(pc.if_else(is_object, f"{key}: ", ""), values)])
     order: np.ndarray = np.insert(np.arange(count), places, count + np.arange(len(values)))
     return assemble(members.kinds, np.repeat(np.arange(len(values)), members.counts + 1), items.take(order))

@@ -1,4 +1,9 @@
-"""Provides the kernels that compare ``jsonb`` documents: ``@>``, ``<@`` and their order."""
+"""Provides the kernels that compare ``jsonb`` documents: ``@>``, ``<@`` and their order.
+
+Containment is tested one level at a time, for all rows at once. ``{"a": [1, 2]} @> {"a": [2]}`` becomes ``[1, 2] @>
+[2]``, and that becomes the pairs (1, 2) and (2, 2), of which one must be equal. Each answer is no, yes or maybe, and
+the row function decides the rows that end with maybe.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +34,7 @@ from cratepy.types.string_arrays import change_rows, concatenate, find_rows
 
 #: The elements of two arrays are compared in pairs if one has at most so many. The row function builds an index.
 _PAIRED_ELEMENTS_MAX: Final = 16
+#: The pairs copy their elements, so this bounds their memory. The rows beyond it go to the row function.
 _PAIRED_BYTES_MAX: Final = 8 * limits.MIB
 #: Up to so many keys of a constant object are looked up one by one, each only in the rows that still match.
 _LOOKED_UP_KEYS_MAX: Final = 8
@@ -42,13 +48,14 @@ def compare_values(left: pa.Array, right: pa.Array) -> np.ndarray:
     """Return -1, 0 or 1 for each pair in the order of nested ``jsonb`` values, or NaN if that needs their members."""
     kinds, right_kinds = kinds_of(left), kinds_of(right)
     signs: np.ndarray = np.sign(kinds - right_kinds).astype(float)
-    is_open = (signs == 0) & ~to_mask(pc.equal(left, right))
-    signs[is_open | (kinds == UNSURE) | (right_kinds == UNSURE)] = np.nan
-    if len(rows := np.flatnonzero(is_open & ((kinds == STRING) | (kinds == BOOLEAN)))):
+    is_undecided = (signs == 0) & ~to_mask(pc.equal(left, right))
+    signs[is_undecided | (kinds == UNSURE) | (right_kinds == UNSURE)] = np.nan
+    if len(rows := np.flatnonzero(is_undecided & ((kinds == STRING) | (kinds == BOOLEAN)))):
         signs[rows] = np.where(to_mask(pc.less(unquote(left.take(rows)), unquote(right.take(rows)))), -1, 1)
-    if len(rows := np.flatnonzero(is_open & (kinds == NUMBER))):
+    if len(rows := np.flatnonzero(is_undecided & (kinds == NUMBER))):
         first, second = (to_numbers(side.take(rows).cast(pa.float64())) for side in (left, right))
         signs[rows] = (first > second).astype(int) - (first < second)
+        # Different texts can give the same double, although they are different numbers.
         if len(tied := rows[first == second]):
             for side in (left, right):
                 signs[tied[find_rows(pc.match_substring_regex(side.take(tied), _INEXACT))]] = np.nan
@@ -76,23 +83,26 @@ def contains(whole: pa.Array, part: pa.Array) -> PartialResult:
 
 
 def _contain(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
+    """Return _NO, _MAYBE or _YES for whether each value of ``whole`` contains that of ``part``."""
     signs, kinds = compare_values(whole, part), kinds_of(whole)
     answers = np.where(np.isnan(signs), _MAYBE, np.where(signs == 0, _YES, _NO))
-    is_open = (answers == _MAYBE) & (kinds == kinds_of(part)) & (depth < JSON_KERNEL_DEPTH_MAX)
+    is_undecided = (answers == _MAYBE) & (kinds == kinds_of(part)) & (depth < JSON_KERNEL_DEPTH_MAX)
     for kind, test in ((OBJECT, _contain_objects), (ARRAY, _contain_arrays)):
-        if len(rows := np.flatnonzero(is_open & (kinds == kind))):
+        if len(rows := np.flatnonzero(is_undecided & (kinds == kind))):
             sides = (whole, part) if len(rows) == len(whole) else (whole.take(rows), part.take(rows))
             answers[rows] = test(*sides, depth + 1)
     return answers
 
 
 def _contain_objects(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
+    """Test that each key of ``part`` is in ``whole``, with a value that contains the wanted one."""
     answers = np.full(len(whole), _YES)
     if is_repeated(part):
         wanted = Members(part[:1])
         keys = unquote(wanted.keys[: _LOOKED_UP_KEYS_MAX + 1]).to_pylist()
         if len(keys) <= _LOOKED_UP_KEYS_MAX and all(map(can_read_key, keys)):
             for key, value in zip(keys, wanted.values, strict=True):
+                # _NO is 0, so these are the rows that may still match.
                 rows = np.flatnonzero(answers)
                 found = read_path(whole if len(rows) == len(whole) else whole.take(rows), key)
                 answers[rows] = np.minimum(answers[rows], _contain(found, pa.repeat(value, len(rows)), depth))
@@ -104,6 +114,7 @@ def _contain_objects(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
 
 
 def _contain_arrays(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
+    """Test that each element of ``part`` is contained in some element of ``whole``, by trying all pairs."""
     given, wanted = Members(whole), Members(part)
     sizes = to_numbers(pc.binary_length(whole)) * wanted.counts + to_numbers(pc.binary_length(part)) * given.counts
     is_paired = np.minimum(given.counts, wanted.counts) <= _PAIRED_ELEMENTS_MAX

@@ -2,6 +2,10 @@
 
 A part of a canonical ``jsonb`` text is canonical too, so it is cut out and never decoded.
 :mod:`cratepy.types.json_columns` explains what NULL and the empty string mean in the arrays of texts here.
+
+A text is *regular* if it is valid and has no unusual white space or escapes, so that ``Members`` can split it. A
+``jsonb`` text is *stable* if decoding and writing it again would not change it. ``[1e-7]`` may not be, so the row
+function gets it, and both ways give the same result.
 """
 
 from __future__ import annotations
@@ -60,6 +64,7 @@ from cratepy.types.string_arrays import (
 _UNSTABLE_NUMBER: Final = r"(?:^|[ \[])(?:-?[0-9.]+[eE][-+]?\d+|-0)(?:[,\]}]|$)"
 #: Matches ``json`` that the row function may refuse, although a decoder that skips its values does not.
 _UNREADABLE: Final = r"^$|\d{400}|[eE][-+]?\d{16}"
+#: The result of ``json_typeof`` for each kind of ``kinds_of``.
 _TYPE_NAMES: Final = (None, None, "null", "string", "number", "boolean", "array", "object")
 
 
@@ -73,12 +78,16 @@ def keep_stable(texts: pa.Array) -> pa.Array:
     data, offsets = string_bytes(texts)
     # NumPy finds the candidates several times faster than the regular expression would.
     is_digit = data - ord("0") < 10
-    is_followed: np.ndarray = np.append(is_digit, False)
-    is_followed[offsets] = False
-    is_zero = (data[:-1] == ord("-")) & (data[1:] == ord("0")) & ~is_followed[2:]
-    if not len(candidates := np.flatnonzero(is_zero | (is_digit[:-1] & (data[1:] | 0x20 == ord("e"))))):
+    # A digit at the start of a row does not continue a number of the row before it.
+    is_further_digit: np.ndarray = np.append(is_digit, False)
+    is_further_digit[offsets] = False
+    is_negative_zero = (data[:-1] == ord("-")) & (data[1:] == ord("0")) & ~is_further_digit[2:]
+    is_exponent = is_digit[:-1] & (data[1:] | 0x20 == ord("e"))  # The bit 0x20 turns E into e.
+    candidates = np.flatnonzero(is_negative_zero | is_exponent)
+    if not len(candidates):
         return texts
-    rows = np.flatnonzero((np.diff(np.searchsorted(candidates, offsets)) > 0) & (kinds_of(texts) > STRING))
+    has_candidate = np.diff(np.searchsorted(candidates, offsets)) > 0
+    rows = np.flatnonzero(has_candidate & (kinds_of(texts) > STRING))
     return null_rows(texts, rows[find_rows(pc.match_substring_regex(texts.take(rows), _UNSTABLE_NUMBER))])
 
 
@@ -142,6 +151,7 @@ def fuse_keys(call: Call) -> Call:
 
 
 def _is_only_key(step: Any) -> bool:
+    """Return True if a step of a path is a key that a decoder can read, and cannot be an index of an array."""
     return can_read_key(step) and parse_index(step) is None
 
 
@@ -178,6 +188,7 @@ def has_keys(
     if can_read_key(key := constant_value_of(keys)) and not ((kinds == ARRAY) | (kinds == STRING)).any():
         return leave_nulls(pc.not_equal(read_path(documents, key), ""), texts)
     members = Members(change_rows(documents, np.flatnonzero(kinds == STRING), lambda bare: concatenate("[", bare, "]")))
+    # One missing key decides ``?&``, and one present key decides the other operators.
     if needs_all:
         rows, names = _quote_keys(keys)
         deciding = rows[~is_in_same_row(rows, names, members.rows, _names_of(members))]
@@ -220,9 +231,9 @@ def make_set_kernel(columns: Sequence[tuple[str, DataType]]) -> ArrowMaker:
         else:
             items = unquote(members.keys)
         if result.kind == TypeKind.RECORD:
-            items = concatenate(
-                "[", *([members.keys, ","] if len(columns) > 1 else []), write_values(items.to_pylist()), "]"
-            )
+            # A record is a JSON array of its fields.
+            key_parts = [members.keys, ","] if len(columns) > 1 else []
+            items = concatenate("[", *key_parts, write_values(items.to_pylist()), "]")
         return PartialResult(build_lists(members.counts, items), is_refused)
 
     return for_documents(kernel)

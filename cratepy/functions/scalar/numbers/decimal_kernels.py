@@ -1,4 +1,9 @@
-"""Builds the kernels of the functions of numerics from the operations of :mod:`cratepy.types.decimal_arrays`."""
+"""Builds the kernels of the functions of numerics from the operations of :mod:`cratepy.types.decimal_arrays`.
+
+A kernel reads its Arrow arrays into *limbs* of eight digits, computes, and writes the result back. If many neighbouring
+rows are equal, each such *run* is computed once: the rows 5, 5, 5, 7 are computed as 5, 7, and the results are repeated
+three times and once.
+"""
 
 from __future__ import annotations
 
@@ -36,6 +41,7 @@ from cratepy.types.decimal_conversion import (
 from cratepy.types.short_quotients import divide_short_numbers, read_short_numbers
 from cratepy.types.string_arrays import take_string_views
 
+#: A root is computed with so many further digits. More would cost time, and fewer would leave more ties undecided.
 _GUARD_DIGITS: Final = 9
 #: The digits of a square root that are certainly right in a double.
 _ESTIMATED_DIGITS: Final = 14
@@ -60,7 +66,8 @@ def numeric_kernel(
         def compute_slice(*arrays: pa.Array) -> pa.Array:
             if short is None or decimal_digits(result) is not None:
                 return compute_limbs(*arrays)
-            return compute_limbs(*arrays).cast(pa.string_view()) if (found := short(*arrays)) is None else found
+            found = short(*arrays)
+            return compute_limbs(*arrays).cast(pa.string_view()) if found is None else found
 
         def compute_limbs(*arrays: pa.Array) -> pa.Array:
             operands: Iterator[Any] = (
@@ -79,9 +86,9 @@ def numeric_kernel(
             firsts, lengths = runs
             found = compute_in_slices(compute_slice, *(_take(array, firsts) for array in arrays))
             # As views, the results of a run are equal in their bits too, so the next kernel finds the same runs.
-            return leave_nulls(
-                _take(found.cast(arrow_type(result)), np.repeat(np.arange(len(firsts)), lengths)), *arrays
-            )
+            found = found.cast(arrow_type(result))
+            run_of_row: np.ndarray = np.repeat(np.arange(len(firsts)), lengths)
+            return leave_nulls(_take(found, run_of_row), *arrays)
 
         return kernel
 
@@ -133,6 +140,7 @@ def raise_to_small_powers(bases: DecimalArray, exponents: DecimalArray, digits: 
     found = from_integers(np.ones_like(counts), is_known)
     for bit in reversed(range(int(counts.max()).bit_length())):
         is_set = counts >> bit & 1
+        # The factor is the base in the rows whose exponent has this bit, and 1 in the others.
         factors = add(multiply(bases, from_integers(is_set, is_known)), from_integers(1 - is_set, is_known))
         found = multiply(multiply(found, found), factors)
     return found
@@ -153,13 +161,15 @@ def _estimate_roots(numbers: DecimalArray, digits: int) -> DecimalArray:
     """Return square roots in which so many digits and the guard digits after them are right."""
     is_positive, is_known = numbers.signs > 0, numbers.is_known & (numbers.signs >= 0)
     roots = read_floats(pa.array(np.where(is_positive, np.sqrt(estimate(numbers)), 1)))
-    half, least = shift(from_integers(np.full(len(is_known), 5), is_known), -1), find_exponents(roots).min()
+    half = shift(from_integers(np.full(len(is_known), 5), is_known), -1)
+    least_exponent = find_exponents(roots).min()
     # Each step of Newton's method nearly doubles the digits that are right.
     steps = [digits + _GUARD_DIGITS + 3]
     while (fewer := steps[-1] // 2 + 1) > _ESTIMATED_DIGITS:
         steps.append(fewer)
     for right_digits in reversed(steps):
-        roots = multiply(add(roots, divide(numbers, roots, right_digits - least)), half)
+        quotients = divide(numbers, roots, right_digits - least_exponent)
+        roots = multiply(add(roots, quotients), half)
     return roots.with_limbs(roots.limbs * is_positive, roots.point)
 
 

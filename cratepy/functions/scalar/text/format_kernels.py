@@ -1,6 +1,9 @@
 """Fills a constant template of ``format`` for whole arrays, and quotes their strings.
 
 The kernel knows ``%s``, ``%d``, ``%f``, ``%I`` and ``%L`` with positions and widths. ``java_format`` defines them all.
+
+The template is parsed once. ``'%s has %3d'`` becomes the first column as texts, the constant `` has ``, and the second
+column padded to three characters, and Arrow joins these parts row by row.
 """
 
 from __future__ import annotations
@@ -38,7 +41,9 @@ def fill_template(
     template = constant_value_of(templates)
     if template is None or template.count("%") > _SPECIFIERS_MAX or "%" in SPECIFIER.sub("", template):
         return None
-    parts, end, state = [pa.repeat("", len(templates))], 0, {"next": 0, "last": 0}
+    parts = [pa.repeat("", len(templates))]  # This gives the result its length, even if the template has no specifier.
+    end = 0
+    state = {"next": 0, "last": 0}
     for specifier in SPECIFIER.finditer(template):
         index, flags, width, places, conversion = specifier.groups()
         parts.append(template[end : specifier.start()])
@@ -58,7 +63,12 @@ def fill_template(
             return None
         for_null = {"I": None, "L": "NULL", "s": "" if is_postgres else "null"}.get(conversion, "null")
         texts = pc.if_else(array.is_null(), for_null, texts) if array.null_count else texts
-        pad = pc.utf8_rpad if "-" in flags else pc.utf8_zero_fill if "0" in flags else pc.utf8_lpad
+        if "-" in flags:
+            pad = pc.utf8_rpad
+        elif "0" in flags:
+            pad = pc.utf8_zero_fill
+        else:
+            pad = pc.utf8_lpad
         parts.append(pad(texts, int(width)) if width else texts)
     return leave_nulls(concatenate(*parts, template[end:]))
 
@@ -70,19 +80,24 @@ def _write(
         return array.cast(pa.string())
     if write is None or conversion not in ("s", "I", "L"):
         return None
-    return write(array) if conversion == "s" else (quote_names if conversion == "I" else quote_literals)(write(array))
+    texts = write(array)
+    if conversion == "s":
+        return texts
+    return quote_names(texts) if conversion == "I" else quote_literals(texts)
 
 
 def _write_fixed(array: pa.Array, source: DataType, places: int) -> pa.Array | None:
+    """Write numbers as ``%f`` does, or return None if their type or so many places need the row function."""
     if places > _PLACES_MAX or not (source == DOUBLE or source.kind == TypeKind.NUMERIC):
         return None
     cast, write = find_column_cast(source, numeric(38, places)), find_text_writer(source)
     if cast is None or write is None:
         return None
     texts = cast(array).cast(pa.string())
-    # A negative number keeps its sign even if it is rounded to zero.
+    # A negative number keeps its sign even if it is rounded to zero, so the row function has to write it.
     zeros = find_rows(pc.equal(texts, f"{0:.{places}f}"))
-    return null_rows(texts, zeros[find_rows(null_matches(write(array.take(zeros)), "^-").is_null())])
+    is_negative = null_matches(write(array.take(zeros)), "^-").is_null()
+    return null_rows(texts, zeros[find_rows(is_negative)])
 
 
 def quote_literals(texts: pa.Array) -> pa.Array:

@@ -13,9 +13,12 @@ from typing import Final
 
 #: The pairs of alternatives that are compared for one group. With more, they count as overlapping.
 PAIRS_MAX: Final = 2_000
+#: The tokens whose characters are remembered, because finding those of a class compiles a pattern.
 CHARACTER_SETS_CACHED_MAX: Final = 1_024
+#: A token of a pattern: an escape, a class in brackets, the opening ``(?:``, a repetition in braces, or a character.
 _TOKEN: Final = re.compile(r"\\.|\[\^?+\]?+(?>\[:[a-z]+:\]|\\.|[^\]])*+\]?|\(\?:|\{[0-9,]*\}|.", re.DOTALL)
 _ESCAPE: Final = r"\\[dDsSwWnrt\W]"
+#: The classes that Python's ``re`` is asked about. They have no nested brackets and no operators of sets.
 _CLASS: Final = re.compile(rf"\.|{_ESCAPE}|\[(?!.*(?:--|&&|~~|\|\|))(?:{_ESCAPE}|[^\[\\])+\]")
 _ANCHORS: Final = frozenset({"^", r"\A", r"\m", r"\M", r"\y", r"\Y"})
 _ASCII: Final = "".join(map(chr, range(128)))
@@ -29,6 +32,7 @@ def have_common_start(pattern: str) -> bool:
     match tokens:
         case ["^", first, "+" | "*", "|", second, "+" | "*", "$"] if first == second:
             return False  # This trims both ends, and its first alternative is never the shorter one.
+    # A stack of the unclosed groups. Each is a list of alternatives, and each of those is a list of tokens.
     open_groups: list[list[list[str]]] = [[[]]]
     for token in tokens:
         if token == "|":
@@ -48,10 +52,14 @@ def _overlap(alternatives: list[list[str]]) -> bool:
     if len(alternatives) == 1:
         return False
     if all(token.isalnum() or token in " _,;:/-" for tokens in alternatives for token in tokens):
+        # All are plain words. In sorted order, a word is followed by one that starts with it, if there is any.
         words = sorted("".join(tokens).casefold() for tokens in alternatives)
         return any(longer.startswith(word) for word, longer in itertools.pairwise(words))
-    pairs = enumerate(itertools.combinations(map(_list_first_characters, alternatives), 2))
-    return any(count >= PAIRS_MAX or not any(map(frozenset.isdisjoint, *pair)) for count, pair in pairs)
+    pairs = itertools.combinations(map(_list_first_characters, alternatives), 2)
+    for count, (left, right) in enumerate(pairs):
+        if count >= PAIRS_MAX or not any(map(frozenset.isdisjoint, left, right)):
+            return True
+    return False
 
 
 def _list_first_characters(tokens: list[str]) -> list[frozenset[str]]:

@@ -1,4 +1,9 @@
-"""Converts between arrays of intervals and arrays of their texts."""
+"""Converts between arrays of intervals and arrays of their texts.
+
+An interval has three fields: months, days and microseconds. ``2 days 01:30:00`` is read as an *amount* of 2, a *unit*
+whose size is (0, 1, 0), and a *clock* that adds microseconds. To write intervals, each piece of the text becomes a
+column, which is empty where its amount is zero, and Arrow joins the columns.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +32,7 @@ def parse_intervals(texts: pa.Array, *, keeps_hours: bool = False) -> pa.Array:
     is_usual = to_mask(pc.match_substring_regex(texts, rf"\A(?:{_AMOUNT}|(?:-?\d{{1,9}} days? )?{_CLOCK})\z"))
     lists = pc.split_pattern(pc.if_else(is_usual, texts, "00:00:00"), " ")
     words, offsets = lists.values, to_numbers(lists.offsets)
+    # One word is a clock, two are an amount and a unit, and three are all of these.
     starts, counts = offsets[:-1], np.diff(offsets)
     amounts = to_numbers(words.take(pa.array(starts, mask=counts == 1)).cast(pa.int64()))
     units = words.take(pa.array(starts + 1, mask=counts == 1)).fill_null("day").dictionary_encode()
@@ -45,12 +51,16 @@ def format_intervals(array: pa.Array, *, is_postgres: bool = False) -> pa.Array:
     follows_negative: Any = np.zeros(len(array), bool)
     for amounts, unit in ((divide(months, 12), "year"), (remainder(months, 12), "mon"), (days, "day")):
         if amounts.any():
+            # A positive field after a negative one needs its sign, as in "-1 days +02:00:00".
             signs = _choose(["", "+"], follows_negative & (amounts > 0))
-            units = _choose(["", f" {unit} ", f" {unit}s "], (amounts != 0) * (1 + (amounts != 1)))
+            unit_forms = (amounts != 0) * (1 + (amounts != 1))  # This is 0 for none, 1 for one, and 2 for the plural.
+            units = _choose(["", f" {unit} ", f" {unit}s "], unit_forms)
             parts += signs, pa.array(amounts, mask=amounts == 0).cast(pa.string()), units
             follows_negative = np.where(amounts != 0, amounts < 0, follows_negative)
     parts.append(_choose(["", "+", "-"], (follows_negative & (micros > 0)) + 2 * (micros < 0)))
-    parts.append(format_clocks(np.abs(micros), (micros != 0) | ((months == 0) & (days == 0)) if is_postgres else None))
+    # PostgreSQL leaves out a clock of zero, unless the whole interval is zero.
+    has_clock = (micros != 0) | ((months == 0) & (days == 0)) if is_postgres else None
+    parts.append(format_clocks(np.abs(micros), has_clock))
     if not is_postgres:  # A fraction has at least three digits.
         zeros = sum(micros % step == 0 for step in (10_000, 100_000)) * (micros % MICROS.per_second != 0)
         parts.append(_choose(["", "0", "00"], zeros))
