@@ -1,4 +1,7 @@
-"""Makes a plan try a shortcut less and less often while its attempts keep failing, so that little is done twice."""
+"""Makes a plan try a shortcut less and less often while its attempts keep failing, so that little is done twice.
+
+After failures in a row, the next 0, 1, 3, 7 and then always 15 executions skip the shortcut. A success starts over.
+"""
 
 from __future__ import annotations
 

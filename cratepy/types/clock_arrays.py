@@ -1,4 +1,8 @@
-"""Converts between microseconds and texts such as ``13:05:00.25``, for whole arrays. A ``time`` is such a text."""
+"""Converts between microseconds and texts such as ``13:05:00.25``, for whole arrays. A ``time`` is such a text.
+
+To read them, the texts are padded with zeros to one length, and each digit is multiplied by what it counts. To write
+them, Arrow formats the time within the hour as a timestamp, whose date and hour are then replaced by the hours.
+"""
 
 from __future__ import annotations
 
@@ -30,5 +34,7 @@ def format_clocks(micros: Any, is_valid: Any = None) -> pa.Array:
     """Write microseconds that are not negative, without trailing zeros in the fraction. The hours may exceed 24."""
     hours = micros // MICROS.per_hour
     moments = from_numpy(micros - hours * MICROS.per_hour, MICROS.arrow, is_valid).cast(pa.string())
-    rest = pc.ascii_rtrim(pc.ascii_rtrim(pc.binary_replace_slice(moments, 0, len("1970-01-01 00"), ""), "0"), ".")
-    return pc.binary_join_element_wise(pc.ascii_lpad(pa.array(hours).cast(pa.string()), 2, "0"), rest, "")
+    rest = pc.binary_replace_slice(moments, 0, len("1970-01-01 00"), "")
+    rest = pc.ascii_rtrim(pc.ascii_rtrim(rest, "0"), ".")
+    hour_texts = pc.ascii_lpad(pa.array(hours).cast(pa.string()), 2, "0")
+    return pc.binary_join_element_wise(hour_texts, rest, "")

@@ -115,6 +115,7 @@ def find_leading_groups(numbers: DecimalArray) -> tuple[Any, Any]:
 def _find_outer_limb(numbers: DecimalArray, *, is_leading: bool) -> tuple[Any, Any]:
     """Return the index and the value of each number's most or least significant limb that is not zero."""
     size, count = numbers.limbs.shape
+    # The limbs are ranked towards the wanted end, and the highest rank of a limb that is not zero wins.
     ranks = np.arange(size, dtype=np.int16)[:: 1 if is_leading else -1, None]
     best = ((numbers.limbs != 0) * ranks).max(axis=0).astype(np.int64)
     index = best if is_leading else size - 1 - best
@@ -141,13 +142,14 @@ def shift(numbers: DecimalArray, digits: int) -> DecimalArray:
 def add(left: DecimalArray, right: DecimalArray) -> DecimalArray:
     point, whole_limbs = max(left.point, right.point), max(left.whole_limbs, right.whole_limbs) + 1
     first, second = (align(side, point=point, whole_limbs=whole_limbs) for side in (left, right))
-    limbs = carry(first + second * (1 - 2 * (left.is_negative ^ right.is_negative)))
+    # The magnitudes are added if the signs agree, and otherwise subtracted. A negative result has the other sign.
+    factors = 1 - 2 * (left.is_negative ^ right.is_negative)
+    limbs = carry(first + second * factors)
     changes_sign = limbs[-1] < 0
     if changes_sign.any():
         limbs = carry(limbs * (1 - 2 * changes_sign))
-    return (
-        left._replace(is_negative=left.is_negative ^ changes_sign).only_where(right.is_known).with_limbs(limbs, point)
-    )
+    sums = left._replace(is_negative=left.is_negative ^ changes_sign).only_where(right.is_known)
+    return sums.with_limbs(limbs, point)
 
 
 def subtract(left: DecimalArray, right: DecimalArray) -> DecimalArray:
@@ -174,6 +176,7 @@ def round_to(numbers: DecimalArray, places: Any, mode: str = decimal.ROUND_HALF_
     if np.all(dropped <= 0):
         return numbers
     limbs = align(numbers, point=numbers.point, whole_limbs=max(numbers.whole_limbs, 0) + 1)
+    # The limbs from ``first`` up to ``end`` lose digits in some row. Those below them are dropped in all rows.
     first, end = max(count_limbs(np.min(dropped)) - 1, 0), count_limbs(np.max(dropped))
     first = min(first, len(limbs) - 1) if mode in (decimal.ROUND_HALF_UP, decimal.ROUND_DOWN) else 0
     kept, cut = limbs[first:], limbs[first:end]
@@ -196,7 +199,8 @@ def divide(left: DecimalArray, right: DecimalArray, places: int = 0) -> DecimalA
     dividend = align(left, point=dividend_point, whole_limbs=max(left.whole_limbs, 1 - dividend_point))
     divisor = right.limbs.copy()
     is_zero = ~divisor.any(axis=0)
-    divisor[0] += is_zero
+    divisor[0] += is_zero  # Divide by one instead, since the result is unknown anyway.
+    # Joining small leading limbs leaves fewer limbs for each step of the division.
     while len(divisor) > 1 and divisor[-1].max() < _LAST_LIMB_MAX // LIMB_BASE:
         divisor[-2] += divisor[-1] * LIMB_BASE
         divisor = divisor[:-1]

@@ -3,6 +3,10 @@
 In Arrow, a number is an integer, a decimal, a sortable string (:mod:`cratepy.types.sortable_numbers`) or a text. What
 cannot be read becomes unknown, and what is unknown or does not fit is written as NULL. The caller then computes those
 rows one by one. No array may be empty.
+
+Arrow's integers and decimals are binary. They are read as 32-bit *words*, and converted to limbs by a change of base.
+The digits of strings are lined up at their points, so that eight bytes give one limb: ``12.5`` is read as ``00000012``
+and ``50000000``.
 """
 
 from __future__ import annotations
@@ -45,6 +49,7 @@ SLICE_ROWS: Final = 8_192
 _SORTABLE_CHARS_MAX: Final = HEADER_CHARS + ARRAY_WHOLE_DIGITS_MAX + ARRAY_PLACES_MAX + len(NEGATIVE_END)
 _NUMBER: Final = r"\A[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,3})?\z"
 _WORD_BASE: Final = 2**32
+#: Multiplying a byte by this repeats it in all eight bytes of an integer.
 _EACH_BYTE: Final = 0x0101010101010101
 
 
@@ -104,6 +109,7 @@ def _read_words(words: Any, is_known: Any) -> DecimalArray:
     """Read integers in two's complement, each of which is a row of 32-bit words."""
     words = np.ascontiguousarray(words.T) * is_known
     is_negative = words[-1] < 0
+    # The magnitude of a negative number is its inverted bits plus one.
     words = (words ^ (words[-1] >> 31)).view(np.uint32)
     size = np.flatnonzero(words.any(axis=1)).max(initial=0) + 1
     magnitudes = words[:size].astype(np.int64)
@@ -121,6 +127,7 @@ def _write_decimals(numbers: DecimalArray, kind: pa.DataType) -> pa.Array:
     used = _change_base(limbs, source=LIMB_BASE, target=_WORD_BASE)[: kind.byte_width // 4]
     words = np.empty((len(units.is_known), kind.byte_width // 4), np.uint32)
     for index in range(words.shape[1]):
+        # The words beyond those that are used repeat the sign.
         words[:, index] = used[index] if index < len(used) else used[-1] >> 63
     return from_numpy(words, kind, units.is_known)
 
@@ -145,20 +152,24 @@ def parse_numbers(texts: pa.Array) -> DecimalArray:
     is_number = pc.match_substring_regex(texts, _NUMBER).fill_null(False)
     data, starts, ends = _split_strings(pc.if_else(is_number, texts, "0") if is_number.false_count else texts)
     exponents: Any = np.zeros(len(texts), np.int64)
+    # Of the characters of a valid number, only the e of an exponent sorts after the digits.
     if len(marks := np.flatnonzero(data > ord("9"))):
         rows = ends.searchsorted(marks, "right")
         written = _cut_strings(data, marks + 1 + (data[marks + 1] == ord("+")), ends[rows], None)
         exponents[rows], ends[rows] = view_numbers(written.cast(pa.int64())), marks
     is_negative = data[starts] == ord("-")
-    starts = starts + (data[starts] < ord("."))
+    starts = starts + (data[starts] < ord("."))  # Skip a sign. Both sort before the point and the digits.
     is_point, points = data == ord("."), ends.copy()
     marks = np.flatnonzero(is_point)
     points[ends.searchsorted(marks, "right")] = marks
     has_point = points < ends
+    # The points are removed from the bytes, which moves each later start and end.
     removed = has_point.cumsum()
     spans = starts - removed + has_point, ends - removed
     is_known = is_number.to_numpy(zero_copy_only=False)
-    return _read_digits(data[~is_point], spans, points - starts + exponents, is_known)._replace(is_negative=is_negative)
+    whole_digits = points - starts + exponents
+    numbers = _read_digits(data[~is_point], spans, whole_digits, is_known)
+    return numbers._replace(is_negative=is_negative)
 
 
 def read_floats(floats: pa.Array) -> DecimalArray:
@@ -168,6 +179,7 @@ def read_floats(floats: pa.Array) -> DecimalArray:
 
 def _read_sortable(array: pa.Array) -> DecimalArray:
     if array.type == pa.string_view():  # Many views may share one long string, which must not be copied for each.
+        # A view has 16 bytes and begins with its length. The long strings become NULL before the cast.
         lengths = np.frombuffer(array.buffers()[1], np.int32, 4 * len(array), 16 * array.offset)[::4]
         is_short = np.packbits(_find_valid(array) & (lengths <= _SORTABLE_CHARS_MAX), bitorder="little")
         _, views, *buffers = array.buffers()
@@ -198,11 +210,15 @@ def _read_digits(
     starts, lengths = spans[0], spans[1] - spans[0]
     is_known = is_known & (whole_digits <= ARRAY_WHOLE_DIGITS_MAX) & (lengths - whole_digits <= ARRAY_PLACES_MAX)
     starts, lengths, whole_digits = starts * is_known, lengths * is_known, whole_digits * is_known
-    whole_limbs, point = count_limbs(whole_digits.max(initial=1)), count_limbs((lengths - whole_digits).max(initial=0))
+    whole_limbs = count_limbs(whole_digits.max(initial=1))
+    point = count_limbs((lengths - whole_digits).max(initial=0))
     # Each number is copied with the bytes around it, so that all points line up. A mask then keeps only its digits.
-    width, indents = (whole_limbs + point) * LIMB_DIGITS, whole_limbs * LIMB_DIGITS - whole_digits
+    width = (whole_limbs + point) * LIMB_DIGITS
+    indents = whole_limbs * LIMB_DIGITS - whole_digits
     margin: Any = np.zeros(width, np.uint8)
-    words = sliding_window_view(np.concatenate([margin, data, margin]), width)[starts + width - indents].view(np.int64)
+    windows = sliding_window_view(np.concatenate([margin, data, margin]), width)
+    words = windows[starts + width - indents].view(np.int64)
+    # Row n keeps the low four bits of the first n bytes, which are the value of an ASCII digit.
     prefixes: Any = (np.tri(width + 1, width, -1, np.uint8) * 15).view(np.int64)
     mask = prefixes.take(indents + lengths, axis=0) ^ prefixes.take(indents, axis=0)
     words &= mask
@@ -217,6 +233,7 @@ def _read_digits(
 
 
 def _write_sortable(numbers: DecimalArray) -> pa.Array:
+    """Spell all limbs, write each header over the bytes before the first significant digit, and cut the strings out."""
     signs, exponents = numbers.signs, find_exponents(numbers)
     limbs = np.where(signs < 0, LIMB_BASE - 1 - numbers.limbs, numbers.limbs) if signs.min() < 0 else numbers.limbs
     characters = _spell_limbs(limbs)
@@ -238,7 +255,9 @@ def format_numbers(numbers: DecimalArray, places_min: int = 0) -> pa.Array:
     characters[:, column + 1 :] = characters[:, column:-1]
     characters[:, column] = ord(".")
     data, points = characters.ravel(), np.arange(column, characters.size, characters.shape[1])
-    starts, places = points - np.maximum(find_exponents(numbers), 0) - 1, np.maximum(count_places(numbers), places_min)
+    starts = points - np.maximum(find_exponents(numbers), 0) - 1
+    places = np.maximum(count_places(numbers), places_min)
+    # Every number gets a minus sign before it, but only the text of a negative one begins there.
     data[starts - 1] = ord("-")
     return _cut_strings(data, starts - (numbers.signs < 0), points + places + (places > 0), numbers.is_known)
 

@@ -45,6 +45,7 @@ AS_JSON: Final = msgspec.json.Decoder(float_hook=Decimal).decode
 AS_JSONB: Final = msgspec.json.Decoder(float_hook=lambda text: _read_jsonb_number(text)).decode
 AS_OBJECT: Final = msgspec.json.Decoder().decode
 
+#: The kind of a value by its first byte.
 _KINDS: Final[np.ndarray] = np.full(256, NUMBER, np.int8)
 _KINDS[list(b'n"tf[{')] = NULL, STRING, BOOLEAN, BOOLEAN, ARRAY, OBJECT
 _ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
@@ -91,9 +92,9 @@ def read_path(texts: pa.Array, *keys: str) -> pa.Array:
     found = write_values(values)
     if objects is texts:
         return found
-    return null_rows(
-        take_strings(found, is_object.cumsum() - 1, is_object).fill_null(""), np.flatnonzero(kinds == UNSURE)
-    )
+    # The rows that are no objects lack the key.
+    found = take_strings(found, is_object.cumsum() - 1, is_object).fill_null("")
+    return null_rows(found, np.flatnonzero(kinds == UNSURE))
 
 
 def rewrite(texts: pa.Array, decode: Callable[[bytes], Any]) -> pa.Array:
@@ -117,8 +118,9 @@ def join_fields(names: list[str], values: list[pa.Array]) -> pa.Array:
     fields = dict(zip(write_values(names).to_pylist(), values, strict=True))
     parts = [part for key, texts in fields.items() for part in (f",{key}:", texts)]
     objects = concatenate("{" + parts[0][1:], *parts[1:], "}")
-    for texts in values if len(fields) < len(values) else ():  # A value that a later one replaces can still be invalid.
-        objects = null_rows(objects, find_rows(texts.is_null()))
+    if len(fields) < len(values):  # A value that a later one replaces can still be invalid.
+        for texts in values:
+            objects = null_rows(objects, find_rows(texts.is_null()))
     return objects
 
 

@@ -43,19 +43,25 @@ class Members:
         self.kinds = kinds_of(texts)
         self._data, self._row_offsets = string_bytes(texts.fill_null("") if texts.null_count else texts)
         data = self._data
+        # Hide the escaped backslashes and quotes, so that each remaining quote opens or closes a string.
         if (data == _BACKSLASH).any():
             data = np.frombuffer(data.tobytes().replace(b"\\\\", b"__").replace(b'\\"', b"__"), np.uint8)
         folded = data | 0x20  # This turns square brackets into braces.
+        #: The positions of all quotes, commas and brackets, which are called *marks*.
         self._marks = np.flatnonzero((data == _QUOTE) | (data == _COMMA) | (folded == _OPENING) | (folded == _CLOSING))
         characters = data.take(self._marks)
         self._is_quote = characters == _QUOTE
-        outside = np.flatnonzero(~(np.logical_xor.accumulate(self._is_quote) | self._is_quote))
+        # A mark after an odd number of quotes is part of a string. The others give the structure and its depth.
+        is_in_string = np.logical_xor.accumulate(self._is_quote) | self._is_quote
+        outside = np.flatnonzero(~is_in_string)
         steps = _DEPTH_STEPS.take(characters.take(outside))
         depths = steps.cumsum(dtype=np.int32)
         # A member lies between two neighbours among a row's own brackets and commas.
+        # The depth is 1 after its opening bracket and its commas, and 0 after its closing bracket.
         outermost = np.flatnonzero(depths == (steps >= 0))
         edges = outside.take(outermost)
         positions = self._marks.take(edges)
+        # A member follows each of them, except for a closing bracket and the opening of an empty container.
         leading = np.flatnonzero((steps.take(outermost[:-1]) >= 0) & (np.diff(positions) > 1))
         self._leading_marks = edges.take(leading)
         self._starts, self._ends = self._skip_space(positions.take(leading) + 1), positions.take(leading + 1)
@@ -111,7 +117,9 @@ class Members:
 
     def replace_values(self, indexes: np.ndarray, values: pa.Array) -> pa.Array:
         """Return the rows with other values for the members at these ascending indexes."""
-        starts, ends, filled = self._value_starts[indexes], self._ends[indexes], values.fill_null("")
+        starts, ends = self._value_starts[indexes], self._ends[indexes]
+        filled = values.fill_null("")
+        # Alternate the bytes between the old values with the new values, and move each row's offset by their growth.
         kept = cut_strings(self._data.data, np.append(0, ends), np.append(starts, len(self._data)))
         data, _ = string_bytes(concatenate(kept, pa.concat_arrays([filled, pa.array([""], pa.string())])))
         growth: np.ndarray = np.append(0, (np.diff(string_bytes(filled)[1]) - (ends - starts)).cumsum())
@@ -143,8 +151,11 @@ def assemble(kinds: np.ndarray, rows: np.ndarray, items: pa.Array, *, is_jsonb: 
     """Return a container of each kind, with the texts of its members. ``rows`` ascends. Any other kind gives NULL."""
     offsets: np.ndarray = np.append(0, np.bincount(rows, minlength=len(kinds)).cumsum()).astype(np.int32)
     inner = pc.binary_join(pa.ListArray.from_arrays(offsets, items), ", " if is_jsonb else ",")
-    brackets, is_object = pa.array(list("[{]}"), pa.string()), kinds == OBJECT
-    return concatenate(take_strings(brackets, is_object, kinds >= ARRAY), inner, take_strings(brackets, is_object + 2))
+    brackets = pa.array(list("[{]}"), pa.string())
+    is_object = kinds == OBJECT
+    openings = take_strings(brackets, is_object, kinds >= ARRAY)
+    closings = take_strings(brackets, is_object + 2)
+    return concatenate(openings, inner, closings)
 
 
 def sort_members(rows: np.ndarray, keys: pa.Array) -> np.ndarray:
@@ -156,7 +167,7 @@ def sort_members(rows: np.ndarray, keys: pa.Array) -> np.ndarray:
     places = rows * len(names) + ranks.take(codes)
     order = np.argsort(places, kind="stable")
     is_kept = np.diff(places.take(order), append=-1) != 0
-    if names.null_count:
+    if names.null_count:  # The elements of arrays have no key, and are all kept.
         is_kept |= codes.take(order) == find_rows(names.is_null())[0]
     kept: np.ndarray = order[is_kept]
     return kept

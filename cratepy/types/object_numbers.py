@@ -96,13 +96,16 @@ def _convert_column(texts: pa.Array, source: DataType) -> pa.Array:
     for field in source.fields:
         if innermost(field.type).kind in TYPED_NUMBER_KINDS or has_typed_numbers(field.type):
             names.setdefault(field.type, []).append(field.name)
+    # The members of each type are converted together, and then put back in the order of the text.
     found = {kind: find_rows(pc.is_in(members.keys, write_values(keys))) for kind, keys in names.items()}
     values = pa.concat_arrays([_convert_column(members.values.take(rows), kind) for kind, rows in found.items()])
-    order = np.argsort(indexes := np.concatenate(list(found.values())), kind="stable")
+    indexes = np.concatenate(list(found.values()))
+    order = np.argsort(indexes, kind="stable")
     return members.replace_values(indexes[order], values.take(order))
 
 
 def _shorten_reals(texts: pa.Array) -> pa.Array:
+    """Apply :func:`_shorten_real` to JSON numbers. orjson writes the shortest digits of a whole array of reals."""
     doubles = texts.cast(pa.float64()).to_numpy()
     with np.errstate(over="ignore"):
         reals = np.nan_to_num(doubles.astype(np.float32))
@@ -118,7 +121,8 @@ def make_type_remover(source: DataType, target: DataType) -> Convert:
     """
     element = innermost(source)
     is_computed = element.kind == TypeKind.NUMERIC and element.precision is None
-    return _make_converter(source, target, _round_numeric if is_computed else _read_numeric) or (lambda value: value)
+    read_numeric = _round_numeric if is_computed else _read_numeric
+    return _make_converter(source, target, read_numeric) or (lambda value: value)
 
 
 def _make_converter(source: DataType, target: DataType, read_numeric: Callable[[str], Any]) -> Convert | None:

@@ -5,6 +5,9 @@ significant digit. That is also how a sortable string starts (:mod:`cratepy.type
 straight to their place in the result::
 
     12.5 / 0.3  →  125000000000000000 / 300000000000000000  →  header(1) "4" "1666" "6666" "6666" "667"
+
+The division is long division, which finds twelve digits in each *step*. A double estimates them, and the exact
+remainder in integers corrects the estimate. The digits are then spelled in *groups* of four, one 32-bit word each.
 """
 
 from __future__ import annotations
@@ -54,6 +57,7 @@ def read_short_numbers(array: pa.Array) -> ShortNumbers | None:
     is_valid = unpack_validity(array)
     units = words[:, 0].copy() if is_valid is None else words[:, 0] * is_valid
     if array.type.precision > _DIGITS:
+        # The higher words of a short number only repeat its sign.
         is_long = (words[:, 1:] != (units >> 63)[:, None]).any(axis=1)
         if (is_long if is_valid is None else is_long & is_valid).any():
             return None
@@ -61,7 +65,8 @@ def read_short_numbers(array: pa.Array) -> ShortNumbers | None:
         return None
     magnitudes = np.maximum(np.abs(units), 1)
     # The exponent of a double gives the number of bits, and that leaves two choices for the number of digits.
-    powers = ((magnitudes.astype(np.float64).view(np.int64) >> 52) - 1022) * 1233 >> 12
+    bits = (magnitudes.astype(np.float64).view(np.int64) >> 52) - 1022
+    powers = bits * 1233 >> 12  # 1233 / 4096 is about the decimal logarithm of 2.
     powers -= magnitudes < _POWERS.take(powers)
     digits = magnitudes * _POWERS.take(_DIGITS - 1 - powers)
     return ShortNumbers(digits, powers - array.type.scale, np.sign(units), True if is_valid is None else is_valid)
@@ -88,14 +93,16 @@ def _divide(dividends: Any, divisors: Any, digits: Any) -> list[Any]:
     steps, units = [], []
     for done in range(1, int(np.max(digits)), _STEP_DIGITS):
         wanted = np.clip(digits - done, 0, _STEP_DIGITS)
+        # A smaller dividend is scaled by ten more, so that its quotient does not begin with a zero.
         factors = _POWERS.take(wanted + (dividends < divisors) if done == 1 else wanted)
-        # The products overflow, but their difference is less than two divisors and therefore exact.
+        # Subtracting 0.01 outweighs the rounding errors, so the estimate is right or one too small.
         found = (rests * reciprocals * factors - 0.01).astype(np.int64)
+        # The products overflow, but their difference is less than two divisors and therefore exact.
         rests = rests * factors - found * divisors
-        is_short = rests >= divisors
-        rests -= divisors * is_short
+        is_too_small = rests >= divisors
+        rests -= divisors * is_too_small
         units.append(_POWERS.take(_STEP_DIGITS - wanted))
-        steps.append((found + is_short) * units[-1])
+        steps.append((found + is_too_small) * units[-1])
     # A step without any digit has the unit 10¹², and so carries the rounding over to the one before it.
     carried = 2 * rests >= divisors
     for step, unit in zip(steps[:0:-1], units[:0:-1], strict=True):
@@ -116,16 +123,18 @@ def _write_sortable(steps: list[Any], signs: Any, exponents: Any, is_known: Any)
     least = int(exponents.min())
     span = int(exponents.max()) - least + 1
     first_words = _spell_headers(least, span).take((signs + 1) * span + exponents - least)
-    words[:, 0] = first_words | (ord("0") + (np.where(is_negative, 9 - first, first) if has_negatives else first)) << 24
+    # The first word has the three bytes of the header and the first digit. A negative number has 9 minus each digit.
+    first_digits = np.where(is_negative, 9 - first, first) if has_negatives else first
+    words[:, 0] = first_words | (ord("0") + first_digits) << 24
     lengths: Any = np.full(count, HEADER_CHARS + 1, np.int16)
     column = 1
     for step in steps:
         high, upper = step // 10**8, step // 10**4
         for group in (high, upper - high * 10**4, step - upper * 10**4):
+            # A string ends with its last digit other than 0.
             np.maximum(lengths, _count_group_digits().take(group) + np.int16(4 * column), out=lengths)
-            words[:, column] = spell_groups().take(
-                np.where(is_negative, 9999 - group, group) if has_negatives else group
-            )
+            written = np.where(is_negative, 9999 - group, group) if has_negatives else group
+            words[:, column] = spell_groups().take(written)
             column += 1
     words[:, column] = 0
     lengths[signs == 0] = HEADER_CHARS
@@ -151,6 +160,7 @@ def _count_group_digits() -> Any:
 
 def _view_rows(words: Any, lengths: Any, is_valid: Any) -> pa.Array:
     """Return the first bytes of each row as an array of the type ``string_view``."""
+    # A view has the length, the first four bytes, the number of the buffer and the offset in it.
     views: Any = np.zeros((len(words), 4), np.uint32)
     views[:, 0], views[:, 1], views[:, 3] = lengths, words[:, 0], np.arange(0, words.nbytes, words.strides[0])
     inline = np.flatnonzero(lengths <= _INLINE_BYTES_MAX)

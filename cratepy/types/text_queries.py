@@ -190,7 +190,11 @@ def join_pieces(operator: str, pieces: Sequence[Piece], distances: Sequence[int]
     if operator != PHRASE:
         if len(operands) > 1:
             return Piece(join_queries(operator, operands))
-        return next((piece for piece in pieces if piece.query is not None), None) or max(pieces, key=lambda p: p[1:])
+        for piece in pieces:
+            if piece.query is not None:
+                return piece
+        return max(pieces, key=lambda piece: (piece.gap_before, piece.gap_after))  # The widest one remains.
+    # A removed word adds its distance to the next one, so ``cat <-> the <-> rat`` becomes ``cat <2> rat``.
     gaps, gap = [], 0
     for piece, distance in zip(pieces, (0, *distances), strict=True):
         gap += distance + piece.gap_before
@@ -242,7 +246,8 @@ def _format(query: Query, lowest_level: int, *, depth: int) -> str:
     has_parentheses = level < lowest_level
     texts = [_format(operand, level + 1, depth=depth + has_parentheses) for operand in query.operands]
     for at, distance in enumerate(query.distances, 1):
-        texts[at] = f"{PHRASE if distance == 1 else f'<{distance}>'} {texts[at]}"
+        operator = PHRASE if distance == 1 else f"<{distance}>"
+        texts[at] = f"{operator} {texts[at]}"
     text = (" " if query.distances else f" {query.operator} ").join(texts)
     return f"( {text} )" if has_parentheses else text
 

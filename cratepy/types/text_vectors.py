@@ -32,6 +32,7 @@ Positions = dict[int, int]
 
 #: Matches a lexeme in quotes. Within them, a quote is doubled or follows a backslash.
 QUOTED_LEXEME: Final = r"'(?>[^'\\]++|''|\\.)++'"
+#: Matches a lexeme with or without quotes, and its list of positions if it has one.
 _ENTRY: Final = re.compile(
     rf"\s*+({QUOTED_LEXEME}|(?!')(?:[^\s\\]|\\.)(?>[^\s:\\]++|\\.)*+)"
     r"(?::([0-9]++[a-dA-D*]?(?>,[0-9]++[a-dA-D*]?)*+)(?!\S)|(?!:))",
@@ -42,6 +43,7 @@ _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _ESCAPE_IN_QUOTES: Final = re.compile(r"[\\'](.)", re.DOTALL)
 _WEIGHTS: Final = {"A": 3, "a": 3, "*": 3, "B": 2, "b": 2, "C": 1, "c": 1, "D": 0, "d": 0}
 _SUFFIXES: Final = ("", "C", "B", "A")
+#: In the binary format, the weight has the two bits above those of the position.
 _WEIGHT_SHIFT: Final = 14
 
 
@@ -56,7 +58,8 @@ def read_vector(text: str) -> dict[str, Positions]:
     lexemes: dict[str, Positions] = {}
     at = 0
     while entry := _ENTRY.match(text, at):
-        add_positions(lexemes.setdefault(check_lexeme(unquote_lexeme(entry[1])), {}), _read_positions(entry[2]))
+        lexeme = check_lexeme(unquote_lexeme(entry[1]))
+        add_positions(lexemes.setdefault(lexeme, {}), _read_positions(entry[2]))
         at = entry.end()
     if text[at:].strip():
         raise Unparsable(text)

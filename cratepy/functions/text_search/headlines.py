@@ -2,6 +2,10 @@
 
 A *cover* is a shortest stretch of tokens that satisfies the query. It is cut or extended to the wanted number of words,
 so that it does not end in a short word or a number. All ranges here include their last token.
+
+A *hit* is a token that the query names. For ``fat & rat`` in "a fat cat ate a rat today", the hits are ``fat`` and
+``rat``, and the cover is "fat cat ate a rat". By default one *passage* is shown. With MaxFragments, several shorter
+*fragments* are.
 """
 
 from __future__ import annotations
@@ -26,6 +30,7 @@ _COVER_TOKENS_PER_WORD: Final = 10
 _COVER_TOKENS_MIN: Final = 100
 #: The working memory for each character of a text.
 _CHARACTER_BYTES: Final = 64
+#: Matches ``name = value``. The groups are the name, and the value in double quotes, in single quotes or without any.
 _OPTION: Final = re.compile(
     r"""[\s,]*+("[^"]*+"|[^\s=]++)\s*+=\s*+(?:"((?>[^"]|"")*+)"|E?'((?>[^']|'')*+)'|([^\s,]++))""", re.DOTALL
 )
@@ -56,8 +61,10 @@ def make_headline(configuration: str, text: str, query: str, options: str = "") 
     check_result("ts_headline", len(text) + added, largest_argument=len(text))
     if chosen.maxfragments:
         ranges = document.choose_fragments()
+    elif chosen.highlightall:
+        ranges = [(0, len(document.tokens) - 1)]
     else:
-        ranges = [(0, len(document.tokens) - 1)] if chosen.highlightall else document.choose_passage()
+        ranges = document.choose_passage()
     return chosen.fragmentdelimiter.join(map(document.format, ranges or [document.find_beginning()]))
 
 
@@ -115,6 +122,7 @@ class _Document:
         return bisect_right(self.hits, last) - bisect_left(self.hits, first)
 
     def _is_good_end(self, index: int) -> bool:
+        """Return True if a range may begin or end with this token, which is a hit or a word that is not short."""
         token, kind, is_split = self.tokens[index]
         is_long_word = kind in (Kind.WORD, Kind.NAME) and not is_split and len(token.encode()) > self._options.shortword
         return is_long_word or index in self._named
@@ -157,6 +165,7 @@ class _Document:
         """Cut or extend a cover, so that it has between MinWords and MaxWords words."""
         fewest, most = self._options.minwords, self._options.maxwords
         furthest = self._reach(first, most)
+        # A cover that is too long is cut, and then shortened to a good end.
         if self._count_words(first, last) >= most:
             if furthest < last and self._is_good_end(furthest + 1):
                 return first, furthest
@@ -164,6 +173,7 @@ class _Document:
             while self._count_words(first, last) > fewest and not self._is_good_end(last):
                 last -= 1
             return first, last
+        # A shorter one is extended to a good end, and also backwards if the text ends too soon.
         ends = range(max(last, self._reach(first, fewest)), furthest)
         last = next(filter(self._is_good_end, ends), furthest)
         if self._count_words(first, last) < fewest:
@@ -187,7 +197,10 @@ class _Document:
                 chosen.append(self._extend_fragment(first, last, (lowest, highest)))
         joined: list[_Range] = []
         for first, last in sorted(chosen):
-            joined.append((joined.pop()[0] if joined and joined[-1][1] + 1 == first else first, last))
+            if joined and joined[-1][1] + 1 == first:  # Fragments that touch become one.
+                joined[-1] = (joined[-1][0], last)
+            else:
+                joined.append((first, last))
         return joined
 
     def _split_cover(self, first: int, last: int) -> Iterator[_Range]:

@@ -1,4 +1,8 @@
-"""Turns the tokens of a text into lexemes, with the stop words and the stemmer of a configuration."""
+"""Turns the tokens of a text into lexemes, with the stop words and the stemmer of a configuration.
+
+A *lexeme* is a word in the form in which it is searched. With ``english``, "The fat rats" has a stop word and the
+lexemes ``fat`` and ``rat``, so its vector is ``'fat':2 'rat':3``.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""Decides whether a ``tsvector`` satisfies a ``tsquery``, for one row and for an array."""
+"""Decides whether a ``tsvector`` satisfies a ``tsquery``, for one row and for an array.
+
+A single row is decided by walking the query's tree. Within a phrase, each part gives the positions at which its matches
+end. For ``fat <-> rat`` in ``'fat':2,7 'rat':3``, those of ``fat`` are moved on by one to 3 and 8, and 3 is also a
+position of ``rat``, so the phrase matches.
+
+For an array, a regular expression finds the vectors that contain each lexeme. That decides most rows, and the others go
+to the row function.
+"""
 
 from __future__ import annotations
 
@@ -93,13 +101,14 @@ def _locate(query: Query, find: FindPositions) -> _Places | None:
     if isinstance(query, Lexeme):
         return None if (positions := find(query)) is None else _Places(frozenset(positions))
     if isinstance(query, Not):
-        return (places := _locate(query.operand, find)) and _negate(places)
+        places = _locate(query.operand, find)
+        return None if places is None else _negate(places)
     left = _locate(query.operands[0], find)
     for at, operand in enumerate(query.operands[1:]):
         right = _locate(operand, find)
         if query.operator != OR and any(side is not None and side.is_empty for side in (left, right)):
             return _Places(frozenset())
-        left = left and right and _combine(query, at, left, right)
+        left = None if left is None or right is None else _combine(query, at, left, right)
     return left
 
 
@@ -111,7 +120,9 @@ def _combine(chain: Chain, at: int, left: _Places, right: _Places) -> _Places:
     # The operands of AND and OR begin at the same position, and the narrower one is taken to be as wide as the other.
     width = max([side.width for side in (left, right) if not side.is_empty], default=0)
     left, right = _widen(left, width), _widen(right, width)
-    return _intersect(left, right) if chain.operator == AND else _negate(_intersect(_negate(left), _negate(right)))
+    if chain.operator == AND:
+        return _intersect(left, right)
+    return _negate(_intersect(_negate(left), _negate(right)))  # This is OR, by De Morgan's law.
 
 
 def _negate(places: _Places) -> _Places:
@@ -159,10 +170,12 @@ def _bound_matches(query: Query, vectors: pa.Array) -> tuple[np.ndarray, np.ndar
         opening = re.sub(r"[^A-Za-z0-9]", lambda found: rf"\x{{{ord(found[0]):x}}}", quote_lexeme(query.text)[:-1])
         pattern = f"(?:^| ){opening}" + ("" if query.is_prefix else "'(?:[: ]|$)")
         is_present = to_mask(pc.match_substring_regex(vectors, pattern))
-        return is_present if can_find_as_text(query.text) and not query.weights else nowhere, is_present
+        is_certain = is_present if can_find_as_text(query.text) and not query.weights else nowhere
+        return is_certain, is_present
     if query.operator == PHRASE:
         required = find_required(query)
-        return nowhere, ~nowhere if required is None else _bound_matches(required, vectors)[1]
+        is_possible = ~nowhere if required is None else _bound_matches(required, vectors)[1]
+        return nowhere, is_possible
     certain, possible = zip(*(_bound_matches(operand, vectors) for operand in query.operands), strict=True)
     join = np.logical_and if query.operator == AND else np.logical_or
     return join.reduce(certain), join.reduce(possible)

@@ -1,4 +1,8 @@
-"""Makes a ``tsquery`` of what a user has typed, in the four ways that PostgreSQL offers."""
+"""Makes a ``tsquery`` of what a user has typed, in the four ways that PostgreSQL offers.
+
+With ``english``, the text ``fat rats`` gives ``'fat' & 'rat'`` as words and ``'fat' <-> 'rat'`` as a phrase. The web
+search ``fat or -rats`` gives ``'fat' | !'rat'``, as does ``fat | !rats`` in the syntax of ``to_tsquery``.
+"""
 
 from __future__ import annotations
 
@@ -41,9 +45,9 @@ MakeQuery = Callable[[str, str], Query | None]
 
 def make_query(make: MakeQuery, configuration: str, text: str) -> str:
     """Return the canonical string of a search. It is cached, because a scan may ask for it once for each row."""
-    return (_make_cached if len(text) <= CACHED_QUERY_CHARS_MAX else _make_cached.__wrapped__)(
-        make, configuration, text
-    )
+    if len(text) <= CACHED_QUERY_CHARS_MAX:
+        return _make_cached(make, configuration, text)
+    return _make_cached.__wrapped__(make, configuration, text)
 
 
 @functools.lru_cache(QUERIES_CACHED_MAX)
@@ -72,6 +76,7 @@ def read_phrase(configuration: str, text: str) -> Query | None:
 
 def read_web_search(configuration: str, text: str) -> Query | None:
     """Implement ``websearch_to_tsquery``, which knows quotes, ``or`` and minus signs, and accepts any text."""
+    # The word "or" begins a new branch, and all operands within a branch are required.
     branches: list[list[Piece]] = [[]]
     at = 0
     while operand := _WEB_OPERAND.match(text, at):

@@ -1,6 +1,10 @@
 """Implements ``ts_rank`` and ``ts_rank_cd``, whose results programs compare with thresholds and with each other.
 
 They therefore have the values that PostgreSQL gives. We compute in doubles, so the last digit of a rank can differ.
+
+Each occurrence of a lexeme has a *weight* from D to A, and each weight has a *worth* from 0 to 1. For ``fat & rat`` in
+``'fat':1 'rat':3``, both have the worth 0.1. ``ts_rank_cd`` finds one shortest stretch that matches, with one other
+word in it, and so gives 0.1 / (1 + 1).
 """
 
 from __future__ import annotations
@@ -54,6 +58,7 @@ def rank_by_frequency(weights: Sequence[float], vector: str, query: str, normali
     if tree is None or not vector:
         return 0.0
     operands = sorted({operand.text: operand for operand in list_operands(tree)}.items())
+    # For each operand, its entries: the position and the worth of each occurrence of each lexeme that it names.
     found = [
         [
             [(position, weights[weight]) for position, weight in positions.items()] or [(0, weights[0])]
@@ -92,6 +97,7 @@ def _measure_nearness(found: Sequence[Sequence[Sequence[tuple[int, float]]]]) ->
                 if distance == 0 and position and other:
                     continue
                 is_near = 0 < distance <= _NEAR_DISTANCE_MAX
+                # This is PostgreSQL's curve. It falls from almost 1 for neighbours to below half at a distance of 8.
                 closeness = 1 / (1.005 + 0.05 * math.exp(distance / 1.5 - 2)) if is_near else _FAR_CLOSENESS
                 pair = math.sqrt(worth * other_worth * closeness)
                 rank = pair if rank is None else 1 - (1 - rank) * (1 - pair)
@@ -118,7 +124,9 @@ def rank_by_covers(weights: Sequence[float], vector: str, query: str, normalizat
         worths = [weights[found.weight] for found in cover]
         harmonic_mean = len(cover) / sum(1 / worth for worth in worths) if all(worths) else 0.0
         other_words = cover[-1].position - cover[0].position - (last - first)
-        rank += harmonic_mean / (1 + (other_words if other_words >= 0 else (last - first) // 2))
+        if other_words < 0:  # Several lexemes share a position.
+            other_words = (last - first) // 2
+        rank += harmonic_mean / (1 + other_words)
         middles.append((cover[0].position + cover[-1].position) / 2)
     nearness = sum(1 / (later - earlier) for earlier, later in pairwise(middles) if later > earlier)
     if normalization & _BY_COVER_DISTANCE and nearness:
@@ -140,6 +148,7 @@ def _list_covers(query: Query, occurrences: Sequence[tuple[int, Sequence[Lexeme]
                 return index
         return None
 
+    # Go forward until the query matches, and then back from there to find the latest possible beginning.
     start = 0
     while (last := extend_until_match(range(start, len(occurrences)))) is not None:
         first = extend_until_match(range(last, start - 1, -1))

@@ -2,6 +2,9 @@
 
 Our other tokenizers follow Unicode's word boundaries, which keep ``l'eau`` whole and cut ``e-mail`` and paths apart.
 Vectors that were imported from PostgreSQL would then not match the queries that are made here.
+
+For example, ``<b>e-mail 42`` gives a tag, the word ``e-mail``, its parts ``e``, ``-`` and ``mail``, a blank and a
+number. One pattern with a named group for each form of token does the work.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Implements PostgreSQL's extension pg_trgm, which measures how many groups of three characters two texts share."""
+"""Implements PostgreSQL's extension pg_trgm, which measures how many groups of three characters two texts share.
+
+The word ``cat`` is padded with spaces, shown as ``_`` here, and has the *trigrams* ``__c``, ``_ca``, ``cat`` and
+``at_``. ``cap`` shares two of them, and both words together have six, so their similarity is 1/3.
+"""
 
 from __future__ import annotations
 
@@ -83,7 +87,8 @@ def _word_similarity(sought: str, text: str, *, is_strict: bool = False) -> floa
             latest[trigram] = len(trigrams)
             trigrams.append(trigram)
             next_starts.append(next_word if is_strict else len(trigrams))
-            if not (number == len(word) if is_strict else trigram in wanted):
+            may_end_here = number == len(word) if is_strict else trigram in wanted
+            if not may_end_here:
                 continue
             end_if_abandoned()
             shared, others = len(wanted.intersection(latest)), len(latest.keys() - wanted)

@@ -8,6 +8,9 @@ A forwarded request may not change the role, because the client's next statement
 Other changes only warn, because many clients begin with a SET. A mapped port looks like a proxy without forwarding
 headers, but its clients must keep their settings and cursors, so only the role is refused there. A cookie would not
 identify a session, because most programs drop it and the others share it among their threads.
+
+Below, the *lasting* session is the one that the connection keeps between requests, and an *own* session belongs to a
+single request.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ series, and as if it had none. If the results differ, the view shows rows of tha
 
 Only a few series of a sender are known, so this can miss an agent that writes for many tenants. A rule thus also waits
 if the view shows any series that has stopped together with the sender. That is no proof, so the sender is not named.
+
+For example, a tenant's view shows only its own hosts, and the agent of another tenant stops. The view gives the same
+result with and without that agent's series, so the sender is *hidden*, and the tenant's rules do not wait for it. They
+wait for a *visible* sender, and for a *suspected* one, whose name is withheld. A *finding* remembers that outcome.
 """
 
 from __future__ import annotations
@@ -133,7 +137,11 @@ class VisibleSenders:
         self._findings = {sender.key: known[sender.key] for sender in progress.late if sender.key in known}
         new = [sender for sender in progress.late if sender.key not in known]
         new.sort(key=lambda sender: sender.progress.watermark_ms)
-        outdated = [each for each in progress.late if each.key in known and not known[each.key].holds_for(each, now_ms)]
+        outdated = [
+            sender
+            for sender in progress.late
+            if sender.key in known and not known[sender.key].holds_for(sender, now_ms)
+        ]
         for sender in (new + outdated)[:SENDERS_EXAMINED_MAX]:
             try:
                 visibility = await self._examine(group, sender)
@@ -156,6 +164,7 @@ class VisibleSenders:
         return combine_progress(parts)
 
     async def _examine(self, group: RuleGroup, sender: LateSender) -> _Visibility:
+        """Compare the views without any series, with the sender's known series, and with all that have stopped."""
         if not self._table.views:
             return _Visibility.SUSPECTED
         end_ms = max(sender.stopped_ms, sender.newest_ms) + _RECEIPT_MS
@@ -169,7 +178,8 @@ class VisibleSenders:
         # At a later time, a view of the last seconds would show nothing of a sender that lags.
         async with aclosing(open_session(self._services, group, sender.newest_ms + _RECEIPT_MS)) as session:
             without = await self._summarize(session, window, "false")
-            if (shown := await self._summarize(session, window, known, without)) != without:
+            shown = await self._summarize(session, window, known, without)
+            if shown != without:
                 if all(new == old or new.row_count is None for new, old in zip(shown, without, strict=True)):
                     return _Visibility.SUSPECTED  # A view can fail on a row that it would not show.
                 # A view may also change by itself, as with random().

@@ -159,11 +159,12 @@ def _read_table(source: CrateSource, row: Any, partitions: Sequence[Any]) -> Tab
         raise TableFailed(reason)
     changes = {}
     for partition in partitions:
-        if settings := dict(sorted(_list_settings(partition).items() - _list_settings(row).items())):
+        differences = sorted(_list_settings(partition).items() - _list_settings(row).items())
+        if differences:
             values = ", ".join(
                 f"{_quote_path(path)} = {format_value(value)}" for path, value in partition["values"].items()
             )
-            changes[f"PARTITION ({values})"] = {setting: format_value(value) for setting, value in settings.items()}
+            changes[f"PARTITION ({values})"] = {setting: format_value(value) for setting, value in differences}
     return Table(
         name=name,
         definition=definition,
@@ -197,7 +198,8 @@ def _add_view(cluster: Cluster, row: Any, relations: Collection[RelationName]) -
     candidates = sorted(other for other in relations if other.name in bare_names and other != name)
     path = list(dict.fromkeys([name.schema, DEFAULT_SCHEMA, *(other.schema for other in candidates)]))
     for bare_name in sorted(bare_names):
-        if len(schemas := [schema for schema in path if RelationName(schema, bare_name) in candidates]) > 1:
+        schemas = [schema for schema in path if RelationName(schema, bare_name) in candidates]
+        if len(schemas) > 1:
             cluster.omit(
                 Consequence.ANSWERS,
                 f"search path of view {name}: it looks for {bare_name} in {', then '.join(schemas)}",

@@ -2,6 +2,9 @@
 
 cratepy runs that text as it is. If it refuses a clause, or the rows violate one, the importer has to leave out exactly
 that clause. cratepy's own parser cannot find it, because it may be what refuses the text.
+
+For example, ``"n" INTEGER DEFAULT 0 NOT NULL`` gives one ``Column`` and two ``Clause`` ranges. Keywords and commas are
+looked for in a *masked* copy of the text, which has the same length but hides what is in quotes or brackets.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from cratepy.support.records import dataclass
 
 _NAME: Final = r'(?:"[^"]*")+'
 _TOKEN: Final = re.compile(rf"\b[eE](?:'(?:[^'\\]|\\.)*')+|(?:'[^']*')+|{_NAME}|[][(){{}}]", re.DOTALL)
+#: The groups are a column's name, its innermost type, the first word of that, and the opening of an object's keys.
 _COLUMN: Final = re.compile(rf"\s*({_NAME}) (?:ARRAY\()*((\w+)(?:\(\w+\))?)( AS \()?")
 _CONSTRAINT: Final = re.compile(r"(?m)^(   CONSTRAINT )(.+?)( CHECK ?\(| PRIMARY KEY )")
 _KEYWORD: Final = re.compile(r" (DEFAULT|GENERATED ALWAYS AS|(?<!IS )NOT NULL|INDEX|STORAGE)\b")
@@ -157,7 +161,10 @@ def _mask(sql: str) -> str:
     for token in _TOKEN.finditer(sql):
         pieces.append("_" * (token.start() - position) if depth > 0 else sql[position : token.start()])
         pieces.append(token[0] if depth <= 0 and len(token[0]) == 1 else "_" * len(token[0]))
-        depth += (token[0] in "([{") - (token[0] in ")]}")
+        if token[0] in "([{":
+            depth += 1
+        elif token[0] in ")]}":
+            depth -= 1
         position = token.end()
     return "".join(pieces) + sql[position:]
 

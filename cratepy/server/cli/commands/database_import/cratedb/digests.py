@@ -52,7 +52,8 @@ class RowDigests:
 
     def prepare_rows(self, page: Page) -> list[list[Any]]:
         """Return the rows with the table's columns. An absent key becomes NULL if it would otherwise get a default."""
-        if different := {*page.columns} - {"_id"} ^ {*self.columns}:
+        different = (set(page.columns) - {"_id"}) ^ set(self.columns)
+        if different:
             raise RowsDiffer(f"only one of the tables has the column {min(different)}")
         positions = [page.columns.index(name) for name in self.columns]
         rows = [[row[position] for position in positions] for row in page.rows]
@@ -72,6 +73,7 @@ class RowDigests:
         return list(map(_hash, map(self._normalize, row, self._paths)))
 
     def _normalize(self, value: Any, path: tuple[str, ...]) -> Any:
+        """Return a value in a form that is the same from both databases. ``path`` names its column or key."""
         kind = type(value)
         if kind is dict:
             return {key: self._normalize(inner, (*path, key)) for key, inner in value.items()}
@@ -90,6 +92,7 @@ class RowDigests:
 
 
 def _fill_key(value: Any, keys: Sequence[str]) -> None:
+    """Give the objects in a value the key at this path, with NULL, if they lack it."""
     if isinstance(value, list):
         for element in value:
             _fill_key(element, keys)

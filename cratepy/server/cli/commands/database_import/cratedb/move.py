@@ -1,4 +1,9 @@
-"""Creates the analyzers, functions, tables, views and roles of a CrateDB cluster, as the steps of an import."""
+"""Creates the analyzers, functions, tables, views and roles of a CrateDB cluster, as the steps of an import.
+
+``importing`` calls the methods of ``CrateMove``, and its protocol ``Move`` documents them. *Late settings* could keep
+rows out of a table, so it gets them after its rows. *Blocks* are those of them that forbid an operation, such as
+``blocks.write``.
+"""
 
 from __future__ import annotations
 
@@ -118,7 +123,7 @@ class CrateMove:
                     self._target.omit(Consequence.HARMLESS, f"{subject}: it names nodes of the old cluster")
                 else:
                     alter = f"ALTER TABLE {quote_relation(copy)} {partition} SET ({quoted_name(name)} = {value})"
-                    self._target.attempt(alter, _judge_setting(name), subject)
+                    self._target.attempt(alter, _classify_missing_setting(name), subject)
 
     def compare_table(self, table: Table) -> int:
         rows = TableRows(table, self._source, self._target, copy=table.name, batch_rows=self._batch_rows)
@@ -130,7 +135,9 @@ class CrateMove:
         self._target.omissions += list_differences(table, existing)
         for name in table.definition.late_settings.keys() - existing.late_settings.keys():
             if table.definition.late_settings[name] != "false":
-                self._target.omit(_judge_setting(name), f"setting {name} on {table.name}: the existing table lacks it")
+                self._target.omit(
+                    _classify_missing_setting(name), f"setting {name} on {table.name}: the existing table lacks it"
+                )
         return count
 
     def create_view(self, view: View) -> str | None:
@@ -140,7 +147,7 @@ class CrateMove:
         target.run(f"SET search_path = {', '.join(map(quoted_name, view.search_path))}")
         try:
             reason = define_view(view, temporary, self._source, target)
-            reason = reason or self._hand_over(temporary, view.owner)
+            reason = reason or self._set_owner(temporary, view.owner)
             reason = reason or target.find_refusal(f"ALTER VIEW {temporary} RENAME TO {quoted_name(view.name.name)}")
         finally:
             target.run(f"DROP VIEW IF EXISTS {temporary}")
@@ -153,7 +160,7 @@ class CrateMove:
         report(f"{view.name}: comparing the view")
         self._target.omissions += compare_view(view.name, self._source, self._target)
 
-    def _hand_over(self, view: str, owner: str | None) -> str | None:
+    def _set_owner(self, view: str, owner: str | None) -> str | None:
         """Give a view its owner, or return why that fails. The importer may keep a view of the superuser."""
         if owner is None or owner in ("crate", self._target.client.user):
             return None
@@ -168,5 +175,5 @@ class CrateMove:
         return None
 
 
-def _judge_setting(name: str) -> Consequence:
+def _classify_missing_setting(name: str) -> Consequence:
     return Consequence.ANSWERS if name.startswith(("blocks.", "number_of_replicas")) else Consequence.HARMLESS

@@ -1,6 +1,10 @@
 """Changes the one clause of a CrateDB table that keeps cratepy from holding its rows. The values matter most.
 
 CrateDB adds NOT NULL and CHECK without looking at the existing rows, and computes some expressions differently.
+
+To *relax* a table is to give up one clause. For example, if a row fails with ``"name" must not be null``, the table is
+created again without that NOT NULL, and the report lists the omission. If the error names no clause, the clauses are
+left out and put back one by one in a trial table, until the error returns.
 """
 
 from __future__ import annotations
@@ -50,11 +54,9 @@ def relax_table(table: Table, error: RequestFailed, target: Target) -> tuple[Tab
     if found is None:
         return None
     clause, reason = found
-    if (
-        clause.kind == Kind.GENERATED
-        and clause not in table.replacements
-        and (text := _use_milliseconds(table, clause))
-    ):
+    # An expression may differ only in how it treats timestamps, so try to correct it before giving it up.
+    is_original_expression = clause.kind == Kind.GENERATED and clause not in table.replacements
+    if is_original_expression and (text := _use_milliseconds(table, clause)):
         replacements = {**table.replacements, clause: _GENERATED + text}
         if not _find_refusal(table, replacements, target):
             return replace(table, replacements=replacements), []
@@ -73,6 +75,7 @@ def describe_omission(table: Table, clause: Clause, reason: str) -> Omission:
 
 
 def _leave_out(clause: Clause) -> str:
+    """Return the text that replaces a clause which is given up."""
     return _UNTYPED_OBJECT if clause.kind == Kind.KEYS else ""
 
 

@@ -59,6 +59,7 @@ def insert_rows(client: NodeClient, table: str, columns: Sequence[str], rows: _B
         raise RowsRefused(str(error), error.status, rows) from error
     for row, result in zip(rows, reply["results"], strict=True):
         if failure := result.get("error"):
+            # An error's code is its HTTP status with one more digit.
             raise RowsRefused(failure["message"], failure["code"] // 10, [row])
 
 
@@ -85,7 +86,7 @@ class TableRows:
 
     def compare(self) -> int:
         """Return the number of rows. Raise RowsDiffer or TableFailed."""
-        return self._run_with_fallback(lambda: self._require(self._sum(self._read_source("read"))[1]))
+        return self._run_with_fallback(self._compare)
 
     def list_changes(self) -> list[Omission]:
         """Return the differences between the rows that have been read, which the comparison has allowed."""
@@ -121,6 +122,10 @@ class TableRows:
         self._reads_by_id = True
         return step()
 
+    def _compare(self) -> int:
+        _, checksum = self._count_and_sum(self._read_source("read"))
+        return self._verify_target(checksum)
+
     def _copy_and_compare(self) -> int:
         self._target.run(f"REFRESH TABLE {self._copy}")
         ((present,),) = self._target.run(f"SELECT count(*) FROM {self._copy}")
@@ -128,12 +133,12 @@ class TableRows:
             report(f"{self._table.name}: {present:,} rows were there already")
             hashes = (self._digests.hash_row(row) for rows in self._read_target() for row in rows)
             checksum = self._copy_missing(_Multiset(hashes))
-            if self._sum(self._read_target()) == (self._count, checksum):
+            if self._count_and_sum(self._read_target()) == (self._count, checksum):
                 return self._count
             report(f"{self._table.name}: some of those rows are no longer CrateDB's, so all are copied again")
         if present:
             self._target.run(f"DELETE FROM {self._copy}")
-        return self._require(self._copy_missing(_Multiset(())))
+        return self._verify_target(self._copy_missing(_Multiset(())))
 
     def _copy_missing(self, present: _Multiset) -> int:
         """Insert the source's rows whose hashes are not present, and return the source's checksum."""
@@ -146,9 +151,9 @@ class TableRows:
                     insert_rows(self._target.client, self._copy, self._digests.columns, missing)
         return checksum
 
-    def _require(self, checksum: int) -> int:
+    def _verify_target(self, checksum: int) -> int:
         """Return the number of rows if the target has the source's count and checksum, or else raise RowsDiffer."""
-        count, found = self._sum(self._read_target())
+        count, found = self._count_and_sum(self._read_target())
         if count != self._count:
             raise RowsDiffer(f"{count:,} rows stand for {self._count:,} of CrateDB")
         if found != checksum:
@@ -157,7 +162,8 @@ class TableRows:
             raise RowsDiffer(f"the values of {', '.join(names) or 'some rows'} differ from CrateDB's", names)
         return count
 
-    def _sum(self, batches: Iterable[_Batch]) -> tuple[int, int]:
+    def _count_and_sum(self, batches: Iterable[_Batch]) -> tuple[int, int]:
+        """Return the number of the rows and their checksum."""
         count = checksum = 0
         for rows in batches:
             count += len(rows)
@@ -165,6 +171,7 @@ class TableRows:
         return count, checksum
 
     def _sum_columns(self, batches: Iterable[_Batch]) -> list[int]:
+        """Return a checksum for each column, which tells the columns that differ."""
         sums = [0] * len(self._digests.columns)
         for rows in batches:
             sums = [sum(hashes) for hashes in zip(sums, *map(self._digests.hash_values, rows), strict=True)]

@@ -101,5 +101,6 @@ def measure_page(page: Page) -> int:
 
 
 def _size_next_page(page: Page, batch_rows: int) -> int:
+    """Return the number of rows to ask for next. It grows at most fourfold, because later rows may be longer."""
     fitting = CRATEDB_IMPORT_PAGE_BYTES * len(page.rows) // measure_page(page)
     return max(1, min(fitting, 4 * len(page.rows), batch_rows))

@@ -2,6 +2,10 @@
 
 The same SQL can mean something else here, and only the rows show that. CrateDB calls the column of a view ``sum(hi)``
 where cratepy calls it ``sum``.
+
+``define_view`` therefore tries the query as it is, then with aliases for its calls, and last with a list of column
+names. ``compare_view`` reads the view in both databases, and compares the columns, their types, and the rows in any
+order.
 """
 
 from __future__ import annotations
@@ -71,10 +75,10 @@ def define_view(view: View, temporary: str, source: CrateSource, target: Target)
     if wanted is None or not accepted:
         return reasons[0]
     query, found = accepted[0]
+    if len(found) != len(wanted):
+        return None
     # If a name stands at another position, the columns have another order, and a list would mislabel their values.
-    if len(found) == len(wanted) and all(
-        old == new or old not in wanted for old, new in zip(found, wanted, strict=True)
-    ):
+    if all(old == new or old not in wanted for old, new in zip(found, wanted, strict=True)):
         names = ", ".join(map(quoted_name, wanted))
         target.find_refusal(f"CREATE OR REPLACE VIEW {temporary} ({names}) AS {query}")
     return None

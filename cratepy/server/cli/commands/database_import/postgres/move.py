@@ -1,4 +1,9 @@
-"""Creates the types, sequences, tables and views of a PostgreSQL database, as the steps of an import."""
+"""Creates the types, sequences, tables and views of a PostgreSQL database, as the steps of an import.
+
+``importing`` calls the methods of ``PostgresMove``, and its protocol ``Move`` documents them. A table is created with
+only its columns and its key, and is filled from a foreign table. It then gets its defaults, checks and indexes, and the
+foreign keys come when all tables exist. A ``Counter`` describes a sequence or an identity column.
+"""
 
 from __future__ import annotations
 

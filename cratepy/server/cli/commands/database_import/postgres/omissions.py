@@ -1,4 +1,8 @@
-"""Lists the objects of a PostgreSQL database that cratepy has no counterpart for."""
+"""Lists the objects of a PostgreSQL database that cratepy has no counterpart for.
+
+Each query runs in PostgreSQL, and returns the lines of the report for one ``Consequence``, such as ``trigger audit on
+orders``. They all begin with the common table expressions of ``_CHOSEN``.
+"""
 
 from __future__ import annotations
 
