@@ -1,4 +1,6 @@
-"""Spells out a test of ranges that a query builds from their ends, so that a join need not build one for each pair.
+"""Rewrites a test of a range that the query constructs as comparisons of its ends, by which a join can search.
+
+The join then need not construct a range for each pair of rows. ``join_bounds`` calls this for each term of a condition.
 
 ``tstzrange(starts, ends) @> t`` becomes ``starts <= t AND t < ends``, where an end that is NULL is open.
 """
@@ -33,7 +35,11 @@ def spell_out_ranges(term: Expression) -> list[Expression]:
                     disjunction([_test("op_<=", start, point), _test("op_isnull", start)]),
                     disjunction([_test(span.function, point, end), _test("op_isnull", end)]),
                 ]
-        case Call("_range_op_&&", ranges) if len(spans := list(filter(None, map(_read_span, ranges)))) == 2:
+        case Call("_range_op_&&", ranges):
+            spans = list(filter(None, map(_read_span, ranges)))
+            if len(spans) != 2:
+                return [term]
+            # Two ranges overlap if each begins before both ends, which makes four comparisons.
             # A range that does not begin before its own end is empty.
             return [
                 disjunction([_test(b.function, a.start, b.end), _test("op_isnull", a.start), _test("op_isnull", b.end)])

@@ -3,6 +3,9 @@
 ``abs(a.x - b.x) < 5`` becomes ``a.x - 5 < b.x AND a.x + 5 > b.x``. Where no such form is equivalent, a weaker one is
 returned, and the pairs that pass it still have to be tested. Here, equivalent conditions are true for the same pairs;
 one may be NULL where the other is false. Start at ``restate``.
+
+``join_bounds`` calls it repeatedly, until only comparisons of the two sides are left. An expression is *mixed* if it
+reads columns of both sides. A *band* is a limit on the difference of two values, as in the example above.
 """
 
 from __future__ import annotations
@@ -50,6 +53,7 @@ INEQUALITIES: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=
 _MARGIN, _MARGIN_OF_REALS = 1e-14, 1e-6
 #: Doubles compute with decimals of so many digits to within a small part of their last digit.
 _DOUBLE_DIGITS_MAX: Final = 14
+#: No character sorts after this one, so it ends the range of the texts that have a prefix.
 _LAST_CHARACTER: Final = Literal("\U0010ffff", TEXT)
 
 
@@ -76,6 +80,7 @@ def restate(term: Expression, left: Set[int]) -> Restated | None:
         case Call("starts_with", (text, prefix)):
             return _restate_prefix(text, prefix)
         case Call("op_like", (text, Call("op_||" | "concat", (Column() | Cast(), Literal())) as prefix)):
+            # The fixed prefix of a pattern ends at its first wildcard or escape.
             for special in "%_\\":
                 prefix = _compute("split_part", prefix, Literal(special, TEXT), Literal(1, INTEGER))
             return _restate_prefix(text, prefix)
@@ -84,10 +89,9 @@ def restate(term: Expression, left: Set[int]) -> Restated | None:
             order = to_sort_value(address)
             return Restated(conjunction([_test("op_>=", order, first), _test("op_<=", order, last)]), False)
         case Call(function, (first, second)) if function in INEQUALITIES:
-            mirrored = MIRRORED_COMPARISONS[function]
-            return _restate_inequality(first, function, second, left) or _restate_inequality(
-                second, mirrored, first, left
-            )
+            if restated := _restate_inequality(first, function, second, left):
+                return restated
+            return _restate_inequality(second, MIRRORED_COMPARISONS[function], first, left)
         case Call("op_or") | Case():
             return _enclose_alternatives(term, left)
     return None
@@ -120,6 +124,8 @@ def to_sort_value(value: Expression) -> Expression:
 
 
 def _inline_operands(body: Expression, operands: Sequence[Expression]) -> Expression:
+    """Return the body of a BIND, which computes shared operands once, with the operands written out."""
+
     def replace(node: Expression) -> Expression | None:
         match node:
             case Call(function, (Literal(int(index)),)) if function == BOUND_OPERAND:
@@ -139,10 +145,12 @@ def _restate_ranges(first: Expression, second: Expression) -> Restated:
             return value, value
         return [Call(name, (value,), value.type.attributes[0].type) for name in ("_range_lower", "_range_upper")]
 
+    # A range comes first, because its ends decide the common type.
     first, second = sorted((first, second), key=lambda value: value.type.kind != TypeKind.RANGE)
     start, end, other_start, other_end = align_ends(*find_ends(first), *find_ends(second))
     pairs = ((start, other_end), (other_start, end))
-    return Restated(conjunction([disjunction([_test("op_<=", *pair), *map(_is_null, pair)]) for pair in pairs]), False)
+    terms = [disjunction([_test("op_<=", *pair), *map(_is_null, pair)]) for pair in pairs]
+    return Restated(conjunction(terms), False)
 
 
 def _restate_prefix(text: Expression, prefix: Expression) -> Restated:
@@ -161,6 +169,7 @@ def _restate_inequality(value: Expression, function: str, limit: Expression, lef
         case Call("coalesce", (first, *_)):
             return Restated(disjunction([_test(function, first, limit), _is_null(first)]), False)
         case Call(name, parts) if name == ("greatest" if "<" in function else "least"):
+            # "greatest(a, b) < c" needs both "a < c" and "b < c", except for a value that is NULL.
             terms = [disjunction([_test(function, part, limit), _is_null(part)]) for part in parts]
             return Restated(conjunction(terms), False)
     return None if is_mixed(limit, left) else _restate_band(value, function, limit, left)
@@ -168,7 +177,11 @@ def _restate_inequality(value: Expression, function: str, limit: Expression, lef
 
 def _restate_band(value: Expression, function: str, limit: Expression, left: Set[int]) -> Restated | None:
     """Restate a limit on a difference or its magnitude, as in ``abs(extract(epoch FROM a.ts - b.ts)) / 60 < 5``."""
-    difference, is_absolute, scale, roundings = value, False, 1.0, 0
+    # First, remove the calls around the subtraction "first - second", and note what they do to it.
+    difference = value
+    is_absolute = False
+    scale = 1.0  # The product of the divisors, by which the limit has to be multiplied.
+    roundings = 0  # The divisions that round, each by less than 1.
     is_decimal = True
     while True:
         is_decimal = is_decimal and difference.type.kind == TypeKind.NUMERIC
@@ -190,15 +203,22 @@ def _restate_band(value: Expression, function: str, limit: Expression, left: Set
                 return None
         difference = inner
     are_times = all(part.type.is_timestamp or part.type.kind == TypeKind.DATE for part in (first, second))
-    if not (difference.type == INTERVAL if are_times else _is_number(first) and _is_number(second)):
+    if are_times:
+        if difference.type != INTERVAL:
+            return None
+    elif not (_is_number(first) and _is_number(second)):
         return None
+
+    # Second, decide whether the limit can be moved without any rounding. Otherwise the band is widened.
     is_exact = (value.type.is_integer and not roundings) or _is_whole_ticks(limit, first)
     if is_decimal and not roundings and (halfway := _move_between_decimals(limit, function, first, second)):
         first, second, limit, is_exact = _to_double(first), _to_double(second), halfway, True
     slack = Literal(float(roundings if "<" in function else -roundings), DOUBLE)
     is_limit_left = column_ids(limit) <= left
     terms: list[Expression] = []
-    for minuend, subtrahend in ((first, second), (second, first))[: 1 + is_absolute]:
+    # Third, write one comparison for each subtraction: "abs(a - b) < c" is "a - b < c AND b - a < c".
+    subtractions = [(first, second), (second, first)] if is_absolute else [(first, second)]
+    for minuend, subtrahend in subtractions:
         # The limit moves to the operand of its own side: "a - b < c" is "a - c < b" or "b + c > a".
         if (column_ids(minuend) <= left) == is_limit_left:
             moved, shift, comparison, other = minuend, "op_-", function, subtrahend
@@ -308,6 +328,7 @@ def _list_alternatives(term: Expression, sign: str, left: Set[int]) -> list[Call
         case Literal(None | False):
             return []
         case Call("op_and", parts):
+            # All parts are true, so the comparisons of any one of them will do.
             choices = [found for part in parts if (found := _list_alternatives(part, sign, left)) is not None]
             return choices[0] if choices else None
         case Case(branches, default):
@@ -315,7 +336,9 @@ def _list_alternatives(term: Expression, sign: str, left: Set[int]) -> list[Call
             return _list_alternatives(disjunction(alternatives), sign, left)
         case Call("op_or"):
             lists = [_list_alternatives(part, sign, left) for part in disjuncts(term)]
-            return None if None in lists else [comparison for some in lists for comparison in some or ()]
+            if None in lists:
+                return None
+            return [comparison for some in lists for comparison in some or ()]
     oriented = orient(term, left)
     return [oriented] if oriented and (sign in oriented.function or oriented.function == "op_=") else None
 

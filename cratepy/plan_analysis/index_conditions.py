@@ -11,6 +11,9 @@
 
 Nothing is evaluated here, so one match serves all executions of a plan, and EXPLAIN too. A set of conditions is a mask
 with one bit for each conjunct.
+
+A *part* is one of the values by which an index sorts, such as ``shop`` and ``created`` above. A *restriction* is an
+analyzed condition (``restrictions``). Start at ``IndexMatcher``, which scans, EXPLAIN and the planner of lookups use.
 """
 
 from __future__ import annotations
@@ -119,6 +122,7 @@ class IndexMatcher:
         keys, limit = find_order(parents)
         found = []
         for number, parts in enumerate(self._indexes if keys else ()):
+            # The parts before that of the first sort key each need an equality, as "shop = 1" in the example above.
             fixed = next((at for at, part in enumerate(parts) if self._computes(part, keys[0].expression)), None)
             if fixed is None or any(part.has_elements for part in parts):
                 continue
@@ -146,6 +150,7 @@ class IndexMatcher:
         return Choices(tuple(sorted(matches, key=_rank, reverse=True)), (1 << len(conditions)) - 1)
 
     def _match_key(self, number: int, conditions: Sequence[Restriction]) -> KeyMatch:
+        """Return the conditions on the parts of an index, up to the first part that has none."""
         matched = []
         for part in self._indexes[number]:
             found = []
@@ -279,8 +284,9 @@ def _is_restricting(restriction: Restriction, *, to_values: bool = False) -> boo
 def _count_equalities(key: KeyMatch) -> int:
     """Return how many of the first parts have lists of values."""
     are_listed = [any(_is_restricting(test.restriction, to_values=True) for test in part) for part in key.parts]
-    return [*are_listed, False].index(False)
+    return are_listed.index(False) if False in are_listed else len(are_listed)
 
 
 def _rank(match: KeyMatch | UnionMatch) -> tuple[int, int]:
+    """Rank a match by its equalities, and then by its restricted parts. An OR is as good as its worst branch."""
     return min((_count_equalities(key), len(key.parts)) for key in list_keys(match))

@@ -2,6 +2,10 @@
 
 ``v.shop = s.shop AND v.t >= s.starts AND (v.t < s.ends OR s.ends IS NULL) AND v.id <> s.id`` has one key and two
 bounds, of which the second is *open* for some rows. Its last term has to be tested for each pair within the bounds.
+
+A *key* is an equality between the sides. A bound is *open* for a row if it holds whatever the partner is, as for a
+NULL in ``s.ends``. The engine sorts one side and searches it for the rows within the bounds, instead of testing all
+pairs. Start at ``classify_terms``.
 """
 
 from __future__ import annotations
@@ -72,7 +76,8 @@ def classify_terms(condition: Expression | None, left: Set[int]) -> JoinTerms:
         if (key := orient(term, left)) is not None and key.function not in INEQUALITIES:
             terms.keys.append(key)
         elif not (is_mixed(term, left) or may_fail(term) or is_volatile(term)):
-            (terms.left_filters if column_ids(term) <= left else terms.right_filters).append(term)
+            filters = terms.left_filters if column_ids(term) <= left else terms.right_filters
+            filters.append(term)
         else:
             bounds, is_exact = ([], False) if is_volatile(term) else _find_bounds(term, left, _RESTATEMENTS_MAX)
             terms.pair_tests.append(term)
@@ -81,7 +86,9 @@ def classify_terms(condition: Expression | None, left: Set[int]) -> JoinTerms:
                 terms.residual.append(term)
     del terms.bounds[JOIN_BOUNDS_MAX:]
     # A single bound, such as `a.id < b.id`, leaves half of the pairs. Two may be a narrow band.
-    for term in terms.pair_tests if len(terms.bounds) < 2 else ():
+    if len(terms.bounds) >= 2:
+        return terms
+    for term in terms.pair_tests:
         if (places := find_joined_places(term, left)) is not None:
             terms.places, terms.bounds = places, []
             terms.residual = [other for other in terms.pair_tests if other is not term]
@@ -99,6 +106,7 @@ def bound_unequal(join: Join, *, allows_several: bool = False) -> Join:
     unequal = [test for test in tests if isinstance(test, Call) and test.function == "op_<>"]
     if not tests or unequal != tests or (len(tests) > 1 and not allows_several) or join.follows_key:
         return join
+    # As false < true, "(a IS NULL) < (NOT b IS NULL)" holds exactly if neither value is NULL.
     first, second = (Call("op_isnull", (value,), BOOLEAN) for value in unequal[0].arguments)
     bound = Call("op_<", (first, Call("op_not", (second,), BOOLEAN)), BOOLEAN)
     if may_fail(bound) or is_volatile(bound) or orient(bound, left) is None:
@@ -116,6 +124,7 @@ def _find_bounds(term: Expression, left: Set[int], steps: int) -> tuple[list[Bou
     if not is_mixed(term, left) or count_nodes(term, up_to=_TERM_NODES_MAX) >= _TERM_NODES_MAX:
         return [], False
     alternatives = disjuncts(term)
+    # In "v.t < s.ends OR s.ends IS NULL", the alternative that reads one side only opens the bound of the other.
     if openings := [part for part in alternatives if not is_mixed(part, left)]:
         mixed = [part for part in alternatives if part not in openings]
         bounds, is_exact = _find_bounds(disjunction(mixed), left, steps)

@@ -1,6 +1,11 @@
 """Recognizes the operators that need only a summary of a join's pairs, or only the first pairs of each row.
 
 The engine answers them without forming all pairs, and the planner therefore keeps them on the nodes of the join.
+
+Two examples, for a join of ``trades`` with the ``quotes`` before them:
+
+- ``count(*)`` for each trade needs only the number of its quotes, and not the pairs.
+- ``DISTINCT ON (trades.id) … ORDER BY trades.id, quotes.t DESC`` needs only the first pair of each trade.
 """
 
 from __future__ import annotations
@@ -82,6 +87,7 @@ def find_first_rows(relation: Filter) -> FirstRows | None:
         rows = rows.child
     if isinstance(rows, Sort) and len(rows.keys) > len(window.order_by):
         return None  # That sort decides between the window's ties.
+    # Look for "number - offset <= count", which may be preceded by "count IS NULL OR".
     for term in conjuncts(relation.predicate):
         offset: Expression = Literal(0, BIGINT)
         match term:
@@ -104,7 +110,8 @@ def find_first_rows(relation: Filter) -> FirstRows | None:
 def split_by_distance(order: Sequence[SortKey], left: Set[int]) -> list[tuple[Expression, tuple[SortKey, ...]]]:
     """Divide the pairs that are ordered by ``abs(a.t - b.t)`` into parts that the right side alone orders.
 
-    Return the condition and the order of each part, or nothing for any other order.
+    Among the rows of ``b`` before ``a.t``, the latest is the nearest. Among the others, the earliest is. The pairs with
+    a NULL are a third part. Return the condition and the order of each part, or nothing for any other order.
     """
     match order:
         case [SortKey(Call("abs", (difference,)), is_descending=False), *later]:
@@ -126,4 +133,6 @@ def split_by_distance(order: Sequence[SortKey], left: Set[int]) -> list[tuple[Ex
     if values[0].type.kind not in FLOAT_KINDS:
         return [(below, falling), (from_on, rising), (unknown, tuple(later))]
     # Different floats can have the same distance, and equal infinities have the largest, which is NaN.
-    return [] if later else [(below, falling), (above, rising), (conjunction([up_to, from_on]), ()), (unknown, ())]
+    if later:
+        return []
+    return [(below, falling), (above, rising), (conjunction([up_to, from_on]), ()), (unknown, ())]

@@ -6,6 +6,9 @@ other key values unchanged. That holds for a GROUP BY on the key, for example, b
 A filter on the right side of a left or anti join can add rows, because some left rows lose their partners. The join
 whose keys are the filter drops those, but ``total / coalesce(rate, 0)`` could fail on them before. Below such an
 expression, only the left side is filtered.
+
+In ``shops JOIN (SELECT shop, sum(x) FROM sales GROUP BY shop) s ON s.shop = shops.id``, for example, the ids of the
+shops can filter the scan of ``sales``. The planner's key filters and the runtime filters of scans both use this.
 """
 
 from __future__ import annotations
@@ -48,8 +51,9 @@ class TracedKeys(NamedTuple):
     @property
     def needs_whole_groups(self) -> bool:
         """True if the filter has passed a grouping whose results may cause an error, as ``1 / sum(x)`` does."""
-        groupings = (at for at, step in enumerate(self.above) if isinstance(step, Aggregation))
-        return _may_any_fail(self.above[: max(groupings, default=0)])
+        groupings = (index for index, step in enumerate(self.above) if isinstance(step, Aggregation))
+        lowest_grouping = max(groupings, default=0)
+        return _may_any_fail(self.above[:lowest_grouping])
 
 
 def _may_any_fail(steps: Iterable[Relation]) -> bool:
@@ -110,6 +114,7 @@ def _trace_ids(relation: Relation, keys: TracedKeys) -> list[Set[int]]:
             traced = set(ids if kind == "inner" else ids & output_ids(left))
             if kind in ("left", "anti") and _may_any_fail(keys.above):
                 return [traced, set()]
+            # A filter on one column of an equality also holds for the other column.
             pairs = [{first.id, second.id} for first, second in find_equal_columns(relation, left, right)]
             traced.update(*[pair for pair in pairs if traced & pair])
             return [traced & output_ids(left), traced & output_ids(right)]

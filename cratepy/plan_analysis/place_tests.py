@@ -1,4 +1,9 @@
-"""Recognizes the conditions that can hold only for two places near each other, so that their boxes must overlap."""
+"""Recognizes spatial conditions that hold only for two *places*, which are points or shapes, near each other.
+
+``distance(a.p, b.p) / 1000 < 5`` becomes a ``PlaceTest`` with the function ``op_<``, the radius 5 and a unit of 1000
+metres. ``within`` and ``intersects`` are recognized too. A scan or a join can then compare bounding boxes first, and
+test only the rows whose boxes overlap.
+"""
 
 from __future__ import annotations
 
@@ -65,13 +70,18 @@ def find_joined_places(condition: Expression, left: Set[int]) -> JoinedPlaces | 
 
 def find_nearest_places(order: Sequence[SortKey], left: Set[int], count: int = 1) -> JoinedPlaces | None:
     """Return the search for the first ``count`` matches, if the order begins with a distance between the sides."""
-    if not order or order[0].is_descending or order[0].nulls_first or not (found := find_distance(order[0].expression)):
+    if not order or order[0].is_descending or order[0].nulls_first:
         return None
-    joined = _assign_sides(PlaceTest("distance", found[0]), left)
+    found = find_distance(order[0].expression)
+    if found is None:
+        return None
+    points, _ = found
+    joined = _assign_sides(PlaceTest("distance", points), left)
     return joined and msgspec.structs.replace(joined, nearest=count)
 
 
 def _assign_sides(test: PlaceTest, left: Set[int]) -> JoinedPlaces | None:
+    """Return the test with the sides of its operands, or None unless each side of the join gives one place."""
     of_radius = frozenset() if test.radius is None else column_ids(test.radius)
     for side in (0, 1):
         of_left, of_right = column_ids(test.places[side].value), column_ids(test.places[1 - side].value)
@@ -88,7 +98,8 @@ def find_place_test(condition: Expression) -> PlaceTest | None:
             return PlaceTest(function, tuple(map(_read_place, arguments)))
         case Call("op_<" | "op_<=" as name, (value, radius)) | Call("op_>" | "op_>=" as name, (radius, value)):
             if (found := find_distance(value)) and radius.type == DOUBLE and not is_volatile(radius):
-                return PlaceTest(_MIRRORED.get(name, name), found[0], radius, found[1])
+                points, unit_m = found
+                return PlaceTest(_MIRRORED.get(name, name), points, radius, unit_m)
         case Call("op_=", (Call() as inner, Literal(True))) | Call("op_is_true", (inner,)):
             return find_place_test(inner)
     return None

@@ -1,4 +1,8 @@
-"""Defines the table in which one write commits a transaction that needs several records. It has a row for each part."""
+"""Defines the commit table, an internal table that makes the commit of a transaction on several shards atomic.
+
+A transaction that needs several log records is committed by one write to this table, with a row for each part. The
+master creates the table (``cluster.metadata.commands``). See docs/architecture/transactions.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Describes the indexes of a table, including that of its primary key, as PostgreSQL's catalogs do."""
+"""Describes the indexes of a table, including that of its primary key, as PostgreSQL's catalogs do.
+
+An index of ``lower(email)`` is printed as ``CREATE INDEX users_idx ON doc.users USING btree (lower(email))``, for
+example. Its keys are stored as SQL, which may have a *mark*: a comment that says whether the SQL has CrateDB's or
+PostgreSQL's meaning. A session with the other compatibility is shown that comment, so that it can run the text again.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +32,10 @@ class ListedIndex(NamedTuple):
     @property
     def definition(self) -> SortedIndexDefinition:
         """The declared index, or one that describes the primary key."""
-        keys = (IndexKey(sql=quoted_name(name), is_neutral=True) for name in self.table.primary_key)
-        return self.declared or SortedIndexDefinition(
-            name=self.name.name, keys=tuple(keys), is_unique=True, is_constraint=True
-        )
+        if self.declared is not None:
+            return self.declared
+        keys = tuple(IndexKey(sql=quoted_name(name), is_neutral=True) for name in self.table.primary_key)
+        return SortedIndexDefinition(name=self.name.name, keys=keys, is_unique=True, is_constraint=True)
 
 
 def list_indexes(table: TableDefinition) -> Iterator[ListedIndex]:
@@ -48,6 +53,7 @@ def list_unique_constraints(table: TableDefinition) -> Iterator[ListedIndex]:
     """Yield the UNIQUE constraints for PostgreSQL's catalogs, where one on a sub-column is only an index."""
     for listed in list_indexes(table):
         index = listed.declared
+        # Only the source of a whole column, such as "c5", is alphanumeric.
         if index is not None and index.is_constraint and all(key.source.isalnum() for key in index.keys):
             yield listed
 
@@ -57,6 +63,7 @@ def name_index_columns(index: SortedIndexDefinition) -> list[str]:
     names: list[str] = []
     for key in index.columns:
         stem = print_bare_expression(without_mark(key.sql))[1] or "expr"
+        # These are "lower", "lower1", "lower2" and so on.
         candidates = (f"{stem}{number or ''}" for number in range(len(names) + 1))
         names.append(next(name for name in candidates if name not in names))
     return names

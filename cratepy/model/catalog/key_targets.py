@@ -1,4 +1,8 @@
-"""Decides whether the columns that a foreign key names allow it to be enforced."""
+"""Decides whether the columns that a foreign key names allow it to be enforced.
+
+In ``orders (customer) REFERENCES customers (id)``, ``orders`` is the *child* and ``customers`` the *parent*. The
+parent's columns must be its primary key or have a unique index, and the types of both sides must be comparable.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,14 @@
-"""Decides whether the rows with equal keys of a unique index meet on one shard, whose primary can then refuse them."""
+"""Decides whether the rows with equal keys of a unique index meet on one shard, whose primary can then refuse them.
+
+Take a table that is ``CLUSTERED BY (shop)``. There are three cases:
+
+- ``UNIQUE (shop, code)`` *follows the routing*: equal keys have the same shop, and therefore the same shard.
+- ``UNIQUE (code)`` lacks the routing column, so it can be enforced only if the table has a single shard.
+- If ``shop`` is a float or a generated column, its value does not decide the shard (``row_placement``). The keys of
+  ``UNIQUE (shop, code)`` are then *scattered*. One shard is fastest, but writes can also check them on several.
+
+The analyzer, the master and the write path all decide by these functions. The ``describe_`` ones word the messages.
+"""
 
 from __future__ import annotations
 
@@ -99,11 +109,12 @@ def check_enforceable(table: TableDefinition, *, before: TableDefinition | None 
     primary key. Writes check such an index on all shards if need be.
     """
     resized = table if table.running_resize is None else replace(table, shards=table.running_resize.shards)
-    scattered = (
-        () if before is None else [index.number for index in before.unique_indexes if may_scatter(before, index)]
-    )
+    scattered_before: list[int] = []
+    if before is not None:
+        scattered_before = [index.number for index in before.unique_indexes if may_scatter(before, index)]
     for index in filter(table.is_verified, table.unique_indexes):
-        if (index.number in scattered and has_routing_columns(table, index)) or has_primary_key(table, index):
+        stays_scattered = index.number in scattered_before and has_routing_columns(table, index)
+        if stays_scattered or has_primary_key(table, index):
             continue
         if not (can_enforce(table, index) and can_enforce(resized, index)):
             raise UnsupportedFeature(

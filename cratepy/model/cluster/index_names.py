@@ -65,6 +65,11 @@ def choose_name(table: str, columns: str, ending: str, taken: Collection[str]) -
 def _join_name(table: str, columns: str, ending: str) -> str:
     """Join the parts of a name, and shorten the longer of the first two until it fits, as PostgreSQL does."""
     table, columns = table[:_NAME_BYTES], columns[:_NAME_BYTES]
-    while len((name := "_".join(filter(None, (table, columns, ending)))).encode()) > _NAME_BYTES:
-        table, columns = (table[:-1], columns) if len(table) > len(columns) else (table, columns[:-1])
-    return name
+    while True:
+        name = "_".join(filter(None, (table, columns, ending)))
+        if len(name.encode()) <= _NAME_BYTES:
+            return name
+        if len(table) > len(columns):
+            table = table[:-1]
+        else:
+            columns = columns[:-1]

@@ -1,4 +1,8 @@
-"""Defines a node's verdict on its own health, which readiness, ``sys.health``, the checks and its membership follow."""
+"""Defines the health status that a node determines for itself.
+
+The readiness endpoint, ``sys.health`` and the node checks report this status, and it decides whether the node stays in
+the cluster. A node with a failing disk, for example, has ``NodeHealth(Impairment.BAD_DISK)`` and withdraws.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ class Impairment(Enum):
 
 @dataclass(frozen=True, slots=True)
 class NodeHealth:
-    """A node's verdict. ``detail`` says more about the ``impairment``, which is None for a healthy node."""
+    """A node's status. ``detail`` says more about the ``impairment``, which is None for a healthy node."""
 
     impairment: Impairment | None = None
     detail: str = ""

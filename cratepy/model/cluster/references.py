@@ -37,6 +37,8 @@ NO_REFERENCES: Final = TableReferences()
 
 
 class _Index(NamedTuple):
+    """The references among one version of the cluster's tables. It is cached by the identity of ``tables``."""
+
     tables: Mapping[str, TableState]
     references: Sequence[Reference]
     by_uuid: Mapping[str, TableReferences]

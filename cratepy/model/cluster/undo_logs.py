@@ -1,6 +1,14 @@
 """Defines the undo logs, in which the cluster state keeps the inverses of the DDL of open transactions.
 
 A log has one *step* for each command. :mod:`cratepy.cluster.metadata.undo` derives and applies the steps.
+
+For example, the step of ``ALTER TABLE t ADD COLUMN c int`` has a ``ChangedTable`` with the definitions before and
+after it, and lists the new column as created. A ROLLBACK applies the inverses, and a COMMIT discards them.
+
+- A *subject* is what a step concerns: a table or another object, or one column of a table.
+- A step *stays* if a rollback cannot take it back, as for the DROP TABLE of an older table.
+- A *guard* is a subject whose change can be undone only while no other session has used it. A dropped unique index,
+  for example, cannot come back once another session may have written a duplicate.
 """
 
 from __future__ import annotations
@@ -183,7 +191,9 @@ def doubt_open_constraints(table: TableDefinition, steps: Iterable[UndoStep]) ->
     Their checks and foreign keys count as not validated, and their columns may be NULL.
     """
     inverses = (inverse for step in steps for inverse in step.inverses)
-    for change in (i for i in inverses if isinstance(i, ChangedTable) and i.after.oid == table.oid):
+    for change in inverses:
+        if not isinstance(change, ChangedTable) or change.after.oid != table.oid:
+            continue
         names = _list_validated(change.after) - _list_validated(change.before)
         nullable = {column.oid for column in change.before.columns if column.is_nullable}
         checks = (replace(check, is_validated=False) if check.name in names else check for check in table.checks)
@@ -209,6 +219,7 @@ def _doubt_key(names: set[str], key: ForeignKey) -> ForeignKey:
 
 #: For each oid, the guards that no other session has used, as the ids of their logs and their columns.
 Guards = Mapping[int, set[tuple[str, int]]]
+#: A cache with one entry: the steps of the latest call of ``index_guards``, and its result.
 _LAST_GUARDS: Final[list[tuple[Mapping[str, UndoStep], Guards]]] = [({}, {})]
 
 
@@ -221,5 +232,6 @@ def index_guards(steps: Mapping[str, UndoStep]) -> Guards:
             for oid, column in step.guarded:
                 if (oid, column) not in step.used:
                     found.setdefault(oid, set()).add((step.log_id, column))
-        _LAST_GUARDS[0] = steps, (guards := found)
+        guards = found
+        _LAST_GUARDS[0] = steps, guards
     return guards

@@ -1,4 +1,8 @@
-"""Describes from which columns a plan takes its values, and into which it stores them."""
+"""Describes from which columns a plan takes its values, and into which it stores them.
+
+``UPDATE t SET b = a`` reads the column ``a``, and both stores and replaces values in ``b``. A transaction records this
+for each statement, so that a ROLLBACK never deletes the only copy of some data (``statements.session.copied_data``).
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,10 @@ class DataFlow(NamedTuple):
 
 def describe_flow(plan: plans.Plan) -> DataFlow:
     """Return what a plan reads and writes. For a plan that has nothing to do with rows, that is nothing."""
-    read, stored, replaced, returns_rows = set(_list_read(plan)), set[Place](), set[Place](), False
+    read = set(_list_read(plan))
+    stored: set[Place] = set()
+    replaced: set[Place] = set()
+    returns_rows = False
     for step in plan.steps if isinstance(plan, plans.MultiStepPlan) else (plan,):
         match step:
             case plans.InsertPlan():

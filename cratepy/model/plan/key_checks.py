@@ -1,4 +1,10 @@
-"""Tells which writes concern enforced foreign keys, and therefore need a transaction and checks."""
+"""Tells which writes concern enforced foreign keys, and therefore need a transaction and checks.
+
+If ``orders`` refers to ``customers``, an insert into ``orders`` and a delete from ``customers`` could violate the key,
+but an insert into ``customers`` could not. The compiler asks this about a whole plan, and a primary about one write.
+
+A shard's write has one of three kinds: ``insert`` adds a row, ``index`` replaces one, and ``delete`` removes one.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,13 @@
 """Defines the steps of a lookup join that stand between its queries. Only the handler node runs them.
 
-A ``slot`` is that of a query's kept rows. A ``value_slot`` is that of the SubqueryValue by which later queries read
-what the step has computed.
+A lookup join runs a small input first, and reads another table by the keys that it has found. For
+``orders JOIN lines ON order_id = orders.id WHERE customer = 7``, the first query reads the orders, a ``KeyList``
+collects their ids, and the next query reads the lines with ``order_id = ANY(ids)``. If the lookups are *given up*, the
+query runs as an ordinary join. ``sql.plan.lookups`` plans the steps, and ``execution.distributed.key_inputs`` runs
+them.
+
+A ``slot`` is the number under which the handler node keeps the rows of a query. A ``value_slot`` is the number of the
+SubqueryValue by which later queries read what the step has computed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Describes the inputs of a query with FOR UPDATE or another locking clause. ``plans.RowLocking`` has the rest."""
+"""Describes the inputs of a query with FOR UPDATE or another locking clause. ``plans.RowLocking`` has the rest.
+
+Such a query first searches for *candidates*, which are result rows together with the ids and versions of the table rows
+that they come from. It then locks those rows. If one has changed meanwhile, the *recheck* computes the result again
+from its newest version. ``sql.analyze.query.lock_inputs`` builds both queries, and has an example.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +17,7 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.plan.transactions import LockMode, WaitPolicy
 from cratepy.types.data_types import BIGINT
 
+#: The system columns that together identify a version of a row.
 VERSION_SOURCES: Final = ("_seq_no", "_primary_term")
 #: The number of candidates that a search is to return. It is appended to the statement's parameters.
 CANDIDATE_COUNT: Final = Parameter(-1, BIGINT)

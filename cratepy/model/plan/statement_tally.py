@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+#: Guards the row counts of all tallies, to which the threads of scans add.
 _LOCK: Final = threading.Lock()
 
 

@@ -27,6 +27,7 @@ class LockMode(IntEnum):
 
         KEY SHARE conflicts only with UPDATE, and each stronger mode with one more.
         """
+        # The modes are numbered so that exactly the conflicting pairs add up to more than 4: 1 + 4, 2 + 3, 2 + 4, …
         return self + other > LockMode.UPDATE
 
 
