@@ -33,12 +33,16 @@ NORMALIZED_BYTES_MAX: Final = 8_192
 
 _VALUE: Final = "?"
 _MORE_ITEMS: Final = "/*, ... */"
+#: The first tokens of the statements that are kept whole. Any other is a command.
 _DATA_STATEMENTS: Final = frozenset(
     {"select", "with", "values", "table", "(", "insert", "update", "delete", "merge", "explain", "declare"}
 )
+#: The tokens after which a command is cut off.
 _BEFORE_OPTIONS: Final = frozenset({"with", "set", "options", "password", "connection", "="})
+#: After an operand, "-" subtracts. After an operator word, it is the sign of a number.
 _OPERAND_ENDS: Final = frozenset({_VALUE, ")", "]", "}", "end", "current_date", "current_time", "current_timestamp"})
 _OPERATOR_WORDS: Final = RESERVED | {"like", "ilike", "between", "limit", "offset"}
+#: A *position* is a column's number, as in ``ORDER BY 1 DESC, 2``. It is kept, but a longer number counts as a value.
 _AFTER_POSITION: Final = frozenset({",", "asc", "desc"})
 _POSITION_DIGITS_MAX: Final = 2
 
@@ -67,6 +71,7 @@ class _Brackets:
             return
         item = tuple([piece.key for piece in pieces[self.item_start :] if piece.key])
         if item in self.items:
+            # The comma before the item goes too. The mark has no key, so it is added once and is not part of the id.
             del pieces[self.item_start - 1 :]
             if pieces[-1].key:
                 pieces.append(_Piece("", _MORE_ITEMS, follows_space=True))
@@ -81,10 +86,12 @@ def normalize_statement(
 
     The key in ``address['city']`` is kept if it names a sub-column. Any other key may be a value.
     """
-    pieces = _fold_lists(_read_pieces(tokenize_statements(_without_rows(parsed))[0], is_subcolumn))
+    cursor = tokenize_statements(_without_rows(parsed))[0]
+    pieces = _fold_lists(_read_pieces(cursor, is_subcolumn))
     compared = mask_secrets(" ".join([piece.key for piece in pieces if piece.key]))
     digest = xxhash.xxh3_64_digest("\0".join((compared, *schemas)).encode(errors="replace"))
     numbers = itertools.count(1)
+    # A value has no text, and is shown as the next placeholder.
     shown = [" " * piece.follows_space + (piece.text or f"${next(numbers)}") for piece in pieces]
     text = mask_secrets("".join(shown).lstrip()).encode(errors="replace")
     return int.from_bytes(digest, signed=True), text[:NORMALIZED_BYTES_MAX].decode(errors="ignore")
@@ -174,7 +181,8 @@ def _fold_lists(given: Iterable[_Piece]) -> list[_Piece]:
         if key in ("(", "[", "{"):
             if previous == "values":
                 stack[-1] = _Brackets(len(pieces), has_rows=True)
-            stack.append(_Brackets(len(pieces) + 1 if key == "[" or previous == "in" else None))
+            is_list = key == "[" or previous == "in"
+            stack.append(_Brackets(len(pieces) + 1 if is_list else None))
         elif key in (")", "]", "}") and len(stack) > 1:
             stack.pop().end_item(pieces)
         elif key == ",":

@@ -29,7 +29,9 @@ def describe_indexes(relation: Relation, state: ClusterState, parents: Sequence[
     searches = (
         dict.fromkeys(names[key.number] for key in list_keys(match)) for match in matcher.match_filter().matches
     )
-    if choices := " or ".join(dict.fromkeys(map(" and ".join, searches))):
+    # Each search is one alternative. That for an OR needs several indexes together.
+    alternatives = dict.fromkeys(" and ".join(search) for search in searches)
+    if choices := " or ".join(alternatives):
         yield f"searches {relation.table} by {choices}"
     for order in matcher.match_order(parents)[:1]:
         yield f"may read {relation.table} in the order of {names[order.key.number]}"

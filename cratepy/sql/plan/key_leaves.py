@@ -92,19 +92,20 @@ class _Splitter:
         if not passes_keys(join, self.split.estimates, to_left=to_left) or not is_self_contained(other):
             return None
         links = [link for link in list_join_links(join, to_left=to_left) if not link.matches_null]
+        # Collect, for each scan, the equalities of its columns with placeholders for the other side's values.
         narrowed: dict[Path, tuple[Scan, list[Expression]]] = {}
         for number, link in enumerate(links, 1):
             placeholder = SubqueryValue(-number, link.value.expression.type)  # See KeyRead.key_rows.
             for path, scan, key in find_scans(link.key):
                 narrowed.setdefault(path, (scan, []))[1].append(Call("op_=", (key, placeholder), BOOLEAN))
         for path, (scan, equalities) in sorted(narrowed.items()):
-            read = self._find_read(
-                msgspec.structs.replace(scan, filter=conjunction([*equalities, *conjuncts(scan.filter)]))
-            )
+            with_keys = msgspec.structs.replace(scan, filter=conjunction([*equalities, *conjuncts(scan.filter)]))
+            read = self._find_read(with_keys)
             if read is not None and self._has_few_rows(other):
                 kept, key_rows = self._keep_keys(other, [link.value.expression for link in reversed(links)])
                 found = self._cut_read(msgspec.structs.replace(read, filter=scan.filter, key_rows=key_rows))
-                return replace_at(replace_at(join, links[0].value.path, kept), path, found)
+                with_kept_side = replace_at(join, links[0].value.path, kept)
+                return replace_at(with_kept_side, path, found)
         return None
 
     def _has_few_rows(self, relation: Relation) -> bool:

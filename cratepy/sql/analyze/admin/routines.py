@@ -2,6 +2,9 @@
 
 Such a function belongs to its session and is not in the cluster state. Sequelize creates, calls and drops one for each
 ``findOrCreate``, which would otherwise need the master twice.
+
+A call has the form ``SELECT (response).*, code FROM pg_temp.f()``, where ``response`` is an OUT parameter whose type is
+a table, and ``code`` one with a single value. ``statements.session.routines`` runs the plans.
 """
 
 from __future__ import annotations
@@ -86,6 +89,7 @@ def _find_outputs(routine: Routine, alias: str, node: tree.Node) -> list[tuple[O
             raise ColumnUnknown(f"Column {'.'.join(base.parts)} unknown")
     else:
         raise UnsupportedFeature(_ONLY_RESULTS)
+    # A row has to be read by its fields, and a single value has none.
     if any(parameter.is_row == (wanted is None) for parameter in chosen):
         raise UnsupportedFeature(_ONLY_RESULTS)
     found = [

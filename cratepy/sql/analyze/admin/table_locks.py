@@ -1,7 +1,8 @@
 """Analyzes LOCK TABLE for a session with transactions.
 
-No statement waits for a table's lock, so it counts as unenforced. Migration tools use it to exclude each other, though,
-and an advisory lock does that much.
+Reads, writes and DDL never wait for a table's lock, so the statement is reported as not enforced. Migration tools use
+it to exclude each other, though, and an advisory lock does that much. ``LOCK TABLE t IN EXCLUSIVE MODE`` therefore
+becomes ``SELECT pg_advisory_xact_lock(1259, <the oid of t>)``.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 A statement that concerns several tables becomes a script. The errors here name the keys that the user may see, and the
 master refuses a DROP again in case a key has been added meanwhile (:mod:`cratepy.cluster.metadata.enforced_keys`).
+
+A *script* is a list of statements that run in order. If ``orders`` refers to ``customers``, then ``DROP TABLE
+customers, orders`` becomes ``DROP TABLE orders`` and ``DROP TABLE customers``. If the keys form a cycle, the script
+first drops the *backward* ones, which contradict the order of its tables.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ def with_foreign_keys(
             continue
         try:
             context.require("A foreign key")
-            table = _add_key(table, _resolve(context, table, written), may_replace=not columns)
+            table = _add_key(table, _define_recorded_key(context, table, written), may_replace=not columns)
         except CrateError as error:
             context.catalog.note_tolerated(error)
             context.notices.append(WarningText(f"The foreign key is not recorded: {error.message}"))
@@ -163,7 +163,8 @@ def check_enforceable_key(context: Context, table: TableDefinition, key: Foreign
         )
 
 
-def _resolve(context: Context, table: TableDefinition, written: ForeignKeyNode) -> ForeignKey:
+def _define_recorded_key(context: Context, table: TableDefinition, written: ForeignKeyNode) -> ForeignKey:
+    """Return a key that is only recorded. The caller turns an error into a warning."""
     target = _find_target(context, table, written.target)
     if is_temporary(target.name.schema) and not is_temporary(table.name.schema):
         raise SQLParseError("a permanent table cannot refer to a temporary one")

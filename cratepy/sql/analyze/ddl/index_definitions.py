@@ -33,6 +33,7 @@ def define_index(
     _check_supported(node, table)
     if not is_only_recorded:
         _check_method(node)
+    free_numbers = set(range(TABLE_INDEXES_MAX)) - {other.number for other in table.sorted_indexes}
     keys = (
         replace(
             make_key(context, table, key.text),
@@ -46,13 +47,13 @@ def define_index(
         name=node.name,
         keys=tuple(keys),
         method=node.method,
-        number=min(set(range(TABLE_INDEXES_MAX)) - {other.number for other in table.sorted_indexes}),
+        number=min(free_numbers),
         included=tuple(make_key(context, table, quoted_name(name)) for name in node.included),
         condition=make_key(context, table, node.condition) if node.condition else None,
         options=node.options,
         is_unique=node.is_unique,
         nulls_are_equal=node.nulls_are_equal,
-        is_constraint=not node.table,
+        is_constraint=not node.table,  # Only CREATE INDEX names its table.
         deferral=node.deferral,
         failure=ONLY_RECORDED if is_only_recorded else "",
     )

@@ -1,6 +1,9 @@
 """Analyzes the keys of an index, when it is created and again whenever a statement changes their columns.
 
 Only a unique index makes ALTER TABLE fail, because scripts were written while CREATE INDEX had no effect.
+
+A key is kept in two forms. ``lower(users.email)`` is stored as the SQL ``lower("email")``, which the catalogs show, and
+as an analyzed expression of the storage column, such as ``lower(c5)``, which shards compute for each row.
 """
 
 from __future__ import annotations
@@ -56,6 +59,7 @@ def make_key(context: Context, table: TableDefinition, text: str) -> IndexKey:
     pieces, copied_to = [], 0
     while cursor.key:
         start = cursor.start
+        # Skip the schema of "schema.table.column", and then cut out everything before the column.
         if cursor.text == table.name.schema and cursor.peek() == cursor.peek(3) == ".":
             cursor.rewind(cursor.index + 2)
         if cursor.advance() == table.name.name and cursor.take("."):
@@ -80,6 +84,7 @@ def analyze_index(context: Context, table: TableDefinition, index: SortedIndexDe
         if is_useless and key in index.keys and not index.is_only_recorded:
             raise UnsupportedFeature(f"a sorted index does not help to search values of type {expression.type.name}")
         try:
+            # The key is neutral if CrateDB's and PostgreSQL's rules give it the same meaning.
             is_neutral = expression == _analyze_sql(context, table, key.sql, is_postgres=not is_postgres)
         except CrateError:
             is_neutral = False
@@ -124,6 +129,7 @@ def drop_from_indexes(table: TableDefinition, paths: Collection[tuple[str, ...]]
 def rename_in_indexes(table: TableDefinition, path: tuple[str, ...], name: str) -> tuple[SortedIndexDefinition, ...]:
     """Return the indexes with a new name for a column, or for the last key of a path such as ``o['a'] ->> 'b'``."""
     column, *keys = path
+    # This matches what stands between two names of a path: closing brackets and casts, and then "[", "->" or "->>".
     step = r"(?:[\s\])]|::text)*(?:\[|->>?)\s*"
     *outer, last = (re.escape(text) for text in (quoted_name(column), *map(quote_literal, keys)))
 
@@ -139,7 +145,8 @@ def rename_in_indexes(table: TableDefinition, path: tuple[str, ...], name: str) 
 def _reads(index: SortedIndexDefinition, paths: Collection[tuple[str, ...]]) -> bool:
     """Return True if an index reads one of these columns or keys, or a key within one."""
     keys = filter(None, (*index.columns, index.condition))
-    return any(read[: len(path)] == path for key in keys for read in referenced_paths(key.sql) for path in paths)
+    read_paths = (read for key in keys for read in referenced_paths(key.sql))
+    return any(read[: len(path)] == path for read in read_paths for path in paths)
 
 
 def _change_keys(index: SortedIndexDefinition, change: Callable[[IndexKey], IndexKey]) -> SortedIndexDefinition:

@@ -104,7 +104,8 @@ def _with_written_key(context: Context, node: AlterTableNode, table: TableDefini
     if node.key_index:
         context.require("A primary key USING INDEX")
         index = find_adoptable_index(context, table, node.key_index)
-        key, name = analyze_key_columns(table, (), inline=list_key_columns(table, index)), name or index.name
+        key = analyze_key_columns(table, (), inline=list_key_columns(table, index))
+        name = name or index.name
         table = replace(table, sorted_indexes=tuple(other for other in table.sorted_indexes if other != index))
     else:
         key = analyze_key_columns(table, node.key)
@@ -135,6 +136,7 @@ def _find_declared_routing(table: TableDefinition) -> str | None:
 
 
 def _plan_rows(context: Context, table: TableDefinition, target: TableDefinition) -> RewritePlan:
+    """Return the rewrite that gives each row the id and the shard that it has in ``target``."""
     keys = {*table.primary_key, *target.primary_key}
     used = (column.oid for column in target.columns if column.name in keys or column not in table.columns)
     return plan_rewrite(context, table, target, RowConversion(), used=used, moves_rows=True)

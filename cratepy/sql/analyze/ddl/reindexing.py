@@ -1,4 +1,8 @@
-"""Analyzes REINDEX. It changes the definition of a table, and each shard copy then makes its segments fit that."""
+"""Analyzes REINDEX. It changes the definition of a table, and each shard copy then makes its segments fit that.
+
+It affects only indexes that are out of date: a sorted index whose columns have been widened or whose build has failed,
+a unique index that may have duplicates, and a full-text index with an older version of its analyzer.
+"""
 
 from __future__ import annotations
 

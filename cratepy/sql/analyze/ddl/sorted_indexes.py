@@ -46,7 +46,9 @@ def analyze_index_ddl(context: Context, node: CreateIndexNode | ChangeIndexNode)
     try:
         if context.session.is_read_only:
             raise UnsupportedFeature("the transaction is read-only")
-        return _create(context, node) if isinstance(node, CreateIndexNode) else _change(context, node), tag
+        if isinstance(node, CreateIndexNode):
+            return _create(context, node), tag
+        return _change(context, node), tag
     except CrateError as error:
         if isinstance(node, ChangeIndexNode) and not context.accepts_unenforced_unique and _drops_unique(context, node):
             raise
@@ -85,6 +87,7 @@ def _create(context: Context, node: CreateIndexNode) -> Plan:
 
 
 def _change(context: Context, node: ChangeIndexNode) -> Plan:
+    """Return the plan of REINDEX, ALTER INDEX, DROP INDEX or COMMENT ON INDEX."""
     if node.is_table:
         table = context.catalog.table(node.name, "ALTER")
         return reindex(context, table, table.sorted_indexes, [index.oid for index in table.text_indexes])

@@ -2,6 +2,10 @@
 
 With ``unenforced = notice`` nothing here fails a statement. An index that cannot be enforced is recorded as such, and
 one that cannot even be defined is left out. :mod:`cratepy.statements.session.unique_constraints` checks existing rows.
+
+Equal keys have to meet on one shard (:mod:`cratepy.model.catalog.unique_placement`). ``CREATE TABLE users (id int
+PRIMARY KEY, email text UNIQUE)`` is routed by ``id``, so it gets one shard and a notice. If the statement asks for
+several shards, it fails instead.
 """
 
 from __future__ import annotations
@@ -54,6 +58,7 @@ def with_unique_constraints(context: Context, table: TableDefinition, node: Crea
     """Return a new table with the constraints of its statement, and with one shard if they need that."""
     key = tuple(IndexKeyNode(text=_quote_path(path)) for path in table.primary_key)
     for written in _without_repetitions([*list_column_uniques(node.columns), *node.uniques]):
+        # An unnamed constraint that only repeats the primary key needs no index.
         if written.keys == key and not written.name and all(has_one_text(table, path) for path in table.primary_key):
             continue
         # Earlier releases accepted a constraint with the whole primary key in any session, since it holds anyway.
@@ -95,7 +100,7 @@ def create_unique_index(context: Context, node: CreateIndexNode) -> Plan:
         if node.if_not_exists and node.name in list_taken_names(context.catalog.state, table.name.schema):
             return _skip_existing(context, table, node.name)
         return _plan_index(context, table, node)
-    return NoOperationPlan()
+    return NoOperationPlan()  # An error has become a warning.
 
 
 def add_unique(
@@ -107,7 +112,7 @@ def add_unique(
         return _adopt_index(context, table, node.names[0], node.unique)
     with _tolerate_errors(context):
         return _plan_index(context, table, node.unique)
-    return NoOperationPlan()
+    return NoOperationPlan()  # An error has become a warning.
 
 
 def with_new_constraints(context: Context, plan: RewritePlan, constraints: Sequence[CreateIndexNode]) -> RewritePlan:
@@ -150,9 +155,8 @@ def list_column_uniques(columns: Sequence[ColumnDef]) -> list[CreateIndexNode]:
 
 def check_index_name(context: Context, table: TableDefinition, name: str) -> None:
     """Raise RelationAlreadyExists if a relation of the schema, or a constraint of the table, has this name."""
-    if name in _list_own_names(table) or name in list_taken_names(
-        context.catalog.state, table.name.schema, without_table=table.name
-    ):
+    state, schema = context.catalog.state, table.name.schema
+    if name in _list_own_names(table) or name in list_taken_names(state, schema, without_table=table.name):
         raise RelationAlreadyExists(f'relation "{name}" already exists')
 
 

@@ -1,4 +1,7 @@
-"""Analyzes the clauses that choose the measure of a vector column.
+"""Analyzes the clauses that choose the *measure* of a vector column, by which ``knn_match`` ranks its values.
+
+An example is ``INDEX USING hnsw WITH (similarity = 'cosine')``. The default is the Euclidean distance. The index is an
+HNSW graph of the vectors, which depends on the measure.
 
 A change of the measure rewrites no table. The name of a graph's file has its measure, so a shard stops using the old
 graphs at once, and builds new ones in the background.
@@ -57,6 +60,7 @@ def explain_vector_index(node: CreateIndexNode, table: TableDefinition) -> str:
     column = table.column(name.parts[-1]) if isinstance(name, tree.Name) else None
     if column is None or column.type.kind != TypeKind.FLOAT_VECTOR:
         raise UnsupportedFeature(f'the method "{node.method}" takes one column of type float_vector')
+    # The modifiers end with the operator class, which may have a schema, as in "public.vector_cosine_ops".
     measure = parse_measure(node.keys[0].modifiers.rpartition(".")[2].strip() or Measure.EUCLIDEAN)
     reason = "a vector index is part of its column, and only knn_match uses it"
     if measure is read_measure(column.index_options) and column.index != "off":

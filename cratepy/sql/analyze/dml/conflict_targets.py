@@ -2,6 +2,9 @@
 
 As in PostgreSQL, they are all those with exactly the named columns and expressions, in any order. A partial index also
 needs each part of its condition in the WHERE of the target.
+
+``ON CONFLICT (lower(email)) WHERE is_active`` finds a unique index of ``lower(email)``, for example, if that has no
+condition or the condition ``is_active``. The result has the numbers of the indexes, or ``PRIMARY_KEY``.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from cratepy.sql.parse.statement_tree import OnConflict
 from cratepy.types.data_types import TEXT, TypeKind
 from cratepy.types.time_zones import TimeZone, find_iso_zone
 
-#: The offset at the end of a time in stored SQL.
+#: The offset at the end of a time in stored SQL, as in ``'2025-01-01 00:00+09'``. The day of a date is not one.
 _OFFSET: Final = re.compile(r"\d([+-]\d\d(?::\d\d)?)'(?<!\d{4}-\d\d-\d\d')")
 
 
@@ -76,7 +79,9 @@ def find_arbiters(
         return (PRIMARY_KEY,) if context.catalog.access.is_ingest else None
     # An index of a primary key with a float has the conflicts of that key, and also those between 0 and -0.
     numbers = [index.number for index in found if not repeats_primary_key(table, index)]
-    return (PRIMARY_KEY, *numbers) if any(has_only_primary_key(table, index) for index in found) else tuple(numbers)
+    if any(has_only_primary_key(table, index) for index in found):
+        return (PRIMARY_KEY, *numbers)
+    return tuple(numbers)
 
 
 def _list_zones(context: Context, index: SortedIndexDefinition) -> list[TimeZone | None]:

@@ -39,7 +39,7 @@ def build_match_query(context: Context, node: MergeNode) -> tree.Query:
     )
     join = tree.JoinTable("left", node.source, tree.TableName((table.schema, table.name), node.alias), node.on)
     every = tree.DerivedTable(tree.Query(tree.Select(items, tables=(join,))), MATCHES)
-    has_branch = tree.IsNull(tree.Name((_BRANCH,)), True)
+    has_branch = tree.IsNull(tree.Name((_BRANCH,)), is_negated=True)
     return tree.Query(tree.Select((tree.SelectItem(tree.Star()),), tables=(every,), where=has_branch))
 
 
@@ -58,7 +58,9 @@ def build_branch_statements(context: Context, node: MergeNode) -> list[statement
 def find_source_schema(node: MergeNode) -> str | None:
     """Return the schema by which the MERGE may qualify the columns of its source, if it names one."""
     source = node.source
-    return source.parts[-2] if isinstance(source, tree.TableName) and source.parts[1:] and not source.alias else None
+    if isinstance(source, tree.TableName) and len(source.parts) > 1 and not source.alias:
+        return source.parts[-2]
+    return None
 
 
 def _source_name(node: MergeNode) -> str:
@@ -87,7 +89,7 @@ def _choose_branch(node: MergeNode) -> tree.Node:
     cases: list[tuple[tree.Node, tree.Node]] = []
     numbers = (tree.NumberLiteral(str(number)) for number in range(len(node.branches)))
     for branch in node.branches:
-        found = tree.IsNull(_target_column(node, "_id"), branch.is_matched)
+        found = tree.IsNull(_target_column(node, "_id"), is_negated=branch.is_matched)
         condition = found if branch.condition is None else tree.Logic("and", (found, branch.condition))
         cases.append((condition, tree.NullLiteral() if branch.action == "nothing" else next(numbers)))
     return tree.CaseNode(None, tuple(cases), None)

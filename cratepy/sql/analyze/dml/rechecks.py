@@ -7,6 +7,10 @@ Each conjunct of WHERE is one of three kinds::
 The first depends only on the key, so it stays true. The second can be tested on the new version of the row, if the
 search returns the fee with it. The third needs a query, but only if ``owner`` is among the values that have changed.
 The subqueries of SET are treated like the third kind. ``model.plan.plans.Recheck`` holds the result.
+
+The *search* is the query that finds the rows to write. A value is *carried* if the search returns it with each row,
+as the fee above. It is *queried* if only a query can compute it, and its *inputs* are the columns of the row that it
+depends on. All of these are handled as sets of column ids.
 """
 
 from __future__ import annotations
@@ -94,6 +98,7 @@ def build_recheck(
     queried = _find_queried_values(table, source, rows, changeable, applies, [*terms, *values])
 
     def list_inputs(ids: Iterable[int]) -> set[int]:
+        """Return the changeable columns among these values, and those on which the queried values depend."""
         return {found for key in ids for found in queried.get(key, changeable & {key})}
 
     used = referenced_columns(Item(0, "", expression) for expression in terms)
@@ -105,9 +110,9 @@ def build_recheck(
     for term in terms:
         ids = column_ids(term)
         if ids & large or ids & queried.keys():
-            inputs |= list_inputs(ids)
+            inputs |= list_inputs(ids)  # The third kind, which needs a query.
         elif ids & changeable:
-            tests.append(term)
+            tests.append(term)  # The second kind, which the writer tests.
     carried = column_ids(*tests) - scanned.keys()
     condition = round_time_bounds(balance_chains(conjunction(tests)))
     joined = carried - {apply.id for apply in applies}
@@ -127,7 +132,9 @@ def _is_join_key(term: Expression, of_target: Set[int], joined: Set[int]) -> boo
     if not isinstance(term, Call) or term.function != "op_=":
         return False
     left, right = map(column_ids, term.arguments)
-    return bool(left and right) and ((left <= of_target and right <= joined) or (left <= joined and right <= of_target))
+    if not left or not right:
+        return False
+    return (left <= of_target and right <= joined) or (left <= joined and right <= of_target)
 
 
 def _find_queried_values(
@@ -140,6 +147,7 @@ def _find_queried_values(
 ) -> dict[int, set[int]]:
     """Return the ids of the values that only a query computes, each with the changeable columns that it depends on."""
     found = {key: {key} for name, key in SYSTEM_COLUMN_IDS.items() if name not in _KNOWN_SYSTEM_COLUMNS}
+    # The score depends on the columns of all MATCH predicates.
     score = found[SYSTEM_COLUMN_IDS["_score"]] = set()
     for match, column in source.matches:
         found[column.id] = {source.used[name].id for name in list_matched_columns(table, [match])}

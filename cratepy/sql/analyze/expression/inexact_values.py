@@ -1,7 +1,7 @@
 """Warns where a statement asks for something that the types cannot keep, so that its answer is not PostgreSQL's.
 
-For example, ``'[0:1]={7,8}'::int[]`` is accepted, but every array starts at 1. Decision 0159 says why these cases get a
-warning instead of the right answer or an error.
+For example, ``'[0:1]={7,8}'::int[]`` is accepted, but every array starts at 1. Each function here checks for one such
+case. docs/decisions/0159-no-excused-answers.md says why they get a warning instead of the right answer or an error.
 """
 
 from __future__ import annotations
@@ -21,8 +21,11 @@ from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind, innermost
 from cratepy.types.input_losses import IGNORED_BOUNDS, OTHER_BOUNDS
 from cratepy.types.temporal import MICROS
 
+#: The collations that order strings as all comparisons do here.
 _CODE_POINT_COLLATIONS: Final = frozenset({"default", "c", "posix", "ucs_basic", "c.utf8", "c.utf-8", "pg_c_utf8"})
+#: A time of day without a zone, such as ``12:30:00``.
 _WITHOUT_OFFSET: Final = re.compile(r"[\d:. ]+")
+#: The functions that give an infinity where PostgreSQL has an error.
 _OVERFLOWING_FUNCTIONS: Final = frozenset({"op_+", "op_-", "op_*", "op_/", "op_^", "_postgres_divide", "power", "exp"})
 #: The functions that give NaN where PostgreSQL has an error or a number.
 _NAN_FUNCTIONS: Final = frozenset({"sin", "cos", "tan", "cot", "sign"})

@@ -2,6 +2,9 @@
 
 That happens when an object becomes text or JSON, when it is merged with another, and when it is written to a column
 that does not declare those keys. :mod:`cratepy.types.object_numbers` explains why its numbers change their form then.
+
+A *key* is a field of an object here. In ``{price = 1.50::numeric}``, the key ``price`` is a *typed number*: only the
+object's type says that it is a numeric. Before that type is lost, the value has to become a plain JSON number.
 """
 
 from __future__ import annotations
@@ -75,7 +78,8 @@ def _find_kept_types(
     context: Context, source: DataType, target: DataType, declared: DataType, *, infers: bool
 ) -> DataType:
     """Return ``source`` without the keys whose numbers have to be converted."""
-    given, wanted, fields = innermost(source), innermost(target), []
+    given, wanted = innermost(source), innermost(target)
+    fields = []
     for field in given.fields:
         kind = innermost(field.type)
         if kind.kind not in TYPED_NUMBER_KINDS and not has_typed_numbers(kind):
@@ -100,6 +104,7 @@ def needs_text_key(context: Context, name: str, kind: DataType) -> bool:
     if kind.kind != TypeKind.NUMERIC or kind == LONG_INTEGER:
         return False
     digits = decimal_digits(kind)
+    # These are the precision and the scale. A double keeps 15 digits, and a key without a fraction becomes a bigint.
     if digits is not None and digits[0] <= (sys.float_info.dig if digits[1] else _BIGINT_DIGITS):
         return False
     warning = f"The new key '{name}' is stored as text to keep its digits. Declare it, or cast its value"
@@ -120,6 +125,7 @@ def omit_copied_keys(context: Context, kind: DataType) -> DataType:
 def build_untyped_object(context: Context, arguments: tuple[Expression, ...]) -> Call:
     """Build the call of ``json_build_object``, whose result does not tell the types of its keys."""
     names = [name.value for name in arguments[::2] if isinstance(name, Literal) and name.value is not None]
+    # The arguments are names and values in turn. The keys have types only if all names are constants.
     if 2 * len(names) == len(arguments):
         fields = {name: Field(name, value.type) for name, value in zip(names, arguments[1::2], strict=True)}
         typed = object_of(tuple(fields.values()))
@@ -134,6 +140,7 @@ def merge_objects(context: Context, call: Call, given: Sequence[Expression]) -> 
     if left.fields and right.fields:
         call = Call(call.function, tuple(given), common_type(_type_empty_arrays(left, right), right))
     converted = (remove_key_types(context, argument, call.type) for argument in given)
+    # An argument that needs no conversion keeps the cast that the call has given it.
     choices = zip(converted, given, call.arguments, strict=True)
     return replace(call, arguments=tuple(cast if new is old else new for new, old, cast in choices))
 

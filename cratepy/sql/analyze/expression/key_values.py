@@ -2,6 +2,9 @@
 
 A query reads ``array_append(o['ids'], 0.5)`` as an array of doubles, because its result needs one type. If the result
 goes back into an object, that cast would round the stored ids. The call is then built again over plain JSON values.
+
+This takes two steps. The analyzer passes each call and CASE to ``note_copied_keys``, which remembers the operands as
+they were before their casts. If the result is later put into an object, ``keep_copied_keys`` builds it from those.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ from cratepy.types.data_types import (
     with_element,
 )
 
+#: The functions that look for their second argument, or for its elements, in their first.
 _SEARCHING: Final = ("array_difference", "array_remove", "array_replace")
 _ALL: Final = slice(None)
 #: The functions that only copy values, each with the arguments that it copies from or compares with those.
@@ -63,14 +67,16 @@ def keep_copied_keys(context: Context, value: Expression) -> Expression:
         return value
     operands, array = context.copied_keys[id(value)][1], array_of(ANY_JSON)
     if value.type == TEXT:
-        return operands[0]
+        return operands[0]  # This is the concatenation of two keys, before its cast to text.
 
     def convert(given: Expression, cast: Expression) -> Expression:
+        """Return an operand as plain JSON, given its forms before and after the cast of the original call."""
         is_array = array_depth(cast.type) == array_depth(value.type)
         # A string that stands for an array, and an untyped parameter, get their meaning only from the cast.
         needs_cast = isinstance(given, Parameter) and is_undetermined(given.type)
         needs_cast |= is_array and given.type.element is None and not _holds_keys(context, given)
-        return cast_to(context, to_key_value(context, cast if needs_cast else given), array if is_array else ANY_JSON)
+        untyped = to_key_value(context, cast if needs_cast else given)
+        return cast_to(context, untyped, array if is_array else ANY_JSON)
 
     if isinstance(value, Case):
         pairs = zip(operands, value.branches, strict=False)
@@ -91,9 +97,8 @@ def reals_as_doubles(context: Context, value: Expression) -> Expression:
     kind = innermost(value.type).kind
     if kind not in (TypeKind.REAL, TypeKind.FLOAT_VECTOR) or not converts_keys(context):
         return value
-    return Call(
-        WITHOUT_TYPES, (value,), with_element(value.type, DOUBLE if kind == TypeKind.REAL else array_of(DOUBLE))
-    )
+    element = DOUBLE if kind == TypeKind.REAL else array_of(DOUBLE)
+    return Call(WITHOUT_TYPES, (value,), with_element(value.type, element))
 
 
 def to_key_value(context: Context, value: Expression) -> Expression:

@@ -7,6 +7,8 @@ value. With PostgreSQL's compatibility, a ``varchar`` is treated like a constant
 PostgreSQL also has ``bpchar``, a ``character`` without a length, such as ``coalesce(code, 'none')``. Each of its values
 keeps the spaces that it has. Executors compare bytes, so the analyzer evens the spaces out wherever such values are
 compared, grouped or sorted.
+
+For example, if ``code`` is a ``character(4)``, then ``code = 'ab'`` is analyzed as ``code = 'ab  '``.
 """
 
 from __future__ import annotations
@@ -60,6 +62,7 @@ from cratepy.types.data_types import (
     with_element,
 )
 
+#: The internal function that pads a text with spaces to a given length.
 _PAD: Final = "_filled_up"
 
 
@@ -70,7 +73,8 @@ def follows_postgres_padding(context: Context) -> bool:
 
 def is_padded(expression: Expression) -> bool:
     """Return True for a ``character`` or an array of them, apart from the one-byte type of PostgreSQL's catalog."""
-    return (element := innermost(expression.type)).kind == TypeKind.CHARACTER and element != CATALOG_CHAR
+    element = innermost(expression.type)
+    return element.kind == TypeKind.CHARACTER and element != CATALOG_CHAR
 
 
 def keep_padding(value: Expression) -> Expression:
@@ -90,9 +94,10 @@ def pad_compared(context: Context, operands: Sequence[Expression]) -> tuple[Expr
     lengths = [e.type.length or 1 for e in operands if e.type.kind == TypeKind.CHARACTER]
     if lengths and any(id(e) in context.text_parameters for e in operands) and follows_postgres_padding(context):
         return None
-    if not lengths or not all(
+    is_padded_with_either_compatibility = bool(lengths) and all(
         e.type.kind == TypeKind.CHARACTER or (_is_constant(e) and e.type.element is None) for e in operands
-    ):
+    )
+    if not is_padded_with_either_compatibility:
         are_alike = len({array_depth(e.type) for e in operands if not is_null_literal(e)}) == 1
         return pad_like_postgres(context, operands) if are_alike else None
     target = DataType(TypeKind.CHARACTER, length=max(lengths))
@@ -149,7 +154,8 @@ def _is_varchar(context: Context, operand: Expression) -> bool:
         if kind.length is not None or id(value) in context.varchars or id(value) in seen:
             continue
         seen.add(id(value))
-        if not (sources := [source for source in _list_sources(context, value) if not _is_constant(source)]):
+        sources = [source for source in _list_sources(context, value) if not _is_constant(source)]
+        if not sources:
             return False
         pending += sources
     return True

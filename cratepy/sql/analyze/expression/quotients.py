@@ -33,6 +33,8 @@ def with_operand_scale(context: Context, quotient: Call, *, like: DataType | Non
     ((scale, _),) = find_scales(context, quotient)
     dividend, divisor = (decimal_digits(operand.type) for operand in quotient.arguments)
     dividend = dividend if like is None else decimal_digits(like)
+    # Both are pairs of precision and scale. A quotient has at most the integer digits of its dividend plus the places
+    # of its divisor, and the more integer digits it has, the fewer places PostgreSQL gives it.
     is_enough = dividend and divisor and scale <= find_least_scale(dividend[0] - dividend[1] + divisor[1])
     declared = max(operand.type.scale or 0 for operand in quotient.arguments)  # Such values keep their zeros.
     if scale <= declared or is_enough or not context.adopts_revision(4):
@@ -61,15 +63,16 @@ def build_dispersion(context: Context, call: _Call) -> Expression | None:
     if isinstance(call, Aggregate):
         call = replace(call, order_by=())
     (value,) = call.arguments
-    parts = [value]
+    parts = [value]  # With DISTINCT, the squares of the positive and of the negative values are summed separately.
     if isinstance(call, Aggregate) and call.is_distinct:  # The values 2 and -2 have the same square.
         parts = [Call(name, (value, Literal("0", value.type)), value.type) for name in ("greatest", "least")]
     squares, *others = (sum_exactly(context, replace(call, arguments=(_compute("op_*", x, x),))) for x in parts)
     squares = _compute("op_+", squares, *others) if others else squares
     total, count = sum_exactly(context, call), replace(call, function="count", type=BIGINT)
     spread = _compute("op_-", _compute("op_*", _as_numeric(count), squares), _compute("op_*", total, total))
-    fewer = Call("op_-", (count, Literal(1, BIGINT)), BIGINT) if call.function.endswith("_samp") else count
-    pairs = _compute("op_*", _as_numeric(count), _as_numeric(Call("nullif", (fewer, Literal(0, BIGINT)), BIGINT)))
+    divisor = Call("op_-", (count, Literal(1, BIGINT)), BIGINT) if call.function.endswith("_samp") else count
+    divisor_or_null = Call("nullif", (divisor, Literal(0, BIGINT)), BIGINT)
+    pairs = _compute("op_*", _as_numeric(count), _as_numeric(divisor_or_null))
     ((scale, _),) = find_scales(context, value)
     function = ROOT_OF_QUOTIENT if call.function.startswith("stddev") else "_postgres_divide"
     return Call(function, (spread, pairs, Literal(2 * scale, INTEGER)), NUMERIC)

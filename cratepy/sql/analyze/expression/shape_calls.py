@@ -1,4 +1,9 @@
-"""Builds the tests of shapes, which go by the points that a shape covers and not by how it is written."""
+"""Builds the tests of shapes, which go by the points that a shape covers and not by how it is written.
+
+For example, ``a = b`` becomes ``within(a, b) AND within(b, a)``, so a polygon equals the same one with another first
+corner. A shape that crosses the date line is split there before it is tested. Both rules came with revision 3 of the
+meaning of SQL, and views and table expressions that were stored earlier keep the former rules.
+"""
 
 from __future__ import annotations
 

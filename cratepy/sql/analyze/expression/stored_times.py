@@ -3,6 +3,9 @@
 In Tokyo, ``CHECK (issued >= '2025-01-01')`` is stored as ``"issued" >= '2025-01-01 00:00:00+09'``, as in PostgreSQL.
 Without the offset, an expression of a table would read that time in UTC, and a view in the zone of each reader. Only an
 analysis can tell which strings are moments, since the same string may be a date or a text elsewhere in the definition.
+
+A *moment* is a ``timestamptz``. A *trial* is a separate analysis of the text, which records the strings that it casts
+to moments. The entry points are ``fix_expression_times``, ``fix_query_times`` and ``show_table_times``.
 """
 
 from __future__ import annotations
@@ -39,11 +42,18 @@ from cratepy.types.zoned_casts import LOCAL_KINDS, holds_moments, resolve_local_
 #: So many constants such as ``DATE '2025-01-01'`` are looked at in one expression. Each takes two more analyses.
 LOCAL_CONSTANTS_MAX: Final = 16
 _SELECT: Final = "SELECT "
-_TIMESTAMPS: Final = (("timestamp", "(", NUMBER, ")"), ("timestamp",))
-#: The tokens of a constant date or timestamp without a zone.
+#: The tokens of each name of a type that has no zone.
+_LOCAL_TYPES: Final = (
+    ("date",),
+    ("timestamp", "(", NUMBER, ")", "without", "time", "zone"),
+    ("timestamp", "(", NUMBER, ")"),
+    ("timestamp", "without", "time", "zone"),
+    ("timestamp",),
+)
+#: The tokens of a constant of such a type: ``date '…'``, ``'…'::date`` and ``CAST('…' AS date)``.
 _LOCAL_CONSTANTS: Final = tuple(
     spelling
-    for name in (("date",), *((*name, *end) for name in _TIMESTAMPS for end in (("without", "time", "zone"), ())))
+    for name in _LOCAL_TYPES
     for spelling in ((*name, STRING), (STRING, "::", *name), ("cast", "(", STRING, "as", *name, ")"))
 )
 
@@ -191,13 +201,11 @@ def _add_offsets(trial: Context, text: str, stored: Stored, analyze: Callable[[C
     except CrateError:
         return text  # The analysis of the statement reports it.
     # The syntax tree has no positions of strings, but it has the very objects that their tokens have.
-    resolved = {
-        id(old): new
-        for written, operand, target in casts
-        for old, new in _pair_strings(
-            written, resolve_local_times(operand.value, operand.type, target, trial.zone or UTC)
-        )
-    }
+    resolved: dict[int, str] = {}
+    for constant, operand, target in casts:
+        with_offsets = resolve_local_times(operand.value, operand.type, target, trial.zone or UTC)
+        for before, after in _pair_strings(constant, with_offsets):
+            resolved[id(before)] = after
     edits = []
     cursor.rewind(0)
     while cursor.key:
@@ -235,6 +243,7 @@ def _fix_local_constants(
         moment = quote_literal(resolve_local_times(written, TEXT, TIMESTAMPTZ, zone))
         for name in ("timestamptz", "timestamptz(6)"):
             changed = _apply_edits(text, [(start, end, f"CAST({moment} AS {name})")])
+            # Keep the change if it means the same in the session's zone, and makes a difference in UTC.
             if analyze(changed, zone) == meant and (new := analyze(changed, None)) != in_utc:
                 text, in_utc = changed, new
                 break

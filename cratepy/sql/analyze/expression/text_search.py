@@ -69,6 +69,7 @@ def _analyze_match(a: ExpressionAnalyzer, left: Expression, right: Expression, n
     if left.type == TSQUERY or right.type == TSVECTOR:
         left, right = right, left
     if left.type == TSVECTOR:
+        # The operands of "a || b || c" are passed one by one, as "a, query, b, c".
         appended: list[Expression] = []
         while isinstance(left, Call) and left.function == VECTOR_CONCAT:
             left, last = left.arguments
@@ -114,6 +115,7 @@ def regroup_queries(a: ExpressionAnalyzer, node: tree.Binary, left: Expression) 
     """Analyze ``a && b || c`` for queries, as ``(a && b) || c``. The grammar has grouped it as arrays need it."""
 
     def attach(right: tree.Node, depth: int) -> tree.Node:
+        """Put ``left &&`` in front of the first operand of ``right``, which is ``depth`` operators down."""
         if depth == 0:
             return tree.Binary("&&", node.left, right)
         if isinstance(right, tree.Binary):

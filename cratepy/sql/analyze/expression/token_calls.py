@@ -1,4 +1,8 @@
-"""Gives a call of ``text_tokens`` the custom analyzers that it may need, since a function cannot read the catalog."""
+"""Gives a call of ``text_tokens`` the custom analyzers that it may need, since a function cannot read the catalog.
+
+``text_tokens(body, 'mine')`` gets two more arguments: the newest version of the analyzers, and the definition of
+``mine`` as JSON. If the analyzer's name is not a constant, the call gets the definitions of all custom analyzers.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,8 @@ def add_custom_analyzers(context: Context, function: str, arguments: tuple[Expre
     if function != TEXT_TOKENS:
         return arguments
     defaults = (Literal(DEFAULT_ANALYZER, TEXT), Literal(NEWEST_ANALYZER_VERSION, INTEGER))
-    text, name, version = list(arguments) + list(defaults[len(arguments) - 1 :])
+    given_options = len(arguments) - 1
+    text, name, version = (*arguments, *defaults[given_options:])
     custom = context.catalog.state.analyzers.values()
     wanted = [analyzer for analyzer in custom if not isinstance(name, Literal) or name.value == analyzer.name]
     return text, name, version, Literal(msgspec.json.encode(wanted).decode(), TEXT)

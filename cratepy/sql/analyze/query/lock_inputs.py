@@ -104,6 +104,7 @@ class _Splitter:
         self.visited: list[int] = []
 
     def visit(self, relation: Relation, lock: tree.LockClause | None, *, is_nullable: bool) -> _Forms:
+        """Return both forms of a part of the query. ``is_nullable`` says that an outer join may pad it with NULLs."""
         item = self._derived.get(id(relation)) or next((item for scan, item in self._tables if scan == relation), None)
         if item is None:
             return self._visit_operator(relation, lock, is_nullable=is_nullable)
@@ -164,6 +165,7 @@ class _Splitter:
         return self._add_input(relation, columns, columns, None)
 
     def _lock(self, scan: Scan, lock: tree.LockClause) -> _Forms:
+        """Add an input that is locked. A candidate has the id and the version of its row, and what tells its shard."""
         if scan.matches or any(column.source in ("_score", "_docid") for column in scan.columns):
             raise UnsupportedFeature(
                 f"{lock.name} is not supported with MATCH, knn_match, _score or _docid. Search in a subquery of WHERE"
@@ -192,6 +194,7 @@ class _Splitter:
         columns: tuple[OutputColumn, ...],
         table: LockedTable | None,
     ) -> _Forms:
+        """Register an input whose ``carried`` columns the search returns. The recheck reads its row from a slot."""
         slot, start = FIRST_INPUT_SLOT - len(self.inputs), self._width
         self._width += len(carried)
         self.inputs.append(LockInput(slot=slot, start=start, end=self._width, columns=columns, table=table))

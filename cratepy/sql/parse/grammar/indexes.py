@@ -26,6 +26,7 @@ def parse_index_statement(cursor: Cursor) -> Statement | None:
         found = _parse_known_form(cursor)
     except CrateError:
         found = None
+    # The form is unknown too if tokens are left, or if it has parameters or clauses that an index cannot have.
     if found is None or cursor.key or cursor.parameters or cursor.unenforced or cursor.selects_into:
         found = None
         cursor.rewind(start)
@@ -145,7 +146,11 @@ def _parse_key(cursor: Cursor) -> IndexKeyNode:
         modifiers.append(format_identifier(*parse_qualified_name(cursor)))
         _parse_options(cursor)
     is_descending = not cursor.take("asc") and cursor.take("desc")
-    nulls_first = True if cursor.take_words("nulls", "first") else False if cursor.take_words("nulls", "last") else None
+    nulls_first: bool | None = None
+    if cursor.take_words("nulls", "first"):
+        nulls_first = True
+    elif cursor.take_words("nulls", "last"):
+        nulls_first = False
     text = cursor.snippet(start, end)
     return IndexKeyNode(text=text, modifiers=" ".join(modifiers), is_descending=is_descending, nulls_first=nulls_first)
 

@@ -62,6 +62,8 @@ _SQL_WORDS: Final = (
     "revoke", "select", "set", "truncate", "update", "with",
 )  # fmt: skip
 
+#: An ERRCODE that is longer than a SQLSTATE is the name of a condition.
+_SQLSTATE_CHARS: Final = 5
 #: The levels of RAISE.
 _LEVELS: Final = ("debug", "log", "info", "notice", "warning", "exception")
 
@@ -173,8 +175,10 @@ def _parse_raise_option(cursor: Cursor) -> tuple[str, str]:
         raise UnsupportedFeature("USING in RAISE is supported only with ERRCODE, DETAIL and HINT as string constants")
     if name != "errcode":
         return name, cursor.string()
-    is_named = len(cursor.text) > len("23505")
-    return name, _find_condition(cursor.string()).ljust(len("23505"), "0") if is_named else _parse_sqlstate(cursor)
+    if len(cursor.text) <= _SQLSTATE_CHARS:
+        return name, _parse_sqlstate(cursor)
+    # The name of a class of errors stands for its first code, as "data_exception" does for 22000.
+    return name, _find_condition(cursor.string()).ljust(_SQLSTATE_CHARS, "0")
 
 
 class _BodyParser:
@@ -192,7 +196,8 @@ class _BodyParser:
             raise UnsupportedFeature("DECLARE is not supported in PL/pgSQL")
         self._cursor.expect("begin")
         block = self._parse_block(depth=1)
-        if (rest := self._cursor if self._cursor.key != END else next(self._pieces, None)) is not None:
+        rest = self._cursor if self._cursor.key != END else next(self._pieces, None)
+        if rest is not None:
             raise rest.error("expecting <EOF>")
         return block
 

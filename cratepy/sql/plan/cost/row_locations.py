@@ -51,8 +51,10 @@ def choose_meeting(
     small_keys, large_keys = (_find_equalities(given.location, equalities) for given in (small, large))
     move_small = estimate_move_cost(small.rows, nodes=nodes)
     if large_keys:
+        # The large side is partitioned by the join's keys already, so at most the small one moves.
         is_together = small_keys == large_keys and small.location.shards == large.location.shards
         return Meeting(0 if is_together else move_small, _add_equal_columns(large.location, large_keys))
+    # The large side has to move too, unless the small one is broadcast. The small side's keys may filter it first.
     passing_share = result_rows / large.rows.row_count
     cost = estimate_move_cost(large.rows, nodes=nodes, keys=small.rows.row_count, passing_share=passing_share)
     if small_keys:

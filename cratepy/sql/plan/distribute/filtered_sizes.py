@@ -41,11 +41,14 @@ def _apply_filters(
 ) -> Relation:
     inputs = children(relation)
     below: list[list[_KeyFilter]] = [[] for _ in inputs]
-    for keys, passing_share in () if id(relation) in shared else filters:
+    # Pass the filters of the joins above on to the inputs that have their key columns.
+    passed = () if id(relation) in shared else filters
+    for keys, passing_share in passed:
         for of_input, traced in zip(below, trace_keys_to_children(relation, keys), strict=True):
             if traced.ids:
                 of_input.append(_KeyFilter(traced, passing_share))
 
+    # A join's inputs shrink by those filters, and its smaller side then filters the other one.
     if isinstance(relation, Join) and relation.likely_rows is not None:
         left, right = (
             max(1.0, rows * prod(applied.passing_share for applied in of_input))

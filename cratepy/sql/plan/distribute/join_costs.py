@@ -1,4 +1,11 @@
-"""Applies the costs of exchanges (:mod:`cratepy.sql.plan.cost.exchange_costs`) to a join that has size hints."""
+"""Applies the costs of exchanges (:mod:`cratepy.sql.plan.cost.exchange_costs`) to a join that has size hints.
+
+The *size hints* are ``Join.likely_rows``, the estimated rows of both sides. Two questions are answered here: whether
+the keys of one side should filter the other before it is sent, and up to how many rows a side should be broadcast.
+
+The *passing share* is the fraction of rows that such a filter leaves. If 10 of 1,000 shops are joined with their sales,
+it is about 0.01.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +66,8 @@ def count_rows_worth_broadcasting(
     ``is_placed`` says that ``side`` is partitioned by the keys, and would not have to move too.
     """
     assert join.likely_rows is not None
-    placement, nodes, partitioning = builder.placement, len(sides[side.other].nodes), sides[side.other].partitioning
+    placement = builder.placement
+    nodes, partitioning = len(sides[side.other].nodes), sides[side.other].partitioning
     inputs = [
         Rows(row_count, estimate_width(relation, placement.find_later_columns(relation)))
         for row_count, relation in zip(join.likely_rows, children(join), strict=True)
@@ -76,4 +84,5 @@ def count_rows_worth_broadcasting(
     if partitioning is not None and partitioning.is_covered_by(placement.find_later_keys(join)):
         # A later operator needs the other side where it is now, so the join's result would have to move back.
         cost += estimate_move_cost(Rows(other.row_count * passing_share, other.width), nodes=nodes)
-    return min(cost / estimate_broadcast_cost(Rows(1, copied.width)), _BROADCAST_SIZE_MAX / copied.width)
+    cost_per_broadcast_row = estimate_broadcast_cost(Rows(1, copied.width))
+    return min(cost / cost_per_broadcast_row, _BROADCAST_SIZE_MAX / copied.width)

@@ -60,7 +60,8 @@ def add_key_filters(join: Join, sides: Sides, builder: FragmentBuilder) -> Sides
         return None
     smaller = find_smaller_side(join)
     # Without estimates, either side may be the smaller one.
-    for source in (smaller, smaller.other) if join.likely_rows is None else (smaller,):
+    sources = (smaller, smaller.other) if join.likely_rows is None else (smaller,)
+    for source in sources:
         if join.kind in DROPS[source.other]:
             filters = _KeyFilters(join, sides, source, builder)
             for pair in find_equi_join_keys(join):

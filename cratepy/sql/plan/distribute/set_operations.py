@@ -59,7 +59,11 @@ def _combine_partitioned(
     nodes: tuple[str, ...],
     builder: FragmentBuilder,
 ) -> Fragment:
-    """Bring equal rows to one node, and combine them there. A branch that is partitioned already stays."""
+    """Bring equal rows to one node, and combine them there. A branch that is partitioned already stays.
+
+    In ``SELECT id FROM a EXCEPT SELECT x FROM b``, with ``a`` clustered by ``id``, only the rows of ``b`` move.
+    """
+    # The largest branch that is partitioned by some of its columns, on all the nodes, decides where the rows meet.
     placed = [_find_key_positions(branch, positions) if builder.can_send_to(branch) else None for branch in branches]
     candidates = [at for at, keys in enumerate(placed) if keys is not None and branches[at].nodes == nodes]
     stays = max(candidates, key=lambda at: builder.estimates.rows(operation.children[at]) or 0, default=None)

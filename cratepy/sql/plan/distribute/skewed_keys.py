@@ -2,6 +2,9 @@
 
 The other side then sends its rows with those keys to every node.
 :mod:`cratepy.execution.distributed.key_summaries` finds the keys while the query runs.
+
+If half of all clicks have the user 0, hashing would send half of ``clicks JOIN users`` to one node. Instead, those
+clicks are *spread* over all nodes, and the one user 0 is *copied* to each of them.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ def spread_frequent_keys(
     if copied not in moved:
         if spread is not larger or not builder.has_placed_joins:
             return None
+        # Only an exchange can copy rows to all nodes, so the side that would have stayed gets one.
         first = builder.compute_first(sides[copied], sides[copied].nodes, [pair[copied] for pair in keys])
         sides = sides.replacing(copied, first)
     source, target = _find_sender(sides[spread]), _find_sender(sides[copied])

@@ -55,7 +55,8 @@ def _list_nodes_with_side(join: Join, side: Side, builder: FragmentBuilder) -> s
     if rows is None or other_rows is None:
         return set()
     read = sum(estimates.rows(step) or 0 for step in operators(relation) if isinstance(step, Scan))
-    if read > other_rows * (1 if estimates.is_small(relation) else _ROWS_SHARE_MAX / len(holders)):
+    share_max = 1 if estimates.is_small(relation) else _ROWS_SHARE_MAX / len(holders)
+    if read > other_rows * share_max:
         return set()
     # All nodes have to get the same rows.
     is_repeatable = is_repeatable_relation(relation) and not depends_on_row_order(relation)

@@ -29,9 +29,14 @@ def join_aggregate_subquery(apply: Relation, context: RuleContext) -> Relation |
     if not is_joinable(groups, outer) or (pulled := pull_up_predicates(groups.child, outer)) is None:
         return None
     join = Join("left", apply.left, pulled.relation, conjunction(pulled.predicates))
-    columns, named = list(map(reference, output_columns(apply.left))), column_ids(*pulled.predicates)
-    if not find_expansion(join, context) or all(context.repeats(c, apply.left) for c in columns if c.id in named):
+    columns = list(map(reference, output_columns(apply.left)))
+    named = column_ids(*pulled.predicates)
+    if not find_expansion(join, context):
         return None
+    if all(context.repeats(column, apply.left) for column in columns if column.id in named):
+        return None
+
+    # Each outer row becomes one group, which keeps that row's columns and aggregates its partners.
     numbered, number = context.number_rows(apply.left)
     pairs, is_matched = context.join_with_marker(replace(join, left=numbered))
     items: list[Item] = []
@@ -42,6 +47,7 @@ def join_aggregate_subquery(apply: Relation, context: RuleContext) -> Relation |
     for item in groups.aggregates:
         call = localize_outer_columns(item.expression, outer)
         assert isinstance(call, Aggregate)
+        # An outer row without a partner is padded with NULLs, which the aggregate must not count.
         call = replace(call, filter=conjunction([is_matched, *conjuncts(call.filter)]))
         results[item.id] = default_for_empty_group(context.add_item(items, item.name, call), call)
     value = top.items[0].expression if isinstance(top, Project) else reference(output_columns(top)[0])

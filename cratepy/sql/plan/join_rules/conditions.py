@@ -1,4 +1,11 @@
-"""Takes the condition of a join apart, and builds the small expressions that the rules have in common."""
+"""Takes the condition of a join apart, and builds the small expressions that the rules have in common.
+
+For ``a JOIN b ON a.k = b.k AND a.x > 0 AND a.t < b.t``, ``Sides.classify`` returns the *key* ``a.k = b.k``, the left
+term ``a.x > 0`` and the *mixed* term ``a.t < b.t``. Keys can be hashed, whereas mixed terms are tested for each pair.
+
+A *filler* is an arbitrary constant that both sides use as a key where their real values are not to be compared. With
+one, ``a IS NOT DISTINCT FROM b`` becomes ``coalesce(a, 0) = coalesce(b, 0) AND (a IS NULL) = (b IS NULL)``.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +46,8 @@ class Key(NamedTuple):
         """Return ordinary equalities that together mean the same."""
         if not self.matches_null:
             return [self]
-        left, right = (Call("coalesce", (value, make_filler(value.type)), value.type) for value in self[:2])
+        operands = self.left, self.right
+        left, right = (Call("coalesce", (value, make_filler(value.type)), value.type) for value in operands)
         return [Key(left, right), Key(is_null(self.left), is_null(self.right))]
 
 
@@ -81,9 +89,13 @@ class Sides:
 
     def _find_spelled_out_key(self, equality: Expression, nulls: Expression) -> Key | None:
         """Recognize ``a = b OR (a IS NULL AND b IS NULL)``."""
-        if len(tests := conjuncts(nulls)) != 2 or (key := self.find_key(equality)) is None:
+        tests = conjuncts(nulls)
+        if len(tests) != 2:
             return None
-        return key._replace(matches_null=True) if is_null(key.left) in tests and is_null(key.right) in tests else None
+        key = self.find_key(equality)
+        if key is not None and is_null(key.left) in tests and is_null(key.right) in tests:
+            return key._replace(matches_null=True)
+        return None
 
     def classify(self, condition: Expression | None) -> Terms:
         terms = Terms([], [], [], [])
@@ -135,7 +147,8 @@ def _find_any_value(data_type: DataType) -> object:
 
 def keep_rows(relation: Relation, terms: Iterable[Expression]) -> Relation:
     """Return the rows for which all the terms are true."""
-    return Filter(relation, conjunction(listed)) if (listed := list(terms)) else relation
+    listed = list(terms)
+    return Filter(relation, conjunction(listed)) if listed else relation
 
 
 def equal(first: Expression, second: Expression) -> Expression:

@@ -1,4 +1,8 @@
-"""Gives the rules new columns and copies of their inputs, and decides whether a rewrite pays."""
+"""Gives the rules new columns and copies of their inputs, and decides whether a rewrite pays.
+
+Every rule gets one ``RuleContext``. Most ask ``has_many_pairs`` first: two inputs of 10,000 rows whose key has 10
+values form 10 million pairs, so a rewrite pays, whereas with a unique key they form at most 10,000.
+"""
 
 from __future__ import annotations
 
@@ -82,7 +86,7 @@ class RuleContext:
             if term not in conjuncts(written.condition) and (key := sides.find_key(term)):
                 left, right = (
                     value if isinstance(value, Column) else self.add_item(of_side, "key", value)
-                    for of_side, value in zip(items, key[:2], strict=True)
+                    for of_side, value in zip(items, (key.left, key.right), strict=True)
                 )
                 terms[index] = key._replace(left=left, right=right).as_term()
         return Join(join.kind, with_items(join.left, items[0]), with_items(join.right, items[1]), conjunction(terms))
@@ -125,12 +129,15 @@ class RuleContext:
         pairs_max = max(REWRITTEN_PAIRS_MIN, pairs_per_row * (left + right))
         if left * right <= pairs_max or _reads_only_catalogs(join):
             return False
-        keys, values, looks_unique = Sides(join).classify(join.condition).keys, 1.0, False
+        keys = Sides(join).classify(join.condition).keys
+        values = 1.0  # The most distinct values that any key has on either side.
+        looks_unique = False
         for side, operands in ((join.left, [key.left for key in keys]), (join.right, [key.right for key in keys])):
             if self.is_unique(side, operands):
                 return False
             distinct = max((estimate_distinct(key, side, self._estimates) or 1 for key in operands), default=1)
-            values, looks_unique = max(values, distinct), looks_unique or distinct == self._estimates.rows(side)
+            values = max(values, distinct)
+            looks_unique = looks_unique or distinct == self._estimates.rows(side)
         if fears_skew and not looks_unique and right <= _PRECAUTION_FACTOR * left:
             return True
         return left * right / values > pairs_max

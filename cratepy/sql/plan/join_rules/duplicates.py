@@ -42,9 +42,9 @@ def drop_duplicates_early(groups: Relation, context: RuleContext) -> Relation | 
         # A test for existence ignores duplicates too. Its new DISTINCT is rewritten in its turn.
         tested = _group_side(Aggregation(groups, (), ()), RIGHT, context).child
         return None if tested is groups else tested
-    if not isinstance(groups, Aggregation) or not all(
-        _ignores_duplicates(item.expression) for item in groups.aggregates
-    ):
+    if not isinstance(groups, Aggregation):
+        return None
+    if not all(_ignores_duplicates(item.expression) for item in groups.aggregates):
         return None
     join = _skip_renaming(groups.child)
     if not isinstance(join, Join) or not _multiplies_rows(join, context):
@@ -54,10 +54,12 @@ def drop_duplicates_early(groups: Relation, context: RuleContext) -> Relation | 
         groups = map_expressions(groups, lambda expression: substitute(expression, columns))
         assert isinstance(groups, Aggregation)
     used = column_ids(*expressions_of(groups))
+    # If the aggregation reads only one side, the other one is only tested for a partner.
     if join.kind in ("inner", "cross"):
         for kept, tested in (children(join), children(join)[::-1]):
             if used <= output_ids(kept):
                 return replace(groups, child=Join("semi", kept, tested, join.condition or TRUE))
+    # Otherwise, the sides are grouped before they are joined.
     is_semi = join.kind in ("semi", "anti")
     groups_both = not is_semi and not Sides(join).classify(join.condition).mixed and context.has_many_pairs(join)
     grouped = groups = replace(groups, child=join)
@@ -90,8 +92,8 @@ def _group_side(groups: Aggregation, index: int, context: RuleContext) -> Aggreg
     """Group one side of the join by the columns that are needed for more than their minimum and maximum."""
     sides = list(children(groups.child))
     needed = [*expressions_of(groups.child), *(key.expression for key in groups.keys)]
-    early: list[Item] = []
-    late: list[Item] = []
+    early: list[Item] = []  # The aggregates below the join.
+    late: list[Item] = []  # Those above it, such as the maximum of the early maxima.
     for item in groups.aggregates:
         match call := item.expression:
             case Aggregate("min" | "max", (Column() as value,), filter=None, order_by=()) if (

@@ -1,5 +1,8 @@
 """Turns joins on OR, on arrays and on equalities that match NULLs into joins that can be hashed.
 
+``a.x = ANY(b.list)``, for example, becomes ``a.x = element`` once each row of ``b`` has been repeated for the elements
+of its list (``expansion``). ``a.x IS NOT DISTINCT FROM b.x`` becomes two ordinary equalities (``conditions``).
+
 An outer join of repeated rows pads every repetition that finds no partner. The rows are therefore numbered before they
 are repeated. Afterwards they are sorted by that number with their matches first, and a padded row stays only if it is
 the first of its number.
@@ -100,10 +103,17 @@ def hash_alternatives(join: Relation, context: RuleContext) -> Relation | None:
         inputs.append(expansion.repeat_rows(side, rows, keeps_all=is_kept[side]))
         numbers.append(number)
     rows = context.with_key_columns(Join(join.kind, inputs[LEFT], inputs[RIGHT], conjunction(expansion.terms)), join)
-    for side in padded or ([LEFT] if expansion.repeats_pairs else []):
+    # Remove what the repetition has added: surplus padded rows, and pairs that have met more than once.
+    deduplicated = padded
+    if not padded and expansion.repeats_pairs:
+        deduplicated = [LEFT]
+    for side in deduplicated:
         kept, other = numbers[side], numbers[1 - side]
         rows, (is_first, is_new_partner) = _compare_with_previous(rows, kept, other, context)
-        is_match = conjunction([negate(is_null(other)), *([is_new_partner] if expansion.repeats_pairs else [])])
+        match_terms = [negate(is_null(other))]
+        if expansion.repeats_pairs:
+            match_terms.append(is_new_partner)
+        is_match = conjunction(match_terms)
         rows = Filter(rows, disjunction([is_null(kept), is_first, is_match]))
     return rows
 

@@ -3,6 +3,9 @@
 Those are semi and anti joins, EXISTS, ANY and ALL as values, and ``LEFT JOIN … WHERE b.id IS NULL``. A *mark* is the
 answer to that question as a value of each left row.
 
+For example, ``WHERE EXISTS (SELECT FROM b WHERE b.k = a.k AND b.t > a.t)`` is answered from one row of ``b`` for each
+``k``, which has the greatest ``t`` (``extremes``). ``mark_matches`` tries that and the other methods in turn.
+
 The subquery is not always grouped. If the outer rows are few or unique, the join is linear anyway, and the groups would
 need memory for every key of a large table.
 """
@@ -45,6 +48,7 @@ from cratepy.types.data_types import BOOLEAN
 
 #: An OR with up to this many branches gets a join for each of them.
 MARKED_BRANCHES_MAX: Final = 4
+#: ``x < ALL (…)`` is ``NOT x >= ANY (…)``.
 _OPPOSITES: Final = {
     "op_=": "op_<>",
     "op_<>": "op_=",
@@ -126,7 +130,9 @@ def find_unmatched_rows(relation: Relation, context: RuleContext) -> Relation | 
     is_primary_key = isinstance(padded, Scan) and context.is_unique(padded, [tested])
     if is_primary_key or rejects_nulls(join.condition, frozenset({tested.id})):
         nulls = [Item(column.id, column.name, Literal(None, column.type)) for column in output_columns(padded)]
-        return keep_rows(with_items(Barrier(anti, ALL_ROWS) if any(map(may_fail, others)) else anti, nulls), others)
+        # Only padded rows have that NULL. The barrier keeps a term that can fail away from the rows with a partner.
+        unmatched = Barrier(anti, ALL_ROWS) if any(map(may_fail, others)) else anti
+        return keep_rows(with_items(unmatched, nulls), others)
     # The filter also keeps the pairs in which the column is NULL by itself.
     if not may_copy(padded) or (marked := mark_matches(_read_right_again(anti, context), context)) is None:
         return None
@@ -175,5 +181,6 @@ def _mark_branches(join: Join, context: RuleContext) -> Marked | None:
 
 
 def _read_right_again(join: Join, context: RuleContext) -> Join:
+    """Return the join with a copy of its right side, so that one plan can have both."""
     right, columns = context.copy(join.right)
     return Join(join.kind, join.left, right, substitute(join.condition or TRUE, columns))

@@ -3,13 +3,17 @@
 For ``x = ANY(array)``, a row is repeated for each distinct element. For ``a.email = b.email OR a.phone = b.phone``,
 each row is repeated for both branches. Its key is then the branch, together with the email or the phone. A pair is kept
 only in the first branch that is true for it, so it appears once. Each side is still read once.
+
+For that OR, a row with the email ``e`` and the phone ``p`` becomes two rows with the keys ``(0, e)`` and ``(1, p)``.
+If the phone is an integer, the types cannot share a column, and the keys are ``(0, e, 0)`` and ``(1, '', p)``.
+A *set* is a call of ``unnest`` that repeats the rows of one side, for the branches or for an array's elements.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from cratepy.model.plan.expressions import Branch, Call, Case, Column, Expression, Literal, conjuncts
+from cratepy.model.plan.expressions import Branch, Call, Case, Column, Expression, Literal, case_when, conjuncts
 from cratepy.model.plan.relations import Item, Join, ProjectSet, Relation
 from cratepy.model.plan.walk import conjunction, disjunction
 from cratepy.plan_analysis.can_raise import may_fail
@@ -25,8 +29,8 @@ from cratepy.sql.plan.join_rules.conditions import (
     make_filler,
 )
 from cratepy.sql.plan.join_rules.context import RuleContext
-from cratepy.sql.plan.join_rules.overflows import avoid_overflow, find_overflow
 from cratepy.types.data_types import BOOLEAN, INTEGER, array_of
+from cratepy.types.values import INTEGER_RANGES
 
 #: An OR with more branches is tested for each pair.
 JOIN_BRANCHES_MAX: Final = 16
@@ -54,6 +58,7 @@ class Expansion:
         self.terms = conjuncts(join.condition)
         #: True if two rows meet once for each element that their arrays share.
         self.repeats_pairs = False
+        # Only the first term that can be expanded is replaced.
         for term in self._sides.classify(join.condition).mixed:
             found = None
             if test := self._match_array_test(term, _ARRAY_TESTS + _CONTAINMENTS):
@@ -123,7 +128,7 @@ class Expansion:
         for branch in branches:
             terms = self._sides.classify(branch)
             arrays = [test for term in terms.mixed if (test := self._match_array_test(term, _ARRAY_TESTS))]
-            values += [value for key in terms.keys for value in key[:2] if not find_overflow(value)]
+            values += [value for key in terms.keys for value in key[:2] if not _find_overflow(value)]
             values += [value for test in arrays for value in test.arguments]
             has_guards |= len(conjuncts(branch)) > 1 or not (terms.keys or arrays)
         return not (has_guards and any(map(may_fail, values)))
@@ -132,14 +137,15 @@ class Expansion:
         """Return the terms that replace an OR, or None if a branch compares the sides without any equality."""
         #: Comparisons of the same function, sides and types share a key. Each key has at most one of each branch.
         shared: dict[tuple[object, ...], dict[int, Call]] = {}
+        # For each branch and each side, the terms that read only that side.
         filters: list[list[list[Expression]]] = []
         # A row whose key would overflow meets all rows in a further branch, where the OR fails unless it is guarded.
         values = (value for branch in branches for key in self._sides.classify(branch).keys for value in key[:2])
-        overflows = list(filter(None, map(find_overflow, values)))
+        overflows = list(filter(None, map(_find_overflow, values)))
         needs_test = bool(overflows) or (self._counts_pairs and not are_exclusive)
         for number, branch in enumerate(branches + overflows):
             terms = self._sides.classify(branch)
-            keys = [Key(avoid_overflow(key.left), avoid_overflow(key.right), key.matches_null) for key in terms.keys]
+            keys = [Key(_avoid_overflow(key.left), _avoid_overflow(key.right), key.matches_null) for key in terms.keys]
             tests = [Call("op_=", part[:2], BOOLEAN) for key in keys for part in key.without_nulls()]
             arrays = [test for term in terms.mixed if (test := self._match_array_test(term, _ARRAY_TESTS))][:1]
             has_rest = len(terms.mixed) > len(arrays) or any(map(may_fail, terms.left + terms.right))
@@ -151,11 +157,12 @@ class Expansion:
             filters.append([[term for term in of_side if not may_fail(term)] for of_side in (terms.left, terms.right)])
             needs_test |= has_rest
         numbers = [self._add_set(side, "branch", _count_up_to(len(filters))) for side in (LEFT, RIGHT)]
-        found = [
-            equal(*(_filter_number(numbers[side], [of_side[side] for of_side in filters]) for side in (LEFT, RIGHT)))
-        ]
+        # The rows are joined on the number of their branch, and on each shared key.
+        branch_keys = [_filter_number(numbers[side], [own[side] for own in filters]) for side in (LEFT, RIGHT)]
+        found = [equal(*branch_keys)]
         found += [self._share_key(tests_by_branch, numbers) for tests_by_branch in shared.values()]
         if needs_test:
+            # A pair stays only in the first branch that is true for it.
             cases = tuple(Branch(branch, Literal(number, INTEGER)) for number, branch in enumerate(branches))
             found.append(equal(Case(cases, Literal(None, INTEGER), INTEGER), numbers[LEFT]))
         return found
@@ -164,7 +171,7 @@ class Expansion:
         """Return one equality that makes each branch's comparison, and is true in the other branches."""
         model, operands = next(iter(tests.values())), []
         for index, value in enumerate(model.arguments):
-            number = numbers[self._sides.find_side(value) == RIGHT]
+            number = numbers[RIGHT if self._sides.find_side(value) == RIGHT else LEFT]
             cases = tuple(
                 Branch(equal(number, Literal(n, INTEGER)), test.arguments[index]) for n, test in tests.items()
             )
@@ -182,3 +189,26 @@ def _filter_number(number: Column, filters: list[list[Expression]]) -> Expressio
         return number
     passes = [conjunction([equal(number, Literal(n, INTEGER)), *terms]) for n, terms in enumerate(filters)]
     return Case((Branch(disjunction(passes), number),), Literal(None, INTEGER), INTEGER)
+
+
+def _find_overflow(value: Expression) -> Expression | None:
+    """Return the condition under which an integer plus or minus a constant fails, or None for any other value.
+
+    The keys of an OR are computed for every row, even where another term would have guarded them. The rows in which one
+    would overflow are therefore set apart. For ``n + 1`` with an integer ``n``, the condition is ``n > 2147483646``.
+    """
+    match value:
+        case Call("op_+" | "op_-", (operand, Literal(int(step)))) if value.type.is_integer:
+            if operand.type != value.type or may_fail(operand):
+                return None
+            least, most = INTEGER_RANGES[value.type.kind]
+            step = step if value.function == "op_+" else -step
+            comparison, bound = ("op_>", most - step) if step >= 0 else ("op_<", least - step)
+            return Call(comparison, (operand, Literal(bound, value.type)), BOOLEAN)
+    return None
+
+
+def _avoid_overflow(value: Expression) -> Expression:
+    """Return the value, or NULL where it would overflow."""
+    overflow = _find_overflow(value)
+    return value if overflow is None else case_when(Call("op_not", (overflow,), BOOLEAN), value)

@@ -27,6 +27,7 @@ _EXTREMES: Final = {
 }
 #: The extremes of these kinds are taken from their texts, which differ if the values do but may have another order.
 _UNEQUAL_AS_TEXT: Final = (TypeKind.UUID, TypeKind.IP, TypeKind.ENUM)
+#: The aggregates that give the extremes of booleans.
 _OF_BOOLEANS: Final = {"min": "bool_and", "max": "bool_or"}
 
 
@@ -46,6 +47,7 @@ def reduce_right_side(join: Join, context: RuleContext, *, may_read_left: bool =
         value for item in aggregates if isinstance(item.expression, Aggregate) for value in item.expression.arguments
     ]
     if any(map(may_fail, [*terms.right, *values])):
+        # Grouping would compute these for all right rows, including those that the join would never have tested.
         guards = [term for term in conjuncts(join.condition) if term not in terms.mixed or not may_fail(term)]
         rows = _keep_matched_rows(join, guards, context) if may_read_left else None
     if rows is None:
@@ -84,6 +86,7 @@ def _test_group(test: Expression, sides: Sides, aggregates: list[Item], context:
     def test_extreme(function: str) -> Expression:
         return replace_subexpressions(test, lambda node: aggregate(function, node) if node is value else None)
 
+    # Within a sum or a difference, the value's sign is not followed, so both of its extremes are tested.
     functions = _EXTREMES[test.function][test.arguments.index(value)] if value in test.arguments else _BOTH
     tests = list(map(test_extreme, functions))
     if test.function == "op_is_distinct_from":  # The extremes leave out NULL, which is a value of its own here.

@@ -3,6 +3,9 @@
 Two rows might be equal if they agree wherever neither has a NULL. A row's *pattern* says which of its values are NULL.
 Each row is repeated for the patterns that occur on the other side, and loses its own values in those places. What is
 left can be compared by hashing. Real tables have few patterns, however many rows have NULLs.
+
+Take ``(1, NULL)`` on the left and ``(1, 2)`` on the right. For the left row's pattern, the right row replaces its 2 by
+a constant, and the left row does the same with its NULL. Both are then ``(1, 0)``, and a hash join finds the pair.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ def mark_by_null_patterns(join: Join, context: RuleContext) -> Marked | None:
     """Mark the left rows that have a partner by keys, and by terms of the form ``(a = x) IS NOT FALSE``."""
     sides = Sides(join)
     terms = sides.classify(join.condition)
-    loose: list[Key] = []
+    loose: list[Key] = []  # The equalities that a NULL satisfies too.
     for term in terms.mixed:
         match term:
             case Call("op_not", (Call("op_is_false", (Call("op_=") as test,)),)) if key := sides.find_key(test):
@@ -53,11 +56,13 @@ def mark_by_null_patterns(join: Join, context: RuleContext) -> Marked | None:
     right_patterns, right_nulls = _list_patterns(right, rights, context)
     tests = [key.as_term() for key in terms.keys]
     for first, second, first_is_null, second_is_null in zip(lefts, rights, left_nulls, right_nulls, strict=True):
+        # Each row meets the repetition of its partner that was made for its own pattern.
         tests += [equal(is_null(first), first_is_null), equal(second_is_null, is_null(second))]
         tests.append(equal(_blank_out(first, second_is_null), _blank_out(second, first_is_null)))
     asked, columns = context.copy(left)
     repeated = Join("cross", asked, right_patterns, None), Join("cross", right, left_patterns, None)
     matched = context.with_key_columns(Join("semi", *repeated, substitute(conjunction(tests), columns)), join)
+    # The distinct values that have a partner are joined back to the left rows, which marks those.
     found, keys = context.select_distinct(matched, [substitute(value, columns) for value in values])
     condition = conjunction([*map(not_distinct_from, values, keys), *terms.left])
     return context.join_with_marker(Join("semi", join.left, found, condition))
@@ -83,4 +88,5 @@ def _list_patterns(
 
 
 def _blank_out(value: Expression, other_is_null: Expression) -> Expression:
+    """Return the value, or a constant if it is NULL on either side."""
     return Case((Branch(disjunction([is_null(value), other_is_null]), make_filler(value.type)),), value, value.type)

@@ -30,7 +30,7 @@ def limit_cross_join(limit: Relation, context: RuleContext) -> Relation | None:
     if None in owners or any(is_volatile(key.expression) for key in keys) or not context.has_many_pairs(join):
         return None
     if all(isinstance(side, Limit) and side.count == wanted for side in children(join)):
-        return None
+        return None  # This rule has been applied already.
     sides = []
     for index, side in enumerate(children(join)):
         of_side = tuple(key for key, owner in zip(keys, owners, strict=True) if owner == index)

@@ -80,12 +80,14 @@ class _Rewriter:
         """Rewrite an operator and then its inputs. ``above`` are the operators on the way to it from the top."""
         if isinstance(operator, SeriesEvaluation) or len(self.steps) >= JOIN_REWRITES_MAX:
             return operator
-        for rule in () if isinstance(operator, Join) and operator.kind == ASOF else JOIN_RULES:
+        is_asof_join = isinstance(operator, Join) and operator.kind == ASOF
+        rules = () if is_asof_join else JOIN_RULES
+        for rule in rules:
             if (changed := rule(operator, self._context)) is None:
                 continue
-            if any(map(is_volatile, expressions_of(operator))) or (
-                children(operator) and not is_self_contained(operator)
-            ):
+            if any(map(is_volatile, expressions_of(operator))):
+                break
+            if children(operator) and not is_self_contained(operator):  # It reads columns of an outer query.
                 break
             self.steps.append(Step(rule.__name__, changed))
             rows = with_output(self.rewrite(changed, above), output_columns(operator))

@@ -3,6 +3,9 @@
 ``(shop, receipt) IN ((1, 7), (2, 9), …)`` arrives as ``(shop = 1 AND receipt = 7) OR (shop = 2 AND receipt = 9) OR …``,
 which some clients also write themselves. The scan keeps ``shop IN (1, 2, …)`` and ``receipt IN (7, 9, …)``, so that it
 can still skip partitions and use indexes.
+
+Where the list does not just filter rows, as under NOT or in the select list, the join computes a *mark*: a column that
+is true, false or NULL, as the OR would be.
 """
 
 from __future__ import annotations
@@ -105,7 +108,8 @@ def _with_terms(operator: Scan | Filter, terms: list[Expression]) -> Relation:
 def _find_list(pending: list[Expression], rows_min: int) -> _RowList | None:
     """Return an OR within the expressions that has at least ``rows_min`` rows of one form and cannot fail."""
     while pending:
-        branches = disjuncts(node := pending.pop())
+        node = pending.pop()
+        branches = disjuncts(node)
         if len(branches) >= rows_min and (found := _collect_rows(node, branches)) and len(found.rows) >= rows_min:
             if not any(map(may_fail, [*found.operands, *found.others])):
                 return found
@@ -119,7 +123,8 @@ def _collect_rows(written: Expression, branches: list[Expression]) -> _RowList |
     forms: dict[object, dict[int, list[tuple[Expression, Expression]]]] = {}
     for index, branch in enumerate(branches):
         terms = conjuncts(branch)
-        if len(pairs := list(filter(None, map(_match_equality, terms)))) == len(terms) > 1:
+        pairs = list(filter(None, map(_match_equality, terms)))
+        if len(terms) > 1 and len(pairs) == len(terms):
             form = tuple(
                 (operand.id if isinstance(operand, Column) else expression_key(operand), value.type)
                 for operand, value in pairs

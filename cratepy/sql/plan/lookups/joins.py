@@ -15,6 +15,10 @@ Start at ``split_lookups``.
 
 Compiling the rest once the keys are known would take several times as long as the lookups. Runtime filters remain for
 large joins, because they test up to a million keys far faster than such a list does.
+
+A *slot* holds the rows of an input that has run first. A scan is *narrowed* once it has the condition with the keys. A
+*page* is the result of a LIMIT. If the join may drop rows, the page is computed in *rounds*, each from more of its
+input's first rows than the last (``pages``).
 """
 
 from __future__ import annotations
@@ -161,16 +165,15 @@ class _Planner:
         return with_children(relation, [self.limit_early(child) for child in children(relation)])
 
     def _plan_page(self, limit: Limit) -> Relation | None:
+        """Apply a LIMIT to the deepest input that allows it, at once or in rounds. Return None if none does."""
         wanted = max_input_rows(limit)
         if wanted is None or not _may_run_first(limit):
             return None
         inputs = [found for found in list_page_inputs(limit, self._split.estimates) if self._has_large_scan(found.rows)]
         if complete := [found for found in inputs if not found.may_drop]:
-            return (
-                self._push_limit(limit, complete[-1], wanted)
-                if take_path(AccessPath.EARLY_LIMITS, self._paths)
-                else None
-            )
+            if not take_path(AccessPath.EARLY_LIMITS, self._paths):
+                return None
+            return self._push_limit(limit, complete[-1], wanted)
         if inputs and self._suits_rounds(limit, inputs[-1], wanted) and take_path(AccessPath.EARLY_LIMITS, self._paths):
             return self._read_in_rounds(limit, inputs[-1], wanted)
         return None
@@ -183,7 +186,8 @@ class _Planner:
         if first.may_repeat:
             early = Limit(first.sort_rows(self._split.unused_ids), wanted)
         else:
-            early, limit = replace(limit, child=first.sort_rows(self._split.unused_ids)), replace(limit, offset=None)
+            early = replace(limit, child=first.sort_rows(self._split.unused_ids))
+            limit = replace(limit, offset=None)
         if early.count is not None and not isinstance(early.count, Literal):
             early = replace(early, count=self._start_page(early.count))
         return replace_at(limit, first.path, self.limit_early(early))

@@ -78,9 +78,11 @@ def list_page_inputs(limit: Limit, estimates: Estimates) -> Iterator[PageInput]:
     top = limit.child
     if isinstance(top, Sort) and not all(isinstance(key.expression, Column) for key in top.keys):
         return  # No projection would remove the column that is added for such a key.
-    found: PageInput | None = (
-        PageInput((0, 0), top.child, top.keys) if isinstance(top, Sort) else PageInput((0,), top, ())
-    )
+    found: PageInput | None
+    if isinstance(top, Sort):
+        found = PageInput(path=(0, 0), rows=top.child, order=top.keys)
+    else:
+        found = PageInput(path=(0,), rows=top, order=())
     while found is not None:
         if found.is_joined and (not found.group_keys or _is_unique(found.rows, found.group_keys, estimates)):
             yield found
@@ -138,6 +140,6 @@ def _find_deciding_keys(order: tuple[SortKey, ...], rows: Relation, estimates: E
 
 def _is_unique(rows: Relation, keys: Iterable[Expression], estimates: Estimates) -> bool:
     """Return True if those keys that are plain columns of the rows tell them apart. ``id / 10`` would not."""
-    return UniqueKeyProver(
-        lambda leaf, ids: isinstance(leaf, Scan) and estimates.has_key(leaf, ids), lambda _: set()
-    ).is_unique(rows, {key.id for key in keys if isinstance(key, Column)} & output_ids(rows))
+    prover = UniqueKeyProver(lambda leaf, ids: isinstance(leaf, Scan) and estimates.has_key(leaf, ids), lambda _: set())
+    key_ids = {key.id for key in keys if isinstance(key, Column)}
+    return prover.is_unique(rows, key_ids & output_ids(rows))

@@ -1,4 +1,9 @@
-"""Collects the parts that are taken out of a query to run before it. The handler node keeps their rows."""
+"""Collects the parts that are taken out of a query to run before it. The handler node keeps their rows.
+
+For ``orders JOIN lines … WHERE customer = 7``, the scan of the orders becomes a ``Part`` with a *slot*, which is the
+number under which its rows are kept. In the ``rest`` of the query, a MaterializedScan of that slot takes its place.
+``sql.plan.key_leaves`` and ``joins`` both build their plans in a ``KeySplit``.
+"""
 
 from __future__ import annotations
 

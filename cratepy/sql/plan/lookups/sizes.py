@@ -1,6 +1,10 @@
 """Estimates which inputs of a query are small enough to run first, and which scans gain from their keys.
 
 The estimates are hopeful, because the real number of keys decides: an attempt that finds too many costs one short read.
+
+For example, ``users WHERE email = $1`` is *guessed* to be small if there are no statistics of ``email``, because
+applications use such a condition to find few rows. Its ids are then worth handing to a scan of a million orders, but
+not to one of a hundred. ``joins`` asks all such questions through one ``Sizes`` for each query.
 """
 
 from __future__ import annotations
@@ -144,12 +148,14 @@ class Sizes:
         match rows:
             case Scan() | MaterializedScan():
                 size = Size(is_guess=False, rows=estimate_cardinality(rows, self._estimates) or math.inf)
-                is_open = isinstance(rows, Scan) and bool(
+                may_be_selective = isinstance(rows, Scan) and bool(
                     rows.matches or self._may_be_selective(restrictions_of(rows), rows)
                 )
                 if size.is_small:
-                    return size._replace(rows=min(size.rows, _FEW_ROWS)) if is_open else size
-                return _MAYBE_SMALL if is_open or self._is_forced or isinstance(rows, MaterializedScan) else size
+                    return size._replace(rows=min(size.rows, _FEW_ROWS)) if may_be_selective else size
+                if may_be_selective or self._is_forced or isinstance(rows, MaterializedScan):
+                    return _MAYBE_SMALL
+                return size
             case Values():
                 return Size(is_guess=False, rows=len(rows.rows))
             case TableFunction():
@@ -165,9 +171,8 @@ class Sizes:
                 return _LARGE
         below = list(map(self.estimate, children(rows))) or [_LARGE]
         counts = [size.rows for size in below]
-        return Size(
-            any(size.is_guess for size in below), sum(counts) if isinstance(rows, SetOperation) else max(counts)
-        )
+        row_count = sum(counts) if isinstance(rows, SetOperation) else max(counts)
+        return Size(is_guess=any(size.is_guess for size in below), rows=row_count)
 
     def _may_be_selective(self, restriction: Restriction, scan: Scan) -> bool:
         """Return True for a condition that applications use to find few rows, and that statistics cannot judge."""

@@ -99,12 +99,13 @@ def list_join_links(join: Join, path: Path = (), *, to_left: bool) -> Iterator[L
     if join.kind not in (DROPS_LEFT if to_left else DROPS_RIGHT):
         return
     keyed, other = (join.left, join.right) if to_left else (join.right, join.left)
+    keyed_index, other_index = (0, 1) if to_left else (1, 0)
     keyed_ids, other_ids = output_ids(keyed), output_ids(other)
     for key, value, matches_null in _list_equalities(join.condition):
         if column_ids(key) <= keyed_ids and column_ids(value) <= other_ids and not outer_column_ids(value):
             yield Link(
-                Operand((*path, int(not to_left)), keyed, key),
-                Operand((*path, int(to_left)), other, value),
+                Operand((*path, keyed_index), keyed, key),
+                Operand((*path, other_index), other, value),
                 matches_null,
             )
 
@@ -194,7 +195,6 @@ def _list_inputs(operand: Operand, indexes: tuple[int, ...]) -> Iterator[Operand
                 expression = substitute(expression, {column.id: reference(source) for column, source in pairs})
         if count_nodes(expression, up_to=TRACED_NODES_MAX) >= TRACED_NODES_MAX:
             continue
-        if frozenset() < column_ids(expression) <= output_ids(child) and not (
-            is_volatile(expression) or outer_column_ids(expression)
-        ):
+        reads_only_child = frozenset() < column_ids(expression) <= output_ids(child)
+        if reads_only_child and not is_volatile(expression) and not outer_column_ids(expression):
             yield Operand((*operand.path, index), child, expression)

@@ -2,6 +2,9 @@
 
 That happens when a late row belongs to a group that the lower rollup's retention has removed. The sum of the hourly
 sums is then still right, but the number of hours and the largest hourly sum are not.
+
+A *stacked* rollup reads another rollup, the *lower* one, as daily totals may read hourly totals. The planner asks here
+for the times at which a query cannot rely on such a rollup.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from cratepy.sql.plan.rollups.definition import Rollup
 from cratepy.types.time_spans import EARLIEST, Spans, unite
 
 _SUMS: Final = frozenset({"sum", "_sum_exact", "_postgres_sum"})
+#: The aggregates whose result does not change if they see a value twice.
 _IDEMPOTENT: Final = frozenset({"min", "max", "bool_and", "bool_or"})
 
 
@@ -26,9 +30,11 @@ def find_splitting_times(rollup: Rollup, aggregates: Iterable[Item]) -> Spans:
         return ()
     outputs = {column.oid: output for column, output in zip(lower.table.columns, lower.outputs, strict=False)}
     below = {item.id: item.expression for item in lower.groups.aggregates}
+    # These columns of the lower rollup use none of its aggregates, so they are equal in both parts of a group.
     keys = {oid for oid, output in outputs.items() if below.keys().isdisjoint(column_ids(output))}
 
     def is_exact(aggregate: Expression) -> bool:
+        """Return True if the aggregate has the same result whether a lower group arrives whole or in parts."""
         assert isinstance(aggregate, Aggregate)
         if column_ids(aggregate) <= keys:
             return aggregate.is_distinct or aggregate.function in _IDEMPOTENT

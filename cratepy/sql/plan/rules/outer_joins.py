@@ -41,9 +41,10 @@ def _swap_joins(inner: Relation, estimates: Estimates) -> Relation:
         outer = skip_pass_through(side)
         if not isinstance(outer, Join) or outer.kind != "left" or outer.condition is None:
             continue
-        if column_ids(inner.condition) & output_ids(outer.right) or output_ids(outer) & output_ids(
-            children(inner)[1 - index]
-        ):
+        if column_ids(inner.condition) & output_ids(outer.right):
+            continue  # The inner join needs the right side of the left join.
+        other_side = children(inner)[1 - index]
+        if output_ids(outer) & output_ids(other_side):
             continue
         if is_volatile(inner.condition) or is_volatile(outer.condition):
             continue
