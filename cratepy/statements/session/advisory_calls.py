@@ -1,4 +1,8 @@
-"""Evaluates the functions for advisory locks in a session."""
+"""Evaluates the functions for advisory locks in a session.
+
+``SELECT pg_advisory_lock(42)`` waits until no other session holds the key 42, for example. A lock belongs to the
+session, or with ``pg_advisory_xact_lock`` to its transaction. ``model.plan.advisory_calls`` lists the functions.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,8 @@ async def call_advisory(session: Session, context: StatementContext, name: str, 
         await unlock_all(session)
         return ""
     if call.action == "unlock":
-        if not (was_held := await locks.unlock(session.id, tuple(key), is_shared=call.is_shared)):
+        was_held = await locks.unlock(session.id, tuple(key), is_shared=call.is_shared)
+        if not was_held:
             context.warnings[f"you don't own a lock of type {'Share' if call.is_shared else 'Exclusive'}Lock"] = None
         return was_held
     if session.protocol != "psql":

@@ -2,6 +2,10 @@
 
 Migrations copy a table or a column, and then drop the original. The DROP cannot be undone, so undoing the copy would
 lose both. A transaction therefore remembers which of its writes may have copied what, and commits before such a step.
+
+For example, ``ADD COLUMN b``, ``UPDATE t SET b = a`` and ``DROP COLUMN a`` are committed up to the UPDATE before ``a``
+is dropped. ``schema_changes`` asks ``would_lose_copy`` before each step of DDL. A *place* names a table or a column by
+the table's uuid, as plans do. A *subject* names it by oids, as the undo log does.
 """
 
 from __future__ import annotations
@@ -64,6 +68,7 @@ class CopiedData:
         def has_original(read: Iterable[Place]) -> bool:
             return any(subject in originals for subject in _resolve(read, state))
 
+        # Any write after the client first received an original may have stored it.
         first = next((number for read, number in self._received.items() if has_original(read)), len(self._received))
         copying = (flow for flow, received in self._writes.items() if received > first or has_original(flow.read))
         return set(_resolve({place for flow in copying for place in flow.stored}, state))

@@ -35,10 +35,14 @@ def write_constants(compiled: CompiledStatement, parameters: Sequence[Any]) -> s
     for start, end, index in compiled.parameter_places:
         data_type = compiled.parameter_types[index]
         constant = _format_constant(convert_parameter(parameters[index], data_type), data_type)
-        if (length := length + len(constant)) > limits.STATEMENT_CHARS_MAX:
+        length += len(constant)
+        if length > limits.STATEMENT_CHARS_MAX:
             raise statement_too_long(length, limits.STATEMENT_CHARS_MAX)
         before, after = compiled.text[copied_to:start], compiled.text[end : end + 1]
-        pieces += (before, " " * (before[-1:] not in " (["), constant, " " * (after not in " )],"))
+        # Spaces keep the constant from merging with the tokens beside it.
+        space_before = "" if before[-1:] in " ([" else " "
+        space_after = "" if after in " )]," else " "
+        pieces += (before, space_before, constant, space_after)
         copied_to = end
     return "".join(pieces) + compiled.text[copied_to:]
 

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 #: The characters of a session's last statement that the tables of locks show.
 HOLDER_STATEMENT_CHARS_MAX: Final = 1_024
 
+#: PostgreSQL's names for the states of a session without a running statement, by its transaction status.
 _IDLE: Final = {"I": "idle", "T": "idle in transaction", "E": "idle in transaction (aborted)"}
 
 
@@ -58,13 +59,14 @@ def kill_holders(sessions: Iterable[Session], request: KillJobs) -> Killed:
 
     A session that loses an advisory lock is disconnected, because it would otherwise go on as if it had it.
     """
-    count, is_refused, is_all = 0, False, request.job_id is None
+    is_all = request.job_id is None
+    count, is_refused = 0, False
     for session in sessions:
         execution, transaction = session.services.execution, session.transaction.current
         if transaction is not None:
             is_open = session.transaction.has_drafts if is_all else find_transaction_start_ms(session) is not None
             if not is_open or request.job_id not in (None, transaction.id):
-                transaction = None
+                transaction = None  # The request does not concern it.
         holder = execution.transactions.advisory.holders.get(session.id)
         loses_lock = holder is not None and any(
             request.job_id in (None, held.claim.id) or (transaction is not None and held.step is not None)
@@ -76,7 +78,8 @@ def kill_holders(sessions: Iterable[Session], request: KillJobs) -> Killed:
         if request.user not in (SUPERUSER, session.user):
             is_refused = not is_all
             continue
-        count += not (is_all and session.running_job_id)  # KILL ALL has counted the statement.
+        if not (is_all and session.running_job_id):  # KILL ALL has counted a running statement already.
+            count += 1
         if session.running_job_id is not None:
             execution.cancel(session.running_job_id, JobKilled(f"Job killed. KILL invoked by user: {request.user}"))
         if transaction is not None:

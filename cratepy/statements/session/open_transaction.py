@@ -2,6 +2,12 @@
 
 Outside a block, the transaction is *implicit*, and ends with the client's message or pipeline. One that has neither
 written nor locked a row is simply kept for the next statements, so that reads need no bookkeeping.
+
+A *block* lasts from BEGIN to COMMIT or ROLLBACK. *Drafts* are the rows that a transaction has written but not yet
+committed. DDL takes effect at once, and is recorded in an *undo log*. DDL that a rollback cannot take back *stays*.
+
+Three counters say what a rollback to a savepoint affects: the *step* for rows and locks, the *statement* for DDL, and
+the *epoch* for cursors and portals.
 """
 
 from __future__ import annotations
@@ -377,6 +383,7 @@ class OpenTransaction:
             self._session.services.execution.transactions.abort(transaction)
 
     def _take(self) -> Transaction | None:
+        """Detach the transaction from the session, and return it so that the caller can end it."""
         transaction, self.current = self.current, None
         if transaction is not None and transaction.undo_log is not None:
             self._ended_log = transaction.undo_log

@@ -21,6 +21,7 @@ from cratepy.storage.index.unique_keys import SHOWN_VALUE_CHARS_MAX
 
 #: The rows that one search returns. If writers have made that many look like orphans, it is repeated.
 CANDIDATES_MAX: Final = 100
+#: The later views in which a candidate must be an orphan too. The module's docstring says why one is not enough.
 _CONFIRMATIONS: Final = 2
 
 #: Runs a query in a new view of its tables, and returns its rows.

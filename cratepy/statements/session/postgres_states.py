@@ -39,6 +39,7 @@ _NO_SEARCH_TEXT: Final = re.compile(r" `ts(?:vector|query)(?:_array)?`$")
 _TOO_LONG: Final = re.compile(r"' is too long for the (?P<kind>\w+) type of length: (?P<length>\d+)$")
 _NUMBER: Final = re.compile(r"\s*[-+]?\d+\s*")
 _DATE: Final = re.compile(r"\s*\d{4}-\d\d?-\d\d?([ T][\d:.]+)?\s*")
+#: The SQLSTATEs of the errors that only the start of their message identifies.
 _STATE_OF_WORDING: Final = {
     "Invalid regular expression ": "2201B",
     "cannot take square root ": "2201F",

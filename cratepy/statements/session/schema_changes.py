@@ -3,6 +3,10 @@
 Some DDL would miss the transaction's uncommitted rows, or wait for them, as a new unique index or a rewrite would.
 Those rows are then committed first. A ROLLBACK names that, unless they vanish with a new table or column.
 The whole transaction so far is committed if it may have the only copy of older data (``copied_data``).
+
+For example, after ``BEGIN; INSERT INTO t …``, a ``CREATE UNIQUE INDEX ON t`` commits that insert, and warns of it.
+The session wraps each statement in ``run_schema_change``, and calls ``prepare_step`` and ``run_step`` for its steps.
+The *held* tables are those in which the transaction has written or locked rows.
 """
 
 from __future__ import annotations
@@ -158,7 +162,10 @@ def _list_awaited_tables(
     """Return the tables in which others wait for the transaction, among a table and the parents of its keys."""
     names = {entry.definition.name for entry in map(state.current, blocked) if entry is not None}
     table, keys = state.current(table_uuid), find_references(state, table_uuid).to_parents
-    return set() if table is None else held & names & {table.definition.name, *(key.parent.name for key in keys)}
+    if table is None:
+        return set()
+    related = {table.definition.name, *(key.parent.name for key in keys)}
+    return held & names & related
 
 
 async def _commit_tables(
@@ -188,6 +195,7 @@ async def _commit_tables(
         description = f"the earlier DDL, and {description}"
         await transaction.commit_early(uuids, description, commits_ddl=True)
     else:
+        # The undo log has to learn of these rows before they are committed, since they may make earlier DDL stay.
         subjects, savepoint = tuple(write.subject for write in written), max(write.last_savepoint for write in written)
         intent = commands.RecordIntent(committed=subjects, savepoint=savepoint)
         logs = session.services.execution.transactions.undo_logs
@@ -235,7 +243,8 @@ def _add_related_tables(
     references = (find_references(state, uuid) for uuid in held)
     pairs = [{key.child.name, key.parent.name} for found in references for key in found.to_parents]
     pairs = [pair for pair in pairs if pair <= set(held.values())]
-    while linked := [pair for pair in pairs if len(pair & needed) == 1 < len(pair)]:
+    # Follow the keys between two different tables of which only one is needed so far.
+    while linked := [pair for pair in pairs if len(pair) > 1 and len(pair & needed) == 1]:
         needed = needed.union(*linked)
     return needed
 

@@ -197,9 +197,9 @@ async def _add_and_verify(
 def _is_scattered(state: ClusterState, table: TableDefinition, index: SortedIndexDefinition) -> bool:
     """Return True if equal keys of an index may be on several shards of a table as it is now."""
     current = state.current(table.uuid)
-    return current is not None and index.number in (
-        known.number for known in list_scattered_indexes(current.definition)
-    )
+    if current is None:
+        return False
+    return any(known.number == index.number for known in list_scattered_indexes(current.definition))
 
 
 async def _enforce_and_search(
