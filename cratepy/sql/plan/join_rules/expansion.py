@@ -158,7 +158,7 @@ class Expansion:
             needs_test |= has_rest
         numbers = [self._add_set(side, "branch", _count_up_to(len(filters))) for side in (LEFT, RIGHT)]
         # The rows are joined on the number of their branch, and on each shared key.
-        branch_keys = [_filter_number(numbers[side], [own[side] for own in filters]) for side in (LEFT, RIGHT)]
+        branch_keys = [_filter_number(numbers[side], [of_side[side] for of_side in filters]) for side in (LEFT, RIGHT)]
         found = [equal(*branch_keys)]
         found += [self._share_key(tests_by_branch, numbers) for tests_by_branch in shared.values()]
         if needs_test:
