@@ -41,6 +41,7 @@ class DoubtfulReads:
     def __init__(self, cluster: ClusterService) -> None:
         self._cluster = cluster
         self._state: ClusterState | None = None
+        #: A primary is *uncompared* if it was opened while the other in-sync copies, which may be newer, were away.
         self._uncompared = TableFindings(_has_uncompared_primary)
         self._moving = TableFindings(_has_moving_primary)
         self._uncompared_names: set[RelationName] = set()
@@ -63,7 +64,8 @@ class DoubtfulReads:
                 state.tables[uuid].definition.name for uuid in self._uncompared.update(state.tables)
             }
             self._is_moving = bool(self._moving.update(state.tables))
-        is_cut_off = not (has_begun or self._cluster.has_lease) or self._cluster.is_cut_off
+        lacks_lease = not has_begun and not self._cluster.has_lease
+        is_cut_off = lacks_lease or self._cluster.is_cut_off
         if not (self._uncompared_names or self._is_moving or is_cut_off):
             return []
         return [warning for query in list_queries(plan) for warning in self._check(query, state, is_cut_off=is_cut_off)]

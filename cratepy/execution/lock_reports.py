@@ -55,9 +55,8 @@ class LockReports:
                     )
                 )
             except (CrateError, PeerUnavailable, RequestTimeout):
-                context.warnings[f"the transactions and locks of node {node.name} are missing: it did not answer"] = (
-                    None
-                )
+                warning = f"the transactions and locks of node {node.name} are missing: it did not answer"
+                context.warnings[warning] = None
 
         nodes = self._cluster.state.nodes.values()
         await run_concurrently([node for node in nodes if node.protocol_level >= Capability.TRANSACTIONS], ask)

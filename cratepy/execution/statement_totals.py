@@ -1,5 +1,7 @@
 """Adds up the statements that this node has handled, by user and shape. These are its part of ``pg_stat_statements``.
 
+Statements that differ only in their constants have the same *shape*, such as ``SELECT * FROM t WHERE id = $1``.
+
 The totals are bounded in entries and bytes. To make room, the tenth that has lately taken the least time is dropped, so
 a flood of one-off statements does not displace the costly ones.
 

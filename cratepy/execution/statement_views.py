@@ -1,4 +1,8 @@
-"""Decides which shards a statement of a transaction has to pin (:mod:`cratepy.shards.transactions.pins`), and when."""
+"""Decides which shards a statement of a transaction has to pin (:mod:`cratepy.shards.transactions.pins`), and when.
+
+To *pin* a shard is to fix the *view* of its rows that the statement will read. A statement pins all its shards at its
+start, so that it sees both halves of a transfer between two accounts, or neither. A read of one row needs no pin.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,10 @@ class StatementViews:
         shards = {
             shard for query in job.unread_queries for shard in _list_shards(query, state, context if is_whole else None)
         }
-        if shards and await self._transactions.pin(context, sorted(shards)) > compiled.state_version:
+        if not shards:
+            return
+        pinned_version = await self._transactions.pin(context, sorted(shards))
+        if pinned_version > compiled.state_version:
             tables = filter(None, (state.tables.get(uuid) for query in job.unread_queries for uuid in query.tables))
             if compiled.may_recompile and any(table.definition.partitioned_by for table in tables):
                 raise StaleRouting("A commit may have added a partition since the statement was compiled")
@@ -46,6 +53,7 @@ class StatementViews:
         """Pin anew for a search that is repeated, which has to see the writes that it has waited for."""
         if context.rechecks_in_views and self._transactions.is_pinned(context.job_id):
             return
+        # The first run of each query reads the views of the statement's start.
         for index, unread in enumerate(job.unread_queries):
             if unread is query:
                 del job.unread_queries[index]

@@ -1,6 +1,9 @@
 """Has the primaries of a table search their rows for two with the same key in a unique index.
 
 They compare keys exactly as they do for a write, whereas a query would depend on the settings of its session.
+
+Three statements need this: one that adds a unique index (``verify_new_index``), REINDEX (``verify_reindexed``), and
+DROP SUBSCRIPTION, after which a subscriber's tables take writes of their own (``check_promoted``).
 """
 
 from __future__ import annotations
@@ -104,7 +107,8 @@ class DuplicateSearch:
             table.definition.oid for table in before.tables.values() if table.definition.subscription == subscription
         }
         tables = [table.definition for table in self._cluster.state.tables.values() if table.definition.oid in oids]
-        warnings, deadline = [], trio.current_time() + PROMOTED_SEARCH_S
+        warnings = []
+        deadline = trio.current_time() + PROMOTED_SEARCH_S
         for table in tables:
             for index in (index for index in table.unique_indexes if index.may_have_duplicates):
                 try:
@@ -186,7 +190,8 @@ def _get_current(
     """
     entry = state.current(table.uuid)
     indexes = () if entry is None else entry.definition.unique_indexes
-    current = {(known.number, known.constraint_id): known for known in indexes}.get((index.number, index.constraint_id))
+    by_identity = {(known.number, known.constraint_id): known for known in indexes}
+    current = by_identity.get((index.number, index.constraint_id))
     if entry is None or current is None:
         raise VersionConflict(f"The new constraint of '{table.name}' was removed while its rows were checked")
     table = entry.definition

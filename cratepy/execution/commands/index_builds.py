@@ -1,4 +1,9 @@
-"""Makes a statement the owner of the indexes of expressions that it adds or repairs."""
+"""Makes a statement the owner of the indexes of expressions that it adds or repairs.
+
+Each node builds such an index in the background, and an expression may make that very costly. Being the *owner* means
+two things. Cancelling ``CREATE INDEX ON t (lower(name))`` stops the builds, and the statement warns if a build has
+exceeded its *allowance*, which is the limit on its work (:mod:`cratepy.storage.index.allowances`).
+"""
 
 from __future__ import annotations
 

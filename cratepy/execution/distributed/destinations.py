@@ -33,6 +33,7 @@ def choose_destinations(phase: Phase, receivers: Sequence[str], node_id: str) ->
 
 
 def by_hash(receiver_count: int) -> Destinations:
+    """Return the function that spreads rows over the receivers by the hashes of their keys."""
     return lambda _, hashes: choose_partitions(hashes, receiver_count)
 
 
@@ -43,5 +44,6 @@ def _by_shard(
     batch: pa.RecordBatch,
     _hashes: np.ndarray,
 ) -> np.ndarray:
+    """Send each row to the node that has the shard to which its keys would be routed."""
     hashes = hash_routing_columns([batch.column(f"c{key.id}") for key in keys], [key.type for key in keys])
     return receiver_of_shard.take(shards_of_slots(hashes, layout.routing_shards, len(layout.nodes)))

@@ -2,6 +2,9 @@
 
 If neither is possible, a query goes on with the last refresh and warns, because a lost node must not block reads. A
 statement that stores its result fails, because a later refresh would not make up for a row that it has missed.
+
+A scan sees a table as of its last *refresh*, whereas a read by primary key always sees the newest row. So
+``WHERE id = 1`` needs no refresh, unless the query has to fall back to a scan.
 """
 
 from __future__ import annotations

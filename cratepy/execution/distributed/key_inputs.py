@@ -2,6 +2,11 @@
 
 This decides what runs next and with which keys, and reads nothing itself. A task and the callback of a socket can
 therefore both drive it (``queries`` and ``inline_phases``).
+
+A query that joins one order with its customer first reads the order (``SubPlan``), lists its customer's key
+(``KeyList``), and then reads by that key. A *page* is the rows of a LIMIT, of which a later join may drop some. The
+steps between ``PageStart`` and ``PageEnd`` are then repeated for more rows: if 10 rows have given only 2 of the wanted
+10, the next *round* reads 100.
 """
 
 from __future__ import annotations
@@ -20,6 +25,7 @@ from cratepy.model.plan.relations import KeyRead
 
 #: Each round of a page reads at least this many times the rows of the one before.
 PAGE_ROUND_GROWTH_MIN: Final = 2
+#: A round that has found nothing gives no ratio to go by. A larger factor saves rounds, but may read needless rows.
 _EMPTY_ROUND_GROWTH: Final = 8
 #: The bytes of one list of keys, which is built on the event loop and sent to every node.
 KEY_LIST_BYTES_MAX: Final = 512 * limits.KIB
@@ -39,7 +45,8 @@ class KeyInputs:
         self._materialized = materialized
 
     def __iter__(self) -> Iterator[SubPlan]:
-        index, page_starts = 0, dict[int, int]()
+        index = 0
+        page_starts: dict[int, int] = {}
         while index < len(self._steps):
             step = self._steps[index]
             index += 1
@@ -61,7 +68,7 @@ class KeyInputs:
                 case PageEnd():
                     if (count := self._choose_next_round(step)) is not None:
                         if count == self.context.subquery_values[step.value_slot]:
-                            return
+                            return  # The rounds have reached their limit, and the page is still not full.
                         self._set_value(step.value_slot, count)
                         index = page_starts[step.value_slot]
                 case _:
@@ -76,6 +83,7 @@ class KeyInputs:
         return list(zip(*[self._materialized[slot].list_values(str(index)) for index in indexes], strict=True))
 
     def _list_keys(self, step: KeyList) -> list[Any] | None:
+        """Return the distinct keys in order, or None if they are too many or a NULL among them has to match."""
         rows = self._materialized[step.slot]
         if rows.row_count > limits.LOOKUP_VALUES_MAX or rows.count_bytes(step.source) > KEY_LIST_BYTES_MAX:
             return None
@@ -96,6 +104,7 @@ class KeyInputs:
         return min(int(asked * growth), limits.LOOKUP_VALUES_MAX)
 
     def _set_value(self, slot: int, value: Any) -> None:
+        """Put a value into a slot of the context's ``subquery_values``, which are padded with None to reach it."""
         values = self.context.subquery_values
         values = (*values[:slot], *[None] * (slot - len(values)), value, *values[slot + 1 :])
         self.context = replace(self.context, subquery_values=values)

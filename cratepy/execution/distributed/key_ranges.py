@@ -30,7 +30,7 @@ def sample_keys(batches: Sequence[pa.RecordBatch], ranges: KeyRanges) -> pa.Reco
     for batch in batches:
         keys = take(batch.column(f"c{ranges.column}"), np.arange(first, batch.num_rows, step))
         sampled.append(_to_ordinals(keys, ranges))
-        first = (first - batch.num_rows) % step
+        first = (first - batch.num_rows) % step  # The spacing continues in the next batch.
     ordinals = np.concatenate(sampled)
     return pa.record_batch([pa.array(ordinals), pa.array(np.full(len(ordinals), step))], ["ordinal", "rows"])
 
@@ -39,8 +39,12 @@ def split_by_ranges(samples: Sequence[pa.RecordBatch], ranges: KeyRanges, receiv
     """Return the function that splits a batch, given the samples of all senders in any order."""
     ordinals, rows = (column.to_numpy() for column in pa.concat_batches(samples).columns)
     order = ordinals.argsort()
+    # Each boundary is the sample at which the rows so far exceed the shares of the earlier receivers.
     shares = np.arange(1, receivers) * rows.sum() // receivers
-    boundaries = ordinals[order[rows[order].cumsum().searchsorted(shares, "right")]] if len(order) else ordinals
+    boundaries = ordinals
+    if len(order):
+        rows_so_far = rows[order].cumsum()
+        boundaries = ordinals[order[rows_so_far.searchsorted(shares, "right")]]
 
     def split(batch: pa.RecordBatch) -> Parts:
         targets = boundaries.searchsorted(_to_ordinals(batch.column(f"c{ranges.column}"), ranges), "right")

@@ -3,6 +3,9 @@
 Each node summarizes its own rows, and sends the summary to the others. That is a row of totals for a window, or samples
 for a percentile. All this happens before the phase's fragment starts, so no node waits while it holds the engine's
 memory.
+
+For example, a running ``sum(x) OVER (ORDER BY t)`` gives each node one range of ``t``. The third node needs the totals
+of the first two, to add them to its own sums. The other nodes of the phase are its *peers*.
 """
 
 from __future__ import annotations
@@ -58,14 +61,15 @@ class PeerStepRunner:
 
     async def _exchange_totals(self, step: PeerTotals, received: BatchBuffer) -> pa.RecordBatch:
         """Return a row for each node. They are in the order of the nodes, so that all add up floats alike."""
-        local_totals = (await self._compute_totals(step, received)).append_column("node", pa.array([self.node_index]))
-        rows = sorted(
-            [local_totals, *await self.streams.exchange(local_totals)], key=lambda row: row.column("node")[0].as_py()
-        )
+        local_totals = await self._compute_totals(step, received)
+        local_totals = local_totals.append_column("node", pa.array([self.node_index]))
+        other_totals = await self.streams.exchange(local_totals)
+        rows = sorted([local_totals, *other_totals], key=lambda row: row.column("node")[0].as_py())
         assert len(rows) == self.node_count, "each node sends its totals"
         return pa.concat_batches(rows).slice(0, self.node_index if step.of_earlier_nodes else None)
 
     async def _compute_totals(self, step: PeerTotals, received: BatchBuffer) -> pa.RecordBatch:
+        """Aggregate this node's rows into one, without the engine if that is possible."""
         columns = tuple(OutputColumn(c.id, c.name, c.type) for c in referenced_columns(step.aggregates).values())
         batches = [batch.select([f"c{column.id}" for column in columns]) for batch in await received.batches()]
         inputs = [FragmentInput(columns, [batches], is_streamed=received.file_bytes > 0)]
@@ -79,6 +83,7 @@ class PeerStepRunner:
         return pa.concat_batches(found)
 
     async def _trim_lists(self, step: TrimmedLists, received: BatchBuffer) -> BatchBuffer:
+        """Sort this node's lists, exchange their samples, and shorten them as :mod:`.rank_trimming` explains."""
         trimmer, compute = RankTrimmer(step, self.context, nodes=self.node_count), self.workers.compute
         ordered, trimmed = self.new_buffer(), self.new_buffer()
         for batch in await received.batches():

@@ -115,7 +115,7 @@ class Coordinator:
     def record_start(self) -> None:
         """Note that all nodes have confirmed the start. Before that, stale routing can still restart the statement."""
         self._has_started = True
-        self.record_ready("")
+        self.record_ready("")  # This names no node, but notices if all have been ready already.
 
     def record_ready(self, node_id: str) -> None:
         self._unready.discard(node_id)
@@ -202,6 +202,7 @@ class PlacedWrites:
         if lowest_protocol_level(self._cluster) < Capability.PLACED_WRITES:
             return HAS_OLDER_NODES
         passed = as_pass_through(last.relation)
+        # The last phase must do nothing but gather the rows of the one before, whose nodes can then write them.
         if passed is None or passed.limit is not None or not isinstance(query.phase(passed.input.phase).output, Gather):
             return Declined("the handler node computes the rows")
         if context.is_background or self.writes.needs_one_writer(plan):

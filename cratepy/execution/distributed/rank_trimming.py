@@ -70,6 +70,7 @@ class RankTrimmer:
                 samples = np.sort(np.frombuffer(b"".join(self._samples[name]), values.dtype))
                 is_kept[start : start + len(values)] = _mark_run_starts(values, samples, fractions, self._nodes)
             kept = np.flatnonzero(is_kept)
+            # Each kept value stands for itself and for those that were dropped after it.
             bounds = np.asarray(kept.searchsorted(view_numbers(lists.offsets)))
             weights = from_numpy(np.diff(kept, append=len(is_kept)), pa.int64())
             batch = _replace_lists(batch, ranked.values, bounds, take(lists.values, kept))
@@ -110,7 +111,8 @@ def _mark_run_starts(values: np.ndarray, samples: np.ndarray, fractions: Sequenc
     is_start: np.ndarray = np.zeros(len(values) + 1, bool)
     is_start[0] = True
     for fraction in fractions:
-        low, high = math.floor(fraction * len(samples)) - margin, math.ceil(fraction * len(samples)) + margin
+        low = math.floor(fraction * len(samples)) - margin
+        high = math.ceil(fraction * len(samples)) + margin
         # Any number of values can equal an end of the band, so those form a run too.
         low_start, low_end = _find_equal(values, samples[low]) if low >= 0 else (0, 0)
         high_start, high_end = _find_equal(values, samples[high]) if high < len(samples) else (len(values),) * 2
@@ -125,7 +127,9 @@ def _find_equal(values: np.ndarray, wanted: Any) -> tuple[int, int]:
 
 def _list_keys(keys: pa.Array) -> list[object]:
     """Return group keys as Python values. Times become integers, because Python's have a smaller range."""
-    return list((keys.view(f"int{keys.type.bit_width}") if pa.types.is_temporal(keys.type) else keys).to_pylist())
+    if pa.types.is_temporal(keys.type):
+        keys = keys.view(f"int{keys.type.bit_width}")
+    return list(keys.to_pylist())
 
 
 def _replace_lists(batch: pa.RecordBatch, column_id: int, bounds: np.ndarray, values: pa.Array) -> pa.RecordBatch:

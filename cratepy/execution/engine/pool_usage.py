@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 #: How long a measurement waits for the engine's threads. Monitoring has to answer even if they are all busy.
 POOL_PROBE_WAIT_S: Final = 1.0
+#: More than any pool has, so that the reservation is always refused.
 _IMPOSSIBLE_BYTES: Final = 2**60
 _UNITS: Final = ("B", "KB", "MB", "GB", "TB")
 _REMAINING: Final = re.compile(r"([\d.]+) ([KMGT]?B) remain available")
@@ -53,7 +54,8 @@ class PoolProbe:
             ).collect()
         except Exception as error:  # The engine's errors have no class of their own.
             if (found := _REMAINING.search(str(error))) is not None:
-                unit = 1 << 10 * _UNITS.index(found[2])
+                unit = 1024 ** _UNITS.index(found[2])
                 # The size is rounded like the message, so that an empty pool gives 0.
-                return max(0, int((round(self._pool_bytes / unit, 1) - float(found[1])) * unit))
+                pool_size = round(self._pool_bytes / unit, 1)
+                return max(0, int((pool_size - float(found[1])) * unit))
         return None

@@ -62,12 +62,14 @@ def is_worth_a_stage(sql: str) -> bool:
     """Return True if planning would become slow if more SELECTs were put around some SQL."""
     if sql.count("(SELECT ") < STAGE_DEPTH_MIN:
         return False
+    # For each open parenthesis, ``depths`` has the number of SELECTs around it.
     depths, deepest = [0], 0
     for word in _PARENTHESES.findall(sql):
         if word == ")":
             depths.pop()
         else:
-            depths.append(depths[-1] + (word != "("))
+            opens_select = word != "("
+            depths.append(depths[-1] + opens_select)
             deepest = max(deepest, depths[-1])
     return deepest >= STAGE_DEPTH_MAX or (deepest >= STAGE_DEPTH_MIN and deepest * len(sql) > STAGE_COST_MAX)
 
@@ -102,9 +104,11 @@ class StageRunner:
 
     def run(self, stages: Sequence[Stage]) -> None:
         """Register the rows of each stage until another one has read them. Raises Stopped and the engine's errors."""
+        # The bytes of each registered stage that no later one has read yet.
         held: dict[str, int] = {}
         for number, stage in enumerate(stages):
-            name, room = name_stage(number), self.held_bytes_max - sum(held.values())
+            name = name_stage(number)
+            room = self.held_bytes_max - sum(held.values())
             rows, size = self._query(stage.sql, room)
             for read in [read for read in held if f"{read} AS " in stage.sql]:
                 self.session.deregister_table(read)
@@ -146,7 +150,7 @@ def _pull(frame: Any, status: FragmentStatus) -> Iterator[pa.RecordBatch]:
     async def receive() -> Any:
         pending = asyncio.ensure_future(anext(stream, None))
         while not (await asyncio.wait([pending], timeout=_CHECK_INTERVAL_S))[0]:
-            status.call_checked(lambda: None)
+            status.call_checked(lambda: None)  # This raises if the fragment was stopped.
         try:
             return pending.result()
         finally:

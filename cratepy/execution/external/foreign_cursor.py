@@ -46,13 +46,16 @@ class FetchedRows:
     def split_columns(self) -> list[list[bytes | None]]:
         """Return the undecoded values of each column. Raise ValueError if they do not fill their rows exactly."""
         data, starts, columns = self.data, np.array(self.starts), []
+        # With a stride of one byte, this reads the 32-bit integer at any offset. Each value of a row is its length, or
+        # -1 for NULL, and then its bytes. The loop steps over one value in all rows at once.
         integers: np.ndarray = np.ndarray((len(data) - _LENGTH_BYTES + 1,), ">i4", data, strides=(1,))
         ends = starts + _ROW_HEADER_BYTES
         for _ in self.oids:
             lengths, firsts = integers[np.minimum(ends, len(integers) - 1)], ends + _LENGTH_BYTES
             ends = firsts + np.maximum(lengths, 0)
             columns.append((firsts, firsts + lengths))
-        if (ends != starts + 1 + integers[starts + 1]).any():
+        message_ends = starts + 1 + integers[starts + 1]
+        if (ends != message_ends).any():
             raise ValueError("the server sent a row that does not match its columns")
         return [
             [

@@ -3,6 +3,10 @@
 The search returns *candidates* from the statement's views. Their rows are locked in that order, but only for as many
 candidates as the result still lacks. One whose rows have changed since is computed again from their newest versions
 (``sql.analyze.query.lock_inputs``). If it no longer matches, it keeps its locks, and the next one takes its place.
+
+For example, ``SELECT … WHERE state = 'new' LIMIT 1 FOR UPDATE SKIP LOCKED`` searches for 33 candidates. It tries to
+lock the first, and goes on to the second if another session holds that. If none of them is left, it searches for eight
+times as many.
 """
 
 from __future__ import annotations
@@ -35,8 +39,8 @@ from cratepy.shards.transactions.handler import get_transaction
 #: The first search returns this many candidates beyond the LIMIT, and each further one so many times as many as before.
 _SPARE_CANDIDATES: Final = 32
 _SEARCH_GROWTH: Final = 8
-#: The candidates that are handled in one turn of the event loop.
-_TURN_ROWS: Final = 256
+#: The candidates that are handled before other tasks get to run.
+_BATCH_ROWS: Final = 256
 #: After this many rounds in which it has lost a candidate, SKIP LOCKED looks at the next ones all together.
 _LOST_ROUNDS: Final = 3
 
@@ -70,13 +74,14 @@ class LockingQuery:
         if get_transaction() is None:
             raise UnsupportedFeature("This statement cannot lock rows, because it runs outside of transactions")
         count, offset = await self._evaluate_bounds()
-        wanted = count and count + offset
+        wanted = count + offset if count else 0
         size = wanted + _SPARE_CANDIDATES
         tried: list[Row] = []
         while len(self._locked) < wanted:
             found = await self._find(min(size, ALL_ROWS.value))
             new = await run_in_thread(_list_untried, found, tried, self._width) if tried else found
-            await self._take(await self._locate(new, takes_all=len(found) <= wanted), wanted)
+            candidates = await self._locate(new, takes_all=len(found) <= wanted)
+            await self._take(candidates, wanted)
             if len(found) < size:
                 break
             tried += new
@@ -95,21 +100,24 @@ class LockingQuery:
         return ALL_ROWS.value if count is None else count, offset or 0
 
     async def _find(self, size: int) -> list[Row]:
+        """Run the search for this many candidates, which it takes as a further parameter."""
         context = self._context
         types = (*context.parameter_types, CANDIDATE_COUNT.type)
         context = replace(context, parameters=(*context.parameters, size), parameter_types=types)
         return await read_rows(await self._run(self._search, context, {}))
 
     async def _locate(self, found: list[Row], *, takes_all: bool) -> deque[_Candidate]:
+        """Return the candidates with their stored rows, in the order in which they are to be locked."""
         candidates: list[_Candidate] = []
-        for start in range(0, len(found), _TURN_ROWS):
+        for start in range(0, len(found), _BATCH_ROWS):
             if start:
                 await trio.lowlevel.checkpoint()
-            part = found[start : start + _TURN_ROWS]
-            candidates += map(_Candidate, part, zip(*[await table.locate(part) for table in self._tables], strict=True))
+            part = found[start : start + _BATCH_ROWS]
+            rows_by_table = [await table.locate(part) for table in self._tables]
+            candidates += map(_Candidate, part, zip(*rows_by_table, strict=True))
         if self._locking.is_ordered or not takes_all:
             return deque(candidates)
-        if len(candidates) > _TURN_ROWS:
+        if len(candidates) > _BATCH_ROWS:
             return await run_in_thread(_sort_like_writes, candidates)
         return _sort_like_writes(candidates)
 
@@ -117,16 +125,17 @@ class LockingQuery:
         """Lock candidates until the result has enough rows."""
         lost_rounds = 0
         while pending and (lacking := wanted - len(self._locked)):
-            if lost_rounds >= _LOST_ROUNDS and lacking < min(len(pending), _TURN_ROWS):
-                pending.extendleft(reversed(await self._drop_taken(_pop_first(pending, _TURN_ROWS))))
+            if lost_rounds >= _LOST_ROUNDS and lacking < min(len(pending), _BATCH_ROWS):
+                free = await self._drop_taken(_pop_first(pending, _BATCH_ROWS))
+                pending.extendleft(reversed(free))
                 lost_rounds = 0
-            chosen = _pop_first(pending, min(lacking, _TURN_ROWS))
+            chosen = _pop_first(pending, min(lacking, _BATCH_ROWS))
             rows = await self._read_newest(await self._lock(chosen))
             if len(rows) < len(chosen):
                 lost_rounds += 1
                 await self._check_unmoved(chosen)
             self._locked += rows
-            if len(chosen) == _TURN_ROWS:
+            if len(chosen) == _BATCH_ROWS:
                 await trio.lowlevel.checkpoint()
 
     async def _check_unmoved(self, candidates: list[_Candidate]) -> None:
@@ -157,6 +166,7 @@ class LockingQuery:
             for index, candidate in enumerate(candidates)
             for number, row in enumerate(candidate.rows)
         ]
+        # A query with ORDER BY that may wait has to lock in that order. Any other goes by table, shard and id.
         if not (self._locking.is_ordered and any(table.table.policy == "wait" for table in self._tables)):
             locks.sort()
         lost: set[int] = set()
@@ -168,6 +178,7 @@ class LockingQuery:
 
     async def _read_newest(self, candidates: list[_Candidate]) -> list[Row]:
         """Return the result rows of those locked candidates that still match."""
+        # For each changed candidate, this gets the newest rows by their slots. None stands for a deleted row.
         changed: dict[int, dict[int, Row | None]] = {}
         for number, table in enumerate(self._tables):
             ids = await table.list_changed([candidate.rows[number] for candidate in candidates])
@@ -185,6 +196,7 @@ class LockingQuery:
         return results
 
     async def _recheck(self, values: Row, newest: dict[int, Row | None]) -> list[Row]:
+        """Compute a candidate again from the newest versions of its rows. Return no row if it no longer matches."""
         await trio.lowlevel.checkpoint()
         inputs = {}
         for given in self._locking.inputs:
@@ -207,7 +219,8 @@ def _list_untried(found: Sequence[Row], tried: Sequence[Row], width: int) -> lis
     counts = Counter(repr(row[width:]) for row in tried)
     new = []
     for row in found:
-        counts[key := repr(row[width:])] -= 1
+        key = repr(row[width:])
+        counts[key] -= 1
         if counts[key] < 0:
             new.append(row)
     return new
@@ -222,7 +235,7 @@ async def read_rows(result: Result) -> list[Row]:
     async with aclosing(result):
         while (batch := await result.receive()) is not None:
             size_bytes += reserve_for_rows("the rows to lock", batch, kept_bytes=size_bytes)
-            if batch.num_rows > _TURN_ROWS:
+            if batch.num_rows > _BATCH_ROWS:
                 rows += await run_in_thread(rows_of_batch, batch, result.columns or ())
             else:
                 rows += rows_of_batch(batch, result.columns or ())

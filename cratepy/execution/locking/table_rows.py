@@ -1,4 +1,9 @@
-"""Finds, locks and reads the rows of one table for a query with a locking clause."""
+"""Finds, locks and reads the rows of one table for a query with a locking clause.
+
+:mod:`.queries` first runs the query as a *search* that locks nothing. Each result row carries the id and the version of
+the stored row that it came from, and the values that decide its shard. A row whose version differs once it is locked
+has changed meanwhile.
+"""
 
 from __future__ import annotations
 

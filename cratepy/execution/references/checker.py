@@ -3,6 +3,10 @@
 For the keys that parents have lost, it changes the children or makes sure that there are none. For the keys that
 children have got, it locks the parents. An action is a statement too, whose writes join the end of a queue. That gives
 PostgreSQL's order without any recursion.
+
+A *parent* is a referenced row, and a *child* is a row that refers to it. Deleting a customer under ON DELETE CASCADE
+runs a DELETE of its orders. Those writes join the queue, and handling them deletes the orders' lines. Start at
+:meth:`KeyChecker.finish_statement`.
 """
 
 from __future__ import annotations
@@ -73,7 +77,7 @@ class KeyChecker:
         self._parents = parents
         self._run = run
         self._is_final = False
-        self._turn_rows = 0
+        self._rows_since_yield = 0
         self._queue = deque[_Statement]()
         self._depth = -1
         #: If this is set, it gets the error of each child without a parent by its id, in place of raising the first.
@@ -138,13 +142,18 @@ class KeyChecker:
         return groups
 
     async def _handle(self, table_uuid: str, entries: Sequence[WrittenKeys], *, has_acted: bool) -> bool:
-        """Handle the writes to one table, and return True if a check of them has been deferred."""
-        references, has_deferred = find_references(self._cluster.state, table_uuid), False
+        """Handle the writes to one table, and return True if a check of them has been deferred.
+
+        ``has_acted`` is True for deferred writes, whose actions have run already, so that only their checks remain.
+        """
+        references = find_references(self._cluster.state, table_uuid)
+        has_deferred = False
         for reference in references.from_children:
             for is_delete in (True, False):
                 action = reference.key.on_delete if is_delete else reference.key.on_update
                 if has_acted and action != NO_ACTION:
                     continue
+                # A delete has only old values, an insert only new ones, and an update has both.
                 of_kind = [entry for entry in entries if entry.changes.old and is_delete != bool(entry.changes.new)]
                 if of_kind and action == NO_ACTION and self._is_deferred(reference):
                     has_deferred = True
@@ -172,11 +181,13 @@ class KeyChecker:
     # --- parents that have lost their keys ---
 
     async def _handle_parents(self, reference: Reference, entries: Sequence[WrittenKeys], action: str) -> None:
-        parent, child, is_delete = get_parent_side(reference), get_child_side(reference), not entries[0].changes.new
+        """Run the action for the keys that parents have lost, by deletes or by updates."""
+        parent, child = get_parent_side(reference), get_child_side(reference)
+        is_delete = not entries[0].changes.new
         old_keys: list[Key] = []
         new_keys: list[Key] = []
         for entry in entries:
-            await self._take_turn(entry)
+            await self._yield_if_due(entry)
             old, new = parent.read_keys(entry.changes.old), parent.read_keys(entry.changes.new)
             are_lost = [None not in key and key != kept for key, kept in zip(old, new or [()] * len(old), strict=True)]
             old_keys += compress(old, are_lost)
@@ -186,7 +197,8 @@ class KeyChecker:
         check_all_blocks(self._cluster.state, child.table, "READ")  # A query would leave out closed partitions.
         search = KeySearch(child, parent.types)
         if action == "CASCADE":
-            await self._act(reference, search.delete(old_keys) if is_delete else search.replace(old_keys, new_keys))
+            statements = search.delete(old_keys) if is_delete else search.replace(old_keys, new_keys)
+            await self._act(reference, statements)
         elif action.startswith("SET "):
             listed = reference.key.reset_columns if is_delete else ()
             word = action.removeprefix("SET ")
@@ -228,15 +240,18 @@ class KeyChecker:
     # --- children that have got keys ---
 
     async def _check_children(self, reference: Reference, entries: Sequence[WrittenKeys]) -> None:
-        child, distinct = get_child_side(reference), dict[Hashable, Key]()
+        """Lock the parents of the children's new keys, and report each child that has none."""
+        child = get_child_side(reference)
+        distinct: dict[Hashable, Key] = {}
         for entry in entries:
-            await self._take_turn(entry)
-            distinct.update(child.index_keys(_list_new_keys(child, entry.changes)[1]))
+            await self._yield_if_due(entry)
+            _, new_keys = _list_new_keys(child, entry.changes)
+            distinct.update(child.index_keys(new_keys))
         if not (violating := await self._list_violating(reference, list(distinct.values()))):
             return
         identities = set(child.identify(violating))
         for entry in entries:
-            await self._take_turn(entry)
+            await self._yield_if_due(entry)
             for row_id, key in await self._list_orphans(child, entry, identities):
                 error = make_orphan_error(reference, key, self._make_access())
                 if self.orphans is None:
@@ -252,13 +267,16 @@ class KeyChecker:
 
     async def _check_part(self, reference: Reference, keys: Sequence[Key]) -> list[Key]:
         parent, child = get_parent_side(reference), get_child_side(reference)
+        # A key is refused if it is partly NULL under MATCH FULL, if the parent's types cannot hold it, or if it has no
+        # parent.
         violating = [key for key in keys if 0 < key.count(None) < len(key)] if reference.key.is_full_match else []
         whole = [key for key in keys if None not in key]
         converted = convert_keys(whole, child.types, parent.types)
         violating += compress(whole, map(operator.not_, converted))
         if wanted := list(filter(None, converted)):
             exist = await self._parents.lock(parent, wanted, self._context)
-            violating += compress(compress(whole, converted), map(operator.not_, exist))
+            convertible = compress(whole, converted)
+            violating += compress(convertible, map(operator.not_, exist))
         return violating
 
     async def _list_orphans(
@@ -276,12 +294,12 @@ class KeyChecker:
         pairs = zip(compress(suspects, rows), present, strict=True)
         return compress(pairs, map(identities.__contains__, child.identify(present)))
 
-    async def _take_turn(self, entry: WrittenKeys) -> None:
+    async def _yield_if_due(self, entry: WrittenKeys) -> None:
         """Let other tasks run after every few thousand rows."""
-        if self._turn_rows >= STATEMENT_KEYS_MAX:
-            self._turn_rows = 0
+        if self._rows_since_yield >= STATEMENT_KEYS_MAX:
+            self._rows_since_yield = 0
             await trio.lowlevel.checkpoint()
-        self._turn_rows += max(len(entry.changes.ids), _ENTRY_ROWS)
+        self._rows_since_yield += max(len(entry.changes.ids), _ENTRY_ROWS)
 
     def _make_access(self) -> Access:
         return Access(self._cluster.state.roles, self._context.user)
@@ -301,6 +319,7 @@ def _join_moves(entries: Sequence[WrittenKeys], moves: dict[str, str]) -> list[W
 
     The inserts stay, so a moved child locks its parent. A cascade that has found it under its old id would miss it.
     """
+    # ``moves`` has the new id for each old one. ``inserted`` finds the values that were written under a new id.
     inserted = {
         row_id: (entry.changes.new, row)
         for entry in entries

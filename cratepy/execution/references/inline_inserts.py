@@ -50,6 +50,7 @@ class InlineInserts:
         for sources, locator in checks:
             places = list(map(row.schema.get_field_index, sources))
             key = tuple([row.values[place] for place in places])
+            # The row lacks a column, or its key is partly NULL. The general check decides those.
             if -1 in places or (None in key and key.count(None) < len(key)):
                 return False
             if None not in key and (locator is None or not self._is_lasting(state, locator, key)):

@@ -1,6 +1,10 @@
 """Writes the SQL that looks up and changes the rows which have some keys.
 
 The planner then chooses among the primary key, an index and a scan, and the statements wait for locks like any other.
+
+To delete the children of one key, this writes ``DELETE FROM orders AS t WHERE t.customer = $1``, and for several keys
+``t.customer = ANY ($1)``. With two columns, ANY alone would match every combination of their values, so the rows are
+also compared with ``unnest($1, $2)``.
 """
 
 from __future__ import annotations
@@ -81,7 +85,7 @@ class KeySearch:
     def replace(self, old_keys: Sequence[Key], new_keys: Sequence[Key]) -> Iterator[KeyStatement]:
         """Yield the statements that give the rows their new keys."""
         width, types = len(self._names), (*self._types, *map(_without_length, self._key_types))
-        pairs = self._drop_unequal([old + new for old, new in zip(old_keys, new_keys, strict=True)])
+        pairs = self._drop_out_of_range([old + new for old, new in zip(old_keys, new_keys, strict=True)])
         # With ``id = id + 1``, a second statement would change some of the first one's rows again.
         for part in self._split(pairs, len(pairs)):
             if len(part) == 1:
@@ -97,7 +101,8 @@ class KeySearch:
             yield _with_arrays(text, types, part)
 
     def _filter(self, head: str, keys: Sequence[Key], tail: str = "") -> Iterator[KeyStatement]:
-        for part in self._split(self._drop_unequal(keys), STATEMENT_KEYS_MAX):
+        """Yield the statement ``head`` with a WHERE for the keys, once for each batch of them."""
+        for part in self._split(self._drop_out_of_range(keys), STATEMENT_KEYS_MAX):
             if len(part) == 1:
                 yield KeyStatement(f"{head} WHERE {self._match_one()}{tail}", tuple(self._types), part[0])
                 continue
@@ -120,7 +125,7 @@ class KeySearch:
             size = 1  # ANY and unnest would look into the arrays.
         return (keys[start : start + size] for start in range(0, len(keys), max(size, 1)))
 
-    def _drop_unequal(self, keys: Sequence[Key]) -> Sequence[Key]:
+    def _drop_out_of_range(self, keys: Sequence[Key]) -> Sequence[Key]:
         """Leave out the keys with integers that the searched columns cannot hold."""
         for place, kind in enumerate(self._types):
             if kind.is_integer:

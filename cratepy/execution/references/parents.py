@@ -56,15 +56,19 @@ class ParentLocator:
         self._shard_of = shard_router(table)
 
     def locate(self, state: ClusterState, keys: Sequence[Key]) -> ParentPlaces:
-        table, columns = self.table, zip(self._writers.items(), zip(*keys, strict=True), strict=True)
+        """Return the id and the shard of each key's parent, computed from the texts of its values as a write does."""
+        table = self.table
+        columns = zip(self._writers.items(), zip(*keys, strict=True), strict=True)
         texts = {name: list(map(write, values)) for (name, write), values in columns}
         ids = texts[table.primary_key[0]]
         if len(texts) > 1:
-            position, rows = clustered_position(table), zip(*map(texts.__getitem__, table.primary_key), strict=True)
+            position = clustered_position(table)
+            rows = zip(*map(texts.__getitem__, table.primary_key), strict=True)
             ids = [composite_id(row, position) for row in rows]
         routings = ids if self.routing is None else texts[self.routing]
         if table.partitioned_by:
-            pairs = zip(zip(*map(texts.__getitem__, table.partitioned_by), strict=True), routings, strict=True)
+            partition_values = zip(*map(texts.__getitem__, table.partitioned_by), strict=True)
+            pairs = zip(partition_values, routings, strict=True)
             return ParentPlaces(ids, [shard_key_of_row(state, table, values, text) for values, text in pairs])
         if len(ids) == 1:
             return ParentPlaces(ids, [self._shard_of(routings[0])])
@@ -90,7 +94,8 @@ class ParentLocks:
         found: list[Key] = []
         for statement in KeySearch(parent, parent.types).lock(keys):
             found += await run_lookup(self._run, statement, context)
-        return list(map(set(parent.identify(found)).__contains__, parent.identify(keys)))
+        existing = set(parent.identify(found))
+        return list(map(existing.__contains__, parent.identify(keys)))
 
     async def _lock_by_id(self, parent: KeySide, places: ParentPlaces) -> list[bool]:
         shard_keys, missing = places.shard_keys, set[str]()
@@ -111,7 +116,9 @@ class ParentLocks:
         locked: set[str] = set()
         if held := await self._list_existing(parent, shard_key, refused):
             locked = set(held) - set(await lock_rows(cluster, clock, table, shard_key, held, mode=mode))
-        return sorted(set(refused) - set(await self._list_existing(parent, shard_key, sorted(locked))))
+        # The delete that was awaited may have committed, so those rows are read once more.
+        remaining = await self._list_existing(parent, shard_key, sorted(locked))
+        return sorted(set(refused) - set(remaining))
 
     async def _list_existing(self, parent: KeySide, shard_key: int, ids: list[str]) -> list[str]:
         rows = await self._reader.read(parent.table, ids, [shard_key] * len(ids), ("_seq_no",))
@@ -124,4 +131,5 @@ def make_locator(parent: KeySide) -> ParentLocator | None:
     if not is_primary_key(table, names) or not all(has_one_text(table, name) for name in names):
         return None
     locator = ParentLocator(parent)
+    # The key also has to include the columns that choose the partition and the shard.
     return locator if {*table.partitioned_by, locator.routing} <= {*names, None} else None

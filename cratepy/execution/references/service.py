@@ -1,4 +1,8 @@
-"""Gives each write that concerns a foreign key a transaction, and has its keys checked before it counts as done."""
+"""Gives each write that concerns a foreign key a transaction, and has its keys checked before it counts as done.
+
+An INSERT of an order first writes its row, uncommitted. ``finish_statement`` then locks its customer (:mod:`.checker`),
+or raises an error that undoes the row. In a session without transactions, ``own_transaction`` supplies one for that.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """Checks foreign keys for the statements that report an error for each row, or for each item of a batch.
 
 Both write first, and return to a savepoint if the check fails. A key is therefore checked in only one way.
+
+Suppose that a COPY writes three orders, and the second has no customer, which makes it an *orphan*. The check finds
+that, all three are undone, and the first and the third are written again. :mod:`.service` supplies the savepoints.
 """
 
 from __future__ import annotations
@@ -32,7 +35,9 @@ async def write_valid_rows(
 ) -> WriteReport:
     """Write the rows that have their parents, and report the others as failed. Raises CrateError."""
     writes, count = expand_series(writes), len(writes.ids)
-    kept, report, errors = list(range(count)), WriteReport(), dict[int, CrateError]()
+    kept = list(range(count))
+    report = WriteReport()
+    errors: dict[int, CrateError] = {}
     # Each round leaves out at least one row. A third is needed only if rows refer to those that were left out.
     while kept:
         orphans: dict[str, CrateError] = {}
@@ -82,6 +87,7 @@ async def write_valid_items(
     the next begins, because it may have to see the cascades of the earlier ones.
     """
     items: list[BulkItem] = []
+    # This is a stack of the ranges of items that are still to be written, with the earliest on top.
     pending = [range(at, at + 1) for at in reversed(range(len(rows)))] if in_turn else [range(len(rows))]
     while pending:
         part = pending.pop()
@@ -95,7 +101,8 @@ async def write_valid_items(
                 await checker.finish_statement()
         except CrateError as error:
             if len(part) > 1 and isinstance(error, ForeignKeyViolation):
-                pending += [part[len(part) // 2 :], part[: len(part) // 2]]
+                middle = len(part) // 2
+                pending += [part[middle:], part[:middle]]
                 continue
             if len(part) > 1 or not error.is_fault_of_data:
                 raise

@@ -73,11 +73,10 @@ class RowGroups:
         groups.sort(key=lambda group: [(group[0][key] is None, group[0][key]) for key in self.keys])
         columns = [[group[0][key] for group in groups] for key in self.keys]
         for compute, index in self.aggregates:
-            known = (
-                groups
-                if index is None
-                else [[row[index] for row in group if row[index] is not None] for group in groups]
-            )
+            known: Sequence[list[Any]] = groups
+            if index is not None:
+                known = [[row[index] for row in group if row[index] is not None] for group in groups]
+            # Without any values, a count is 0 and the other aggregates are NULL.
             columns.append([compute(values) if values or compute is len else None for values in known])
             if compute is sum and not all(-(2**63) <= total < 2**63 for total in filter(None, columns[-1])):
                 return None

@@ -2,6 +2,10 @@
 
 The arrays include deleted rows, so they outlast updates. They have single precision, which halves what a search reads.
 That loses no row, because the searched box is rounded in the same way, and rounding keeps the order of numbers.
+
+A *place* is a point or a shape, and a *box* is a rectangle of longitudes and latitudes. ``indexes.bounding_boxes`` and
+``nearest_points`` call this, and then test the found rows exactly. A *stored position* counts all rows of a block, and
+a *live position* only those that are not deleted.
 """
 
 from __future__ import annotations
@@ -26,10 +30,13 @@ from cratepy.storage.chunks.column_cache import take_rows
 
 #: Rough times in nanoseconds: for searching any block, and for each point that is picked from it and tested.
 _BLOCK_NS, _POINT_NS = 40_000, 100
+#: What an entry of the cache counts beyond its arrays.
 _ENTRY_BYTES: Final = 512
 
 
 class _Points(msgspec.Struct, frozen=True):
+    """The longitudes and latitudes of a block in double and in single precision, and the box around them."""
+
     exact: np.ndarray
     rounded: np.ndarray
     box: Boxes
@@ -54,7 +61,8 @@ def find_points(rows: BlockRows, source: str, box: Boxes) -> BlockRows | None:
     points = _load_points(rows, source)
     if not overlap(points.box, box):
         return None
-    (xs, ys), (west, south, east, north) = points.rounded, np.array(box, np.float32)
+    xs, ys = points.rounded
+    west, south, east, north = np.array(box, np.float32)
     spend_work(_BLOCK_NS + len(xs) // 2)
     (stored,) = ((ys >= south) & (ys <= north)).nonzero()
     xs = xs.take(stored)
@@ -121,5 +129,7 @@ def _keep_stored(rows: BlockRows, stored: np.ndarray) -> BlockRows | None:
     # With another type than the selection's, the search would copy all of that.
     positions = rows.block.live_positions(stored if selection is None else stored.astype(selection.dtype))
     if rows.positions is not None:
-        positions = positions[rows.positions.take(rows.positions.searchsorted(positions), mode="clip") == positions]
+        # Both arrays ascend, so a binary search intersects them.
+        nearest = rows.positions.take(rows.positions.searchsorted(positions), mode="clip")
+        positions = positions[nearest == positions]
     return rows.with_positions(positions) if len(positions) else None

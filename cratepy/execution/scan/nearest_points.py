@@ -68,7 +68,10 @@ def _find_order(program: ScanProgram) -> _Order | None:
         return None
     places, unit_m = found
     stored = find_stored_place(program, places)
-    return None if stored is None else _Order(stored[1], places[1 - stored[0]].value, unit_m, limit)
+    if stored is None:
+        return None
+    side, source = stored
+    return _Order(source, places[1 - side].value, unit_m, limit)
 
 
 def _search(scan: BlockScan, blocks: Sequence[BlockRows], order: _Order) -> list[BlockRows] | Declined:
@@ -76,7 +79,8 @@ def _search(scan: BlockScan, blocks: Sequence[BlockRows], order: _Order) -> list
     if context.calls_user_functions:
         return Declined("the statement calls a user-defined function")
     try:
-        count, centre = limit_end(order.limit, context) or 0, evaluate_expression(order.centre, NO_COLUMNS, context)
+        count = limit_end(order.limit, context) or 0
+        centre = evaluate_expression(order.centre, NO_COLUMNS, context)
     except CrateError:
         return Declined("a constant cannot be computed")
     total = row_count(blocks)
@@ -94,14 +98,17 @@ def _search(scan: BlockScan, blocks: Sequence[BlockRows], order: _Order) -> list
             return passes
         if passes.sum() >= count:
             scan.decided = scan.program.all_conditions
-            return _keep(near, passes & (distances <= np.partition(distances[passes], count - 1)[count - 1]))
+            cutoff = np.partition(distances[passes], count - 1)[count - 1]
+            return _keep(near, passes & (distances <= cutoff))
     return Declined("too few of the nearer points pass the filter")
 
 
 def _list_radii(blocks: Sequence[BlockRows], source: str, centre: list[float], count: int) -> Iterator[float]:
     """Yield growing distances of sampled points. They stop at half of the points, where a search no longer pays."""
     step = math.isqrt(row_count(blocks))
-    sample = np.sort(_measure([rows.take(np.arange(0, rows.row_count, step)) for rows in blocks], source, centre))
+    sampled = [rows.take(np.arange(0, rows.row_count, step)) for rows in blocks]
+    sample = np.sort(_measure(sampled, source, centre))
+    # Each sampled point stands for ``step`` rows, so the first radius should hold twice the wanted ones.
     rank = 2 * count // step + 1
     while 2 * rank <= len(sample) and not math.isnan(sample[rank - 1]):
         yield float(sample[rank - 1])

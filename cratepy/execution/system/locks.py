@@ -84,6 +84,7 @@ def _pg_locks(view: SystemView) -> Iterator[Row]:
             "waitstart": lock.waiting_since_ms,
         }
         if lock.key:
+            # An advisory key is two integers, or one bigint, which PostgreSQL shows in two halves.
             high, low = lock.key if len(lock.key) == 2 else divmod(lock.key[0], 2**32)
             key = {"classid": high, "objid": str(low % 2**32), "objsubid": len(lock.key)}
             yield {**row, **key, "locktype": "advisory", "mode": _PG_ADVISORY_MODES[lock.mode]}

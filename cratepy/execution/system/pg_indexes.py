@@ -62,13 +62,7 @@ def pg_index(view: SystemView) -> Iterator[Row]:
             "indisexclusion": False,
             "indimmediate": not index.deferral,
             "indisclustered": False,
-            # pg_dump leaves out an invalid index. One that is only recorded would make the restore fail.
-            "indisvalid": listed.table.is_verified(index)
-            and (
-                index.is_enforced
-                if is_dumping(view.context)
-                else not (index.may_have_duplicates or find_failure(listed.table, index))
-            ),
+            "indisvalid": _is_valid(view, listed),
             "indcheckxmin": False,
             "indisready": index.is_ready,
             "indislive": True,
@@ -80,6 +74,16 @@ def pg_index(view: SystemView) -> Iterator[Row]:
             "indexprs": ", ".join(map(printer.format_expression, expressions)) or None,
             "indpred": index.condition and printer.format_expression(index.condition),
         }
+
+
+def _is_valid(view: SystemView, listed: ListedIndex) -> bool:
+    index = listed.definition
+    if not listed.table.is_verified(index):
+        return False
+    if is_dumping(view.context):
+        # pg_dump leaves out an invalid index. One that is only recorded would make the restore fail.
+        return index.is_enforced
+    return not (index.may_have_duplicates or find_failure(listed.table, index))
 
 
 def pg_stat_user_indexes(view: SystemView) -> Iterator[Row]:

@@ -100,6 +100,7 @@ class BatchedChanges:
     ) -> list[BulkItem]:
         """Do what `execute_one_by_one` does with ``run_alone``, and write in groups where that is possible."""
         items: list[BulkItem] = []
+        # The items to try as the next group, and those to run as single statements if that is declined.
         size, alone = CHANGE_GROUP_ITEMS_FIRST, 1
         while len(items) < len(parameter_rows):
             await trio.lowlevel.checkpoint()
@@ -207,7 +208,8 @@ def _compute_group(
         is_repeated = row_id in changed
         if size_bytes > CHANGE_GROUP_BYTES_MAX or (is_repeated and not change.needs_only_columns):
             break
-        if (values := change.list_values(changed[row_id]) if is_repeated else stored[row_id]) is not None:
+        values = change.list_values(changed[row_id]) if is_repeated else stored[row_id]
+        if values is not None:
             row = change.apply(values, (), engine, context.with_parameters(parameters))
             if isinstance(row, Declined):
                 break
@@ -221,6 +223,7 @@ def _compute_group(
                 rows.append(row)
                 changed[row_id] = row
                 group.items.append(group.count)
+                # The last two values of a stored row are its version.
                 group.expected.append(EARLIER_IN_BATCH if is_repeated else (values[-2], values[-1]))
         group.count += 1
     if rows and all(isinstance(row, TupleRow) for row in rows):

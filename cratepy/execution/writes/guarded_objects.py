@@ -3,6 +3,10 @@
 A new table, a new column and a table that has lost a constraint are *guarded* until their transaction ends. A statement
 of another session has the master record its write before its first row. So either the DDL stays, or the row is never
 written.
+
+Suppose that one session has run ``BEGIN; CREATE TABLE t``, and another inserts into ``t``. That INSERT *announces* its
+write to the master, so that a ROLLBACK of the first session keeps the table. The functions at the end record what a
+transaction has written itself.
 """
 
 from __future__ import annotations
@@ -86,7 +90,8 @@ def _plan_announcement(state: ClusterState, write: WrittenColumns) -> AnnounceWr
         return None
     table, transaction = _get_table(state, entry.definition), get_transaction()
     own_id = "" if transaction is None or transaction.undo_log is None else transaction.undo_log.id
-    guarded = {column for log_id, column in index_guards(state.undo_steps).get(table.oid, ()) if log_id != own_id}
+    guards = index_guards(state.undo_steps).get(table.oid, ())
+    guarded = {column for log_id, column in guards if log_id != own_id}
     if not guarded or table.materialized is not None:  # A view's refreshes write nothing that its sources lack.
         return None
     columns = guarded.intersection((WHOLE, *_find_oids(table, write.paths)))

@@ -1,8 +1,10 @@
 """Applies the changes by key that are sent to this node's primaries.
 
+A *change* is an UPDATE by key or an upsert, such as ``SET n = n + 1 WHERE id = 7``. Its expressions are sent to the
+primary (:mod:`cratepy.execution.writes.single_changes`), which saves the round trip for reading the row.
+
 The row is read, changed and written in its turn (:mod:`cratepy.shards.primary.reservations`). What reaches the translog
 and the replicas is an ordinary row with the change's request id, so a resent change is recognized like any other write.
-The sender is :mod:`cratepy.execution.writes.single_changes`.
 """
 
 from __future__ import annotations
@@ -98,8 +100,10 @@ class ChangeReceiver:
         row = change.apply_inline(stored, proposed, self._services.engine, request.context)
         if row is None and proposed is not None and (write.transaction is not None or copy.drafts.is_active):
             return _UNDECIDED  # An upsert waits for the conflicting row and locks it, even if its condition fails.
-        if row is None or isinstance(row, Declined):
-            return NO_MATCH if row is None else _UNDECIDED
+        if row is None:
+            return NO_MATCH
+        if isinstance(row, Declined):
+            return _UNDECIDED
         return WriteBatch(
             kind="insert" if stored is None else "index",
             ids=write.ids,

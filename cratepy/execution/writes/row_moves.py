@@ -69,7 +69,7 @@ class RowMover:
         count, after = len(writes.ids), dict(zip(layout.by_oid, writes.rows.columns, strict=True))
         blocks = RowBlock(layout, count, dict(before)), RowBlock(layout, count, after)
         is_small = count <= limits.WRITE_INLINE_ROWS
-        is_moved = _compare_places(*blocks) if is_small else await run_in_thread(_compare_places, *blocks)
+        is_moved = _mark_moved_rows(*blocks) if is_small else await run_in_thread(_mark_moved_rows, *blocks)
         if not is_moved.any():
             return await self._router.write(writes, wants_versions=True), writes.ids
         if get_transaction() is None:
@@ -107,7 +107,8 @@ class RowMover:
         transaction = get_transaction()
         assert transaction is not None
         is_small = sum(block.count for _, block in moves.parts) <= limits.WRITE_INLINE_ROWS
-        if cyclic := _find_cycle(moves) if is_small else await run_in_thread(_find_cycle, moves):
+        cyclic = _find_cycle(moves) if is_small else await run_in_thread(_find_cycle, moves)
+        if cyclic:
             raise make_duplicate_error(*cyclic, self._cluster.state, context.user)
         for old_ids, block in moves.parts:
             await self._insert(block, context)
@@ -129,7 +130,7 @@ class RowMover:
             raise make_duplicate_error(block, row, self._cluster.state, context.user)
 
 
-def _compare_places(before: RowBlock, after: RowBlock) -> np.ndarray:
+def _mark_moved_rows(before: RowBlock, after: RowBlock) -> np.ndarray:
     """Return for each row whether the text of a value has changed that decides its id or its shard."""
     table = after.layout.definition
     is_moved: np.ndarray = np.zeros(after.count, np.bool_)

@@ -1,4 +1,9 @@
-"""Tells a primary what a statement wants done about unique keys, and turns the primary's refusals into errors."""
+"""Tells a primary what a statement wants done about unique keys, and turns the primary's refusals into errors.
+
+A :class:`ConflictRule` goes with each write. Its *arbiters* are the unique indexes whose conflicts ON CONFLICT handles,
+such as that of ``email`` in ``ON CONFLICT (email) DO NOTHING``. Its *scope* says which other rows of the write stay
+unwritten if one violates a key.
+"""
 
 from __future__ import annotations
 
@@ -115,6 +120,9 @@ def list_still_conflicting(
     blocks = [Block(pa.record_batch({f"c{oid}": array for oid, array in rows.items()})) for rows in (proposed, stored)]
 
     def is_conflict(row: int, key: UniqueKey | None) -> bool:
-        return key is not None and len({key.read(open_row(block, row, layout)) for block in blocks}) == 1
+        if key is None:
+            return False
+        distinct_keys = {key.read(open_row(block, row, layout)) for block in blocks}
+        return len(distinct_keys) == 1
 
     return [row for row, number in enumerate(arbiters) if number == PRIMARY_KEY or is_conflict(row, keys.get(number))]

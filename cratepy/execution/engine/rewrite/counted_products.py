@@ -30,7 +30,9 @@ def multiply_counts(relation: Relation, input_rows: Sequence[int]) -> Relation:
         if any(item.expression != _COUNT for item in operator.aggregates) or not all(map(_is_product, below)):
             return operator
         leaves = [node for node in below if isinstance(node, ExchangeInput)]
-        if len(leaves) < 2 or math.prod(max(1, input_rows[leaf.phase]) for leaf in leaves) >= 2**63:
+        if len(leaves) < 2:
+            return operator
+        if math.prod(max(1, input_rows[leaf.phase]) for leaf in leaves) >= 2**63:  # The product has to be a bigint.
             return operator
         counts, product = _count_each(leaves, ids)
         return Project(counts, tuple(Item(item.id, item.name, product) for item in operator.aggregates))

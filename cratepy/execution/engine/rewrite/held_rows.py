@@ -1,4 +1,8 @@
-"""Estimates whether an operator has enough rows to be computed on whole arrays, and whether those fit in memory."""
+"""Estimates whether an operator has enough rows to be computed on whole arrays, and whether those fit in memory.
+
+The engine streams its rows, whereas our NumPy kernels for windows and for lists of values *hold* them all at once.
+``listed_groups`` and ``window.batched_windows`` ask here before they choose such a kernel.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +21,7 @@ HELD_ROWS_MIN: Final = 2_000
 _SAMPLED_ROWS_MIN: Final = 20_000
 #: The memory of the positions, codes and totals that a kernel makes for one row.
 WORK_ROW_BYTES: Final = 160
+#: What is assumed for each value of the operator's result.
 _VALUE_BYTES: Final = 16
 #: The engine holds the rows twice, and a kernel may copy them twice more.
 _ROW_COPIES: Final = 4
@@ -31,6 +36,7 @@ class HeldRows:
     memory_bytes: int
     #: Estimates the size of a row of the inputs.
     measure_row: Callable[[], int]
+    #: True if the kernels are to be used even for few rows.
     is_forced: bool
 
     def are_many_and_fit(self, operator: Aggregation | WindowCalculation) -> bool:

@@ -1,4 +1,10 @@
-"""Estimates from a fragment's inputs whether a join has enough pairs for a search, and whether its index fits."""
+"""Estimates from a fragment's inputs whether a join has enough pairs for a search, and whether its index fits.
+
+:mod:`.range_joins` asks this before it replaces the test of all pairs by a *search* in a sorted index of the right
+side. A row's *peers* are the rows of its own side that have its join keys, and they are estimated from a sample. Two
+sides of 100,000 rows with 10 peers each have at most a million pairs, which is too few for 200,000 rows to be indexed
+or searched for. With 1,000 peers each, the search pays.
+"""
 
 from __future__ import annotations
 
@@ -52,6 +58,7 @@ _FREQUENT_SHARE_MIN: Final = 0.02
 _FEW_VALUES_ROWS_MIN: Final = 16
 #: The rows that a set-returning call or a recursion is assumed to make of one.
 _SET_ROWS: Final = 1_000
+#: What is assumed for a value of a fixed size, and for one of a variable size.
 _NUMBER_BYTES, _STRING_BYTES = 8, 32
 #: The keys of an input are sampled from this many of its batches, and this many rows of each.
 _SAMPLE_BATCHES, _SAMPLE_ROWS = 3, 2_048
@@ -76,18 +83,19 @@ class JoinSizes:
             enough /= _DISTANCE_COST
         if left * right < enough or not keys:
             return left * right >= enough
-        left *= self._count_peers(join.left, [key.arguments[0] for key in keys])
-        right *= self._count_peers(join.right, [key.arguments[1] for key in keys])
+        left_self_pairs = left * self._count_peers(join.left, [key.arguments[0] for key in keys])
+        right_self_pairs = right * self._count_peers(join.right, [key.arguments[1] for key in keys])
         # By the inequality of Cauchy and Schwarz, the joins of each side with itself bound this one.
-        return math.sqrt(left * right) >= enough
+        return math.sqrt(left_self_pairs * right_self_pairs) >= enough
 
     def has_frequent_key(self, join: Join, keys: Sequence[Call]) -> bool:
         """Return True if a sample shows that a few keys fill much of the right side, which statistics cannot tell."""
         rows = self.count_rows(join.right)
         if math.prod(self.estimate_sides(join)) * _FREQUENT_SHARE_MIN < SEARCHED_PAIRS_MIN:
             return False
+        peers = self._count_peers(join.right, [key.arguments[1] for key in keys])
         # Without a sample, all rows count as peers.
-        return rows * _FREQUENT_SHARE_MIN <= self._count_peers(join.right, [key.arguments[1] for key in keys]) < rows
+        return rows * _FREQUENT_SHARE_MIN <= peers < rows
 
     def can_index_right(self, join: Join, terms: JoinTerms) -> bool:
         """Return True if an index of the right side is likely to fit in memory."""
@@ -161,7 +169,9 @@ class JoinSizes:
         """Estimate how many rows have the values of a random row, from the equal pairs in a sample."""
         if (counts := self._sample_counts(given, names)) is None:
             return given.row_count
-        return 1 + given.row_count * int(counts @ (counts - 1)) / max(1, int(counts.sum())) ** 2
+        equal_pairs = int(counts @ (counts - 1))
+        all_pairs = max(1, int(counts.sum())) ** 2
+        return 1 + given.row_count * equal_pairs / all_pairs
 
     def _sample_counts(self, given: FragmentInput, names: Sequence[str]) -> np.ndarray | None:
         """Return how often each combination of the columns' values occurs in a sample, or None if there is none."""
@@ -176,6 +186,7 @@ class JoinSizes:
             batch = part if isinstance(part, pa.RecordBatch) else self._status.call_checked(part.read)
             rows = chance.choice(len(batch), min(len(batch), _SAMPLE_ROWS), replace=False)
             samples.append([as_large_string(take(batch.column(name), rows)) for name in names])
+        # Each combination gets one number, whose digits are the dictionary codes of its values.
         codes: np.ndarray = np.zeros(1, np.int64)
         for chunks in zip(*samples, strict=True):
             column = pa.concat_arrays(chunks)

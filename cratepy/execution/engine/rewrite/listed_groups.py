@@ -4,6 +4,9 @@ The engine keeps a hash table for each group of a DISTINCT aggregate, which take
 It also keeps an object for each group of a covariance, and to pick an interval or an array. It collects lists for all
 groups at once, but they hold every row, so they are used only if the groups may be many and their rows fit in memory.
 
+For example, ``count(DISTINCT name) … GROUP BY customer`` is renamed to ``_listed_count``. The engine then only collects
+the names of each customer, and the kernel counts the distinct ones of all lists at once.
+
 A branch of the plan for each DISTINCT aggregate would instead read the input once for each, and join the results.
 """
 
@@ -36,7 +39,9 @@ def list_groups(relation: Relation, held: HeldRows) -> Relation:
         if not isinstance(node, Aggregation) or not _has_slow_aggregate(node):
             return node
         are_few = 0 < node.likely_rows * _GROUP_ROWS_MAX < held.sizes.count_rows(node.child)
-        return node if are_few or not held.are_many_and_fit(node) else map_expressions(node, _mark)
+        if are_few or not held.are_many_and_fit(node):
+            return node
+        return map_expressions(node, _mark)
 
     return map_relations(relation, change) if any(map(_has_slow_aggregate, operators(relation))) else relation
 
@@ -46,14 +51,13 @@ def _has_slow_aggregate(node: Relation) -> bool:
 
 
 def _mark(call: Expression) -> Expression:
-    return (
-        replace(call, function=LISTED_PREFIX + call.function)
-        if isinstance(call, Aggregate) and _is_slow(call)
-        else call
-    )
+    if isinstance(call, Aggregate) and _is_slow(call):
+        return replace(call, function=LISTED_PREFIX + call.function)
+    return call
 
 
 def _is_slow(call: Expression) -> bool:
+    """Return True if the engine keeps an object for each group of this aggregate, and a kernel can replace it."""
     if not isinstance(call, Aggregate) or not call.arguments or not has_columns(value := call.arguments[0]):
         return False
     kind = value.type.kind

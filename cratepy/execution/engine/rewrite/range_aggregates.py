@@ -2,6 +2,9 @@
 
 ``SELECT a.id, sum(b.x) FROM a JOIN b ON b.t <= a.t GROUP BY a.id`` is computed in two steps, like an aggregation on
 several nodes. The search returns the sum for each row of ``a``, and the engine merges these sums.
+
+:mod:`.range_joins` calls ``aggregate_by_search``. The *left* side, here ``a``, is streamed, and the *right* side is
+sorted and searched (:mod:`.searched_joins`).
 """
 
 from __future__ import annotations
@@ -50,17 +53,24 @@ def aggregate_by_search(aggregation: Aggregation, searched: SearchedJoin, ids: I
     of_pairs = [item for item in aggregation.aggregates if item not in of_left]
     match [item.expression for item in of_pairs]:
         case []:
+            # It only matters whether a left row has a match.
             return replace(aggregation, child=searched.build_pairs(limit=1))
         case [Aggregate("min" | "max" as function, (value,), filter=None)] if is_searched_order(value, searched):
+            # The extreme is the first match in the order of the value.
             nearest = searched.build_pairs((SortKey(value, is_descending=function == "max"),), 1)
             return replace(aggregation, child=nearest)
         case [Aggregate("count", (Column() as value,), is_distinct=True, filter=None)] if not of_left:
             return _count_distinct(aggregation, value, searched, ids)
+    # Each other aggregate has three steps: a partial one in the search, their merge, and a final expression.
     partials: list[Item] = []
-    merged, shown = of_left, {item.id: item for item in identity_items(output_columns(aggregation))}
+    merged = of_left
+    shown = {item.id: item for item in identity_items(output_columns(aggregation))}
     for item in of_pairs:
         assert isinstance(item.expression, Aggregate)
-        if column_ids(item.expression) & left or (split := split_aggregate(item.expression, ids.__next__)) is None:
+        if column_ids(item.expression) & left:
+            return None
+        split = split_aggregate(item.expression, ids.__next__)
+        if split is None:
             return None
         for step in split.partial:
             if (partial := _prepare_partial(step.expression)) is None:
@@ -78,6 +88,7 @@ def merge_distinct_count(aggregation: Aggregation) -> Aggregation:
         case Aggregation(
             Aggregation(rows, distinct, ()), keys, (Item(expression=Aggregate("count", (Column() as value,)) as count),)
         ) if count.filter is None and all(isinstance(key.expression, Column) for key in keys):
+            # This is SELECT k, count(x) FROM (SELECT DISTINCT k, x FROM rows) GROUP BY k.
             values = {item.id: item.expression for item in distinct}
             if values.keys() == column_ids(value, *(key.expression for key in keys)):
                 counted = replace(count, arguments=(values[value.id],), is_distinct=True)
@@ -100,6 +111,7 @@ def _count_distinct(
         terms.residual or terms.places or any(bound.right != (value,) for bound in terms.bounds)
     ):
         return None
+    # Reduce the right side to its distinct keys and values, and join with that instead.
     keys = [Item(next(ids), "", key.arguments[1]) for key in terms.keys]
     equalities = [
         replace(key, arguments=(key.arguments[0], item_reference(item)))
@@ -110,6 +122,7 @@ def _count_distinct(
     condition = conjunction([*equalities, *terms.left_filters, *terms.pair_tests])
     count = Item(next(ids), "", Aggregate("count", (value,), BIGINT))
     counted = SearchedJoin(replace(join, right=distinct, condition=condition), ids).build_aggregates([count])
+    # All rows of a group have the same count, so max only picks it.
     result = replace(aggregation.aggregates[0], expression=Aggregate("max", (item_reference(count),), BIGINT))
     return replace(aggregation, child=counted, aggregates=(result,))
 

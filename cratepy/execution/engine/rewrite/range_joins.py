@@ -3,6 +3,10 @@
 The plan that nodes exchange has ordinary joins, so each node decides by the rows that it really has. The rules are in
 docs/architecture/queries.md#joins-on-ranges. Start at ``rewrite_range_joins``.
 
+In ``a JOIN b ON b.t BETWEEN a.first AND a.last``, the rows of ``b`` are sorted by ``t``, which is their *index*. The
+two inequalities are *bounds*, and each row of ``a`` finds its matches by a binary search for them. The index is always
+that of the right side, so a join may be mirrored first. :mod:`.searched_joins` builds the operators.
+
 An inner join indexes its smaller side. An outer, semi or anti join streams the side whose rows it keeps. If the other
 side is too large, or for a full join, the pairs are found for the distinct values of one side and joined back to it.
 That side is read twice, so it must have no limit and no volatile call.
@@ -102,9 +106,11 @@ class _Rewriter:
         return with_children(relation, [self.rewrite(child) for child in children(relation)])
 
     def _search_aggregates(self, aggregation: Aggregation) -> Relation | None:
+        """Let the search aggregate the pairs of the join below, or return None if it cannot."""
         if (below := find_join_below(aggregation.child)) is None:
             return None
-        if not self._pays(join := bound_unequal(below.join)):
+        join = bound_unequal(below.join)
+        if not self._pays(join):
             return None
         direct = map_expressions(aggregation, lambda value: substitute(value, below.values))
         assert isinstance(direct, Aggregation)
@@ -116,7 +122,10 @@ class _Rewriter:
     def _search_first_rows(self, relation: Filter) -> Relation | None:
         """Give a window only the first matches of each left row, among which are the first rows of each partition."""
         first = find_first_rows(relation)
-        if first is None or (below := find_join_below(first.numbered.child)) is None or below.join.follows_key:
+        if first is None:
+            return None
+        below = find_join_below(first.numbered.child)
+        if below is None or below.join.follows_key:
             return None
         count, offset = (evaluate_expression(value, NO_COLUMNS, self._context) for value in (first.limit, first.offset))
         if count is None or offset is None or count + offset > _LIMIT_MAX:
@@ -125,12 +134,16 @@ class _Rewriter:
         keys = map_keys(first.window.order_by, lambda key: substitute(key, below.values))
         for join in self._list_directions(below.join):
             left, limit = output_ids(join.left), max(1, count + offset)
+            # A key of the left side is the same for all matches of one row.
             order = tuple(key for key in keys if not column_ids(key.expression) <= left)
-            if partition <= left and (
-                pairs := self._search_in_order(bound_unequal(join), order, limit)
+            if not partition <= left:
+                continue
+            pairs = (
+                self._search_in_order(bound_unequal(join), order, limit)
                 or self._search_by_distance(join, order, limit)
                 or self._search_nearest_points(join, order, limit)
-            ):
+            )
+            if pairs:
                 rows = _project(pairs, below, first.numbered.child)
                 return replace(relation, child=replace(first.numbered, child=rows))
         return None
@@ -138,6 +151,7 @@ class _Rewriter:
     def _search_in_order(
         self, join: Join, order: tuple[SortKey, ...], limit: int, *, is_part: bool = False
     ) -> Relation | None:
+        """Find the first matches of each left row in an order. ``is_part`` is for one direction of a distance."""
         searched = SearchedJoin(join, self._ids)
         if (order and searched.terms.places) or not all(is_sortable(key.expression, searched) for key in order):
             return None
@@ -184,13 +198,14 @@ class _Rewriter:
         return rows and _project(rows, below, relation)
 
     def _search_pairs(self, join: Join) -> Relation | None:
+        """Return a search for all rows of the join, or None if that is impossible or does not pay."""
         if join.kind in ("semi", "anti"):
             join = self._bound_existence(join)
         if not self._pays(join):
             return None
         rows = self._search_directly(join)
-        for way in self._list_directions(join):
-            rows = rows or self._join_back(way)
+        for direction in self._list_directions(join):
+            rows = rows or self._join_back(direction)
         if rows is None:
             note_path(AccessPath.RANGE_JOINS, self._context, "no side can be indexed in memory")
         return rows and with_output(rows, output_columns(join))
@@ -206,8 +221,10 @@ class _Rewriter:
         return bounded if self._can_index(searched) and searched.can_find_matches else join
 
     def _search_directly(self, join: Join) -> Relation | None:
-        usable = (way for way in self._list_searches(join) if way.join.kind == "inner" or way.can_find_matches)
-        return next((searched.build_pairs() for searched in usable), None)
+        for searched in self._list_searches(join):
+            if searched.join.kind == "inner" or searched.can_find_matches:
+                return searched.build_pairs()
+        return None
 
     def _join_back(self, join: Join) -> Relation | None:
         """Find the pairs for the distinct left values, and join the left rows with those by equality.
@@ -219,7 +236,8 @@ class _Rewriter:
             return None
         read = [column for column in output_columns(join.left) if column.id in column_ids(join.condition)]
         signs = sign_items(read, self._ids)
-        left, values = with_items(join.left, signs), [*map(reference, read), *map(item_reference, signs)]
+        left = with_items(join.left, signs)
+        values = [*map(reference, read), *map(item_reference, signs)]
         keys = {value.id: Item(next(self._ids), value.name, value) for value in values}
         renamed = {number: item_reference(key) for number, key in keys.items()}
         distinct: Relation = Aggregation(left, tuple(keys.values()), ())
@@ -248,24 +266,24 @@ class _Rewriter:
         return True
 
     def _list_searches(self, join: Join) -> Iterator[SearchedJoin]:
-        """Yield the ways to search one side of the join, the one with the smaller index first."""
-        for way in reversed(self._list_directions(join)):
-            searched = SearchedJoin(way, self._ids)
-            if way.kind != "full" and self._can_index(searched):
+        """Yield a search for each side of the join that can be indexed, the one with the smaller index first."""
+        for direction in reversed(self._list_directions(join)):
+            searched = SearchedJoin(direction, self._ids)
+            if direction.kind != "full" and self._can_index(searched):
                 yield searched
 
     def _can_index(self, searched: SearchedJoin) -> bool:
         return searched.is_possible and self._sizes.can_index_right(searched.join, searched.terms)
 
     def _list_directions(self, join: Join) -> list[Join]:
-        """Return the ways to write the join as no right join, the one with the smaller left side first."""
+        """Return the join and its mirror image, except a right join. The one with the smaller left side comes first."""
         if join.kind in ("left", "semi", "anti"):
             return [join]
         kind = {"right": "left", "cross": "inner"}.get(join.kind, join.kind)
         rows = join.likely_rows and (join.likely_rows[1], join.likely_rows[0])
         mirrored = Join(kind, join.right, join.left, join.condition, rows)
-        ways = [mirrored] if join.kind == "right" else [mirrored, replace(join, kind=kind)]
-        return sorted(ways, key=self._sizes.estimate_sides)
+        directions = [mirrored] if join.kind == "right" else [mirrored, replace(join, kind=kind)]
+        return sorted(directions, key=self._sizes.estimate_sides)
 
 
 def _can_read_twice(relation: Relation) -> bool:

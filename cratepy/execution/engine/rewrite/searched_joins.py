@@ -1,4 +1,15 @@
-"""Builds the operators that answer a join by a search in its right side: for its pairs, or for their aggregates."""
+"""Builds the operators that answer a join by a search in its right side: for its pairs, or for their aggregates.
+
+:mod:`.range_joins` decides which joins to search. This module sorts the terms of their conditions::
+
+    a JOIN b ON b.k = a.k        a key, which the engine's hash join compares
+            AND b.t <= a.t       a bound, which a binary search in the sorted right rows finds
+            AND a.n > 0          a left filter, which becomes the guard of the search
+            AND a.x + b.x > 0    the residual, which is tested for each pair
+
+The bounds give *candidates*, and those that pass the residual are *matches*. A plain inner join leaves that test to a
+filter above the search. Any other has to know its matches within the search, to count them or to see that none exist.
+"""
 
 from __future__ import annotations
 
@@ -79,6 +90,7 @@ class SearchedJoin:
         self.terms = classify_terms(join.condition, self._left_ids)
         if nearest is not None:
             self.terms.places, self.terms.bounds, self.terms.residual = nearest, [], self.terms.pair_tests
+        #: The columns that the engine has to add to each side before the search.
         self._left_items: list[Item] = []
         self._right_items: list[Item] = []
 
@@ -103,6 +115,8 @@ class SearchedJoin:
         kind = self.join.kind
         limit = 1 if kind in ("semi", "anti") else limit
         is_unmatched: Expression = FALSE
+        # A left join with all its matches has to keep the row of NULLs when it filters. With the limit 1, every left
+        # row comes back, so the other kinds filter by it. A column of TRUE tells that row from the real ones.
         if (kind == "left") != (limit == 1):
             is_unmatched = Call("op_isnull", (self._add_column(self._right_items, TRUE),), BOOLEAN)
         order = map_keys(order, lambda key: self._precompute(to_sort_value(key)))
@@ -113,10 +127,12 @@ class SearchedJoin:
             repeats_bounds = any(may_fail(term) and not is_mixed(term, self._left_ids) for term in self.terms.residual)
         tests = _safe_first(self.terms.pair_tests if repeats_bounds else self.terms.residual)
         if limit == 1:
-            if kind != "left":
-                rows = Filter(rows, is_unmatched if kind == "anti" else Call("op_not", (is_unmatched,), BOOLEAN))
+            if kind == "anti":
+                rows = Filter(rows, is_unmatched)
+            elif kind != "left":
+                rows = Filter(rows, Call("op_not", (is_unmatched,), BOOLEAN))
         elif tests and kind == "left":
-            rows = Filter(rows, Case((Branch(is_unmatched, TRUE),), _in_turn(tests), BOOLEAN))
+            rows = Filter(rows, Case((Branch(is_unmatched, TRUE),), _short_circuit(tests), BOOLEAN))
         elif tests:
             rows = Filter(rows, conjunction(tests))
         return with_output(rows, output_columns(self.join))
@@ -127,6 +143,7 @@ class SearchedJoin:
         items = [
             replace(item, expression=map_child_expressions(item.expression, self._precompute)) for item in aggregates
         ]
+        # A left join pairs an unmatched row with NULLs, for which an argument such as coalesce(x, 0) has a value.
         nulls = {column.id: Literal(None, column.type) for column in output_columns(self.join.right)}
         arguments = (next(iter(child_expressions(item.expression)), TRUE) for item in (*aggregates, pairs))
         unmatched = tuple(substitute(argument, nulls) for argument in arguments)
@@ -145,8 +162,10 @@ class SearchedJoin:
         """Return True if every candidate is within the bounds, whatever the rows are."""
         if self.terms.places is not None:
             return False
-        first, *others = bounds = self.terms.bounds
+        bounds = self.terms.bounds
+        first, *others = bounds
         values = [value for b in bounds for value in (*b.left, *b.right, b.left_open, b.right_open)]
+        # One order serves several bounds only if they compare the same value, and none is open.
         are_plain = all(b.right == first.right[:1] and b.left_open == b.right_open == FALSE for b in bounds)
         return (are_plain or not others) and all(map(self._can_precompute, values))
 
@@ -172,8 +191,8 @@ class SearchedJoin:
             bounds=tuple(map(self._prepare_bound, terms.bounds)),
             places=terms.places,
             guard=self._precompute(conjunction(terms.left_filters)),
-            residual=self._precompute(_in_turn(_safe_first(terms.residual))) if finds_matches else TRUE,
-            written=_in_turn(_safe_first(repeatable)) if finds_matches or self._has_shapes else TRUE,
+            residual=self._precompute(_short_circuit(_safe_first(terms.residual))) if finds_matches else TRUE,
+            written=_short_circuit(_safe_first(repeatable)) if finds_matches or self._has_shapes else TRUE,
             keeps_unmatched=join.kind == "left",
         )
         keys = []
@@ -187,6 +206,7 @@ class SearchedJoin:
         return build_sorted_join(with_items(join.left, self._left_items), right, keys, search)
 
     def _prepare_bound(self, bound: Bound) -> Bound:
+        """Return a bound whose values are guarded against errors, and are columns where the engine can compute them."""
         left = [self._guard(_unless_open(value, bound.left_open)) for value in bound.left]
         right = [_unless_open(value, bound.right_open) for value in bound.right]
         return Bound(
@@ -223,10 +243,11 @@ class SearchedJoin:
         return not (can_fail or is_mixed(value, self._left_ids)) and can_collect(value.type)
 
     def _is_fast(self, test: Expression) -> bool:
+        """Return True if testing pairs inside the search is about as fast as in the engine."""
         if not column_ids(test) or self._can_precompute(test):
             return True
-        is_known = not isinstance(test, Call) or test.function in _TESTED_IN_SEARCH
-        return is_known and all(map(self._is_fast, child_expressions(test)))
+        is_supported = not isinstance(test, Call) or test.function in _TESTED_IN_SEARCH
+        return is_supported and all(map(self._is_fast, child_expressions(test)))
 
     def _add_column(self, items: list[Item], value: Expression) -> Column:
         items.append(Item(next(self._ids), "", value))
@@ -245,6 +266,6 @@ def _safe_first(tests: Sequence[Expression]) -> list[Expression]:
     return sorted(tests, key=may_fail)
 
 
-def _in_turn(tests: Sequence[Expression]) -> Expression:
+def _short_circuit(tests: Sequence[Expression]) -> Expression:
     """Return a conjunction that evaluates no test after one that is NULL, which AND would do."""
     return conjunction([*(Call("op_is_true", (test,), BOOLEAN) for test in tests[:-1]), *tests[-1:]])

@@ -1,4 +1,8 @@
-"""Collects the right rows of a join from the engine's threads, within a limit on their memory, and indexes them."""
+"""Collects the right rows of a join from the engine's threads, within a limit on their memory, and indexes them.
+
+The engine groups the right side by the join's keys, and passes each group to :meth:`CollectedRows.add_groups`. The
+group's number then stands for its rows in an ordinary hash join, which so tells each left row where to search.
+"""
 
 from __future__ import annotations
 
@@ -96,6 +100,7 @@ class CollectedRows:
                 values = {}
                 for place, column in enumerate(self._columns):
                     chunks, kind = [chunk[place] for chunk in self._chunks], arrow_type(column.type)
+                    # The index needs a last row of NULLs, for left rows without a match.
                     nulls = pa.nulls(1, chunks[0].type if chunks else kind)
                     values[column.id] = pa.concat_arrays([*chunks, nulls]).cast(kind)
                 sizes = np.concatenate([*self._sizes, np.zeros(1, np.int64)])  # There is always a group.

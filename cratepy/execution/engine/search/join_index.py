@@ -1,5 +1,10 @@
 """Answers a :class:`Search` for batches of left rows, from all right rows of a join.
 
+For ``a JOIN b ON b.k = a.k AND b.t <= a.t AND a.x + b.x > 0``, the right rows with one ``k`` are a *group*, which is
+sorted by ``t``. A row's *position* is its index in that order. A binary search for the *bound* ``b.t <= a.t`` gives
+each left row *runs* of positions (:mod:`.runs`). These are its *candidates*, and those that also pass the *residual*
+``a.x + b.x > 0`` are its *matches*. The entry points are ``find_first``, ``find_candidates`` and ``aggregate``.
+
 The engine has computed whatever cannot fail. The other expressions are evaluated here, because an error counts only if
 the condition, as it is written, reaches that expression for some pair. A bound that fails is therefore ignored, and the
 written condition decides.
@@ -52,6 +57,7 @@ class _Probe:
     test_bounds: Callable[[np.ndarray, np.ndarray], np.ndarray]
     test: Expression
     runs: Runs
+    #: True if every candidate is a match, so that none has to be tested.
     is_exact: bool
 
 
@@ -61,7 +67,8 @@ class JoinIndex:
     def __init__(self, search: Search, sizes: np.ndarray, columns: Columns, evaluate: Evaluate) -> None:
         """Index groups of rows of these sizes. Each column ends with a further NULL, for rows without a match."""
         self._search, self._columns, self._evaluate = search, columns, evaluate
-        count, span_max = int(sizes.sum()), limit_span(len(sizes))
+        count = int(sizes.sum())
+        span_max = limit_span(len(sizes))
         given = {number: column[:count] for number, column in columns.items()}
         self._bounds = [
             BoundCodes(bound, *found, span_max)
@@ -78,7 +85,9 @@ class JoinIndex:
         if (places := search.places) is None:
             self._sorted = SortedRows(sizes, self._bounds, keys)
         else:
-            self._sorted = SortedPlaces(sizes, places, self._try_places(places, 1 - places.left_side, given, count))
+            right_places = self._try_places(places, 1 - places.left_side, given, count)
+            self._sorted = SortedPlaces(sizes, places, right_places)
+        #: The row at each position. The last position has the row of NULLs.
         self._rows: np.ndarray = np.append(self._sorted.rows, count)
         self._null_position = len(self._sorted.rows)
         self._unequal = None
@@ -111,7 +120,8 @@ class JoinIndex:
         if not self._search.keeps_unmatched:
             return runs
         is_matched: np.ndarray = np.zeros(len(groups), bool)
-        is_matched[(self._cut_runs(probe, 1) if limit is None else runs).rows] = True
+        matched_runs = self._cut_runs(probe, 1) if limit is None else runs
+        is_matched[matched_runs.rows] = True
         return merge_runs([runs.select(is_matched.take(runs.rows)), self._pair_with_nulls(is_matched)])
 
     def aggregate(self, groups: pa.Array, columns: Columns) -> list[pa.Array]:
@@ -119,6 +129,8 @@ class JoinIndex:
         probe, count = self._probe(groups, columns), len(groups)
         summaries, needed = self._summaries, None
         if summaries is None:
+            # An argument fails for some right row, so it is computed only for the positions that a run covers. Each run
+            # adds 1 at its start and -1 at its end, which makes the running total positive inside of runs.
             changes: np.ndarray = np.zeros(len(self._rows) + 1, np.int64)
             for runs in self._list_matches(probe, count):
                 np.add.at(changes, runs.starts, 1)
@@ -127,6 +139,7 @@ class JoinIndex:
             summaries = self._summarize(needed)
         states = [summary.start(count) for summary in summaries]
         for runs in self._list_matches(probe, count):
+            # Translate the positions into indexes among the needed ones.
             moved = runs if needed is None else Runs(runs.rows, *map(needed.searchsorted, runs[1:]))
             for summary, state in zip(summaries, states, strict=True):
                 summary.add(state, moved)
@@ -134,22 +147,26 @@ class JoinIndex:
 
     def _summarize(self, positions: np.ndarray) -> list[RunAggregate]:
         """Prepare the aggregates for the rows at these ascending positions."""
-        summaries, real = [], positions[positions != self._null_position]
+        summaries = []
+        real = positions[positions != self._null_position]
         has_unmatched = self._search.keeps_unmatched and len(real) < len(positions)
         for aggregate, unmatched in zip(self._aggregates, self._search.unmatched_values, strict=True):
-            values = pa.array(positions)
+            values = pa.array(positions)  # count(*) has no argument, and any values that are not NULL will do.
             for argument in aggregate.arguments:
-                values = self._compute(argument, {n: self.fetch(n, real) for n in column_ids(argument)}, len(real))
+                columns = {column_id: self.fetch(column_id, real) for column_id in column_ids(argument)}
+                values = self._compute(argument, columns, len(real))
                 last = self._compute(unmatched, {}, 1) if has_unmatched else pa.nulls(1, values.type)
                 values = pa.concat_arrays([values, last])
             summaries.append(RunAggregate(aggregate.function, values, arrow_type(aggregate.type)))
         return summaries
 
     def _probe(self, groups: pa.Array, columns: Columns) -> _Probe:
+        """Find the candidates of a batch of left rows. ``groups`` has NULL for a row whose keys no right row has."""
         search, count = self._search, len(groups)
         thresholds, has_all_bounds = [], len(self._bounds) == len(search.bounds)
         for codes in self._bounds:
             found = self._try_bound(codes.bound.left, codes.bound.left_open, columns, count)
+            # If the bound has failed, the threshold 0 lets all right rows pass.
             thresholds.append(codes.find_thresholds(*found) if found else np.zeros(count, np.int64))
             has_all_bounds &= found is not None
         is_asked = to_mask(groups.is_valid())
@@ -165,6 +182,7 @@ class JoinIndex:
         return _Probe(columns=columns, test_bounds=test_bounds, test=test, runs=runs, is_exact=is_exact)
 
     def _probe_places(self, index: SortedPlaces, rows: np.ndarray, groups: np.ndarray, columns: Columns) -> _Probe:
+        """Find the candidates of some left rows for a join on points or shapes."""
         left = self._try_places(index.joined, index.joined.left_side, columns, len(groups))
         test = self._search.written if left.places is None or index.right.places is None else self._search.residual
         probe = partial(
@@ -183,6 +201,8 @@ class JoinIndex:
         rows, starts, ends = probe.runs
         if probe.is_exact:
             return Runs(rows, starts, np.minimum(ends, starts + wanted))
+        # Each round tests a longer piece of the runs that still lack matches. ``tested`` is where the next piece
+        # starts.
         firsts, tested = ends.copy(), starts.copy()
         counts: np.ndarray = np.zeros(len(rows), np.int64)
         active, length = np.arange(len(rows)), wanted
@@ -192,7 +212,10 @@ class JoinIndex:
                 np.minimum.at(firsts, active.take(indexes), positions)
                 np.add.at(counts, active.take(indexes), 1)
             tested[active] = step.ends
-            active, length = active[(counts[active] < wanted) & (step.ends < ends[active])], length * _ROUND_GROWTH
+            lacks_matches = counts[active] < wanted
+            has_untested = step.ends < ends[active]
+            active = active[lacks_matches & has_untested]
+            length *= _ROUND_GROWTH
         return Runs(rows, firsts, tested).drop_empty()
 
     def _list_matches(self, probe: _Probe, count: int) -> Iterator[Runs]:
@@ -217,7 +240,8 @@ class JoinIndex:
         chunks, size = [probe.runs.select(np.arange(0))], 0
         for runs in self._list_matches(probe, count):
             chunks.append(runs)
-            check_batch(size := size + sum(part.nbytes for part in runs))
+            size += sum(part.nbytes for part in runs)
+            check_batch(size)
         return merge_runs(chunks)
 
     def _test_pairs(self, probe: _Probe, runs: Runs) -> Iterator[tuple[np.ndarray, np.ndarray]]:
@@ -263,7 +287,8 @@ class JoinIndex:
     def _compute(self, expression: Expression, columns: Columns, count: int) -> pa.Array:
         if isinstance(expression, Column):
             return columns[expression.id]
-        batch = pa.record_batch({f"c{n}": columns[n] for n in column_ids(expression)} or {"rows": pa.nulls(count)})
+        used = {f"c{column_id}": columns[column_id] for column_id in column_ids(expression)}
+        batch = pa.record_batch(used or {"rows": pa.nulls(count)})  # A batch without columns would have no rows.
         chunks = [pa.nulls(0, arrow_type(expression.type))]
         for start in range(0, count, TESTED_PAIRS_MAX):
             end_if_abandoned()

@@ -1,4 +1,9 @@
-"""Narrows the candidates of each left row of a join to its nearest matches, by searching in growing circles."""
+"""Narrows the candidates of each left row of a join to its nearest matches, by searching in growing circles.
+
+Suppose that each customer needs the three nearest shops. The first round looks within 30 m of each customer, the next
+within 85 m, and so on. A customer is done once a circle holds three shops that match, since all others are further
+away. :mod:`.join_index` calls this, and explains groups, positions and runs.
+"""
 
 from __future__ import annotations
 
@@ -34,43 +39,53 @@ def find_nearest(
 
     A row with too few matches at a known distance gets its whole group, because NULL distances come next.
     """
-    count, found, size = len(groups), [], 0
+    count = len(groups)
+    found: list[Runs] = []
+    size_bytes = 0
     is_done: np.ndarray = np.zeros(count, bool)
     if left.places is not None and index.right.places is not None:
         centres, points = left.places.boxes[:2], index.right.places.boxes[:2]
+        # Each left row has a round of its own. The active rows are those that are still searched.
         rounds: np.ndarray = np.zeros(count, np.int64)
         active = rows[index.sizes[groups[rows]] > wanted + _SPARE_ROWS_MIN]
         while len(active):
             end_if_abandoned()
             radii = _RADII_M.take(rounds, mode="clip")
             runs = index.find_runs(active, groups, bound_circles(centres[:, active], radii[active]))
+            # The number of matches within each left row's circle.
             inside: np.ndarray = np.zeros(count, np.int64)
             chunks = []
             for indexes, positions in list_matches(runs):
-                owners = runs.rows[indexes]
-                metres = measure_distances(centres[:, owners], points[:, index.rows[positions]])
-                inside += np.bincount(owners[metres <= radii[owners]], minlength=count)
-                (kept,) = (metres <= radii[owners] + _TIE_M).nonzero()
-                kept = kept[_are_nearest(owners[kept], metres[kept], wanted)]
-                chunks.append(join_pairs(owners[kept], positions[kept]))
-                check_batch(size := size + sum(part.nbytes for part in chunks[-1]))
+                left_rows = runs.rows[indexes]
+                metres = measure_distances(centres[:, left_rows], points[:, index.rows[positions]])
+                inside += np.bincount(left_rows[metres <= radii[left_rows]], minlength=count)
+                (kept,) = (metres <= radii[left_rows] + _TIE_M).nonzero()
+                kept = kept[_are_nearest(left_rows[kept], metres[kept], wanted)]
+                chunks.append(join_pairs(left_rows[kept], positions[kept]))
+                size_bytes += sum(part.nbytes for part in chunks[-1])
+                check_batch(size_bytes)
             is_done |= inside >= wanted
             found += [chunk.select(is_done[chunk.rows]) for chunk in chunks]
-            active = active[~is_done[active] & (rounds[active] < len(_RADII_M) - 1)]
+            has_larger_radius = rounds[active] < len(_RADII_M) - 1
+            active = active[~is_done[active] & has_larger_radius]
             # Once a circle holds most of a group, further small steps would only repeat its tests.
             tested = np.bincount(runs.rows, runs.ends - runs.starts, minlength=count)[active]
-            rounds[active] += np.where(2 * tested > index.sizes[groups[active]], len(_RADII_M), 1)
+            covers_most = 2 * tested > index.sizes[groups[active]]
+            rounds[active] += np.where(covers_most, len(_RADII_M), 1)
     rest = rows[~is_done[rows]]
     everywhere = np.tile([-np.inf, -np.inf, np.inf, np.inf], (len(rest), 1)).T
     return merge_runs([*found, index.find_runs(rest, groups, everywhere)])
 
 
-def _are_nearest(owners: np.ndarray, metres: np.ndarray, wanted: int) -> np.ndarray:
+def _are_nearest(left_rows: np.ndarray, metres: np.ndarray, wanted: int) -> np.ndarray:
     """Return a mask of the pairs that are among the nearest of their left row. Those rows must ascend."""
-    (firsts,) = np.diff(owners, prepend=-1).nonzero()
-    counts = np.diff(firsts, append=len(owners))
+    (firsts,) = np.diff(left_rows, prepend=-1).nonzero()
+    counts = np.diff(firsts, append=len(left_rows))
+    # A left row's reach is the distance of the last pair that it wants.
     if wanted == 1:
         reaches = np.minimum.reduceat(metres, firsts)
     else:
-        reaches = metres[np.lexsort((metres, owners))[firsts + np.minimum(counts, wanted) - 1]]
+        by_distance = np.lexsort((metres, left_rows))
+        last_wanted = firsts + np.minimum(counts, wanted) - 1
+        reaches = metres[by_distance[last_wanted]]
     return np.asarray(metres <= reaches.repeat(counts) + _TIE_M)

@@ -1,4 +1,8 @@
-"""Maps values of any ordered type to integers that compare as the values do, so that one search serves all types."""
+"""Maps values of any ordered type to integers that compare as the values do, so that one search serves all types.
+
+A column with 'b' and 'd' gets the *codes* 2 and 4. Other values are then encoded to fit in: 'a' as 1, 'c' as 3 and 'e'
+as 5. The codes 0 and 6 are left for NULL, so the *span*, which is the number of possible codes, is 7.
+"""
 
 from __future__ import annotations
 
@@ -36,12 +40,15 @@ class OrderCodes:
         else:
             values = _to_comparable(column)
             if values.dtype.kind == "i" and len(values):
+                # Two codes are kept free at each end: one for NULL, and one for the values beyond the column's.
                 self._low, high = int(values.min()) - 2, int(values.max()) + 2
                 if max(-self._low, high) < CODE_MAX and high - self._low < span_max:
-                    self.span, self._codes = high - self._low + 1, values.astype(np.int64) - self._low
+                    self.span = high - self._low + 1
+                    self._codes = values.astype(np.int64) - self._low
                     return
             self._distinct, ranks = np.unique(values, return_inverse=True)
-        self.span, self._codes = 2 * len(self._distinct) + 3, 2 * ranks + 2
+        self.span = 2 * len(self._distinct) + 3
+        self._codes = 2 * ranks + 2
 
     def encode_column(self, *, is_descending: bool = False, nulls_first: bool = True) -> np.ndarray:
         """Return the codes of the column itself."""
@@ -53,12 +60,14 @@ class OrderCodes:
         if self._distinct is None:
             codes = values.astype(np.int64, copy=False).clip(self._low + 1, self._low + self.span - 2) - self._low
         else:
+            # The two searches differ by 1 for a value that the column has, which makes its code even.
             codes = search(self._distinct, values) + search(self._distinct, values, after_equal=True) + 1
         return self._arrange(codes, null_mask(others), is_descending=is_descending, nulls_first=False)
 
     def _arrange(
         self, codes: np.ndarray, nulls: np.ndarray | None, *, is_descending: bool, nulls_first: bool
     ) -> np.ndarray:
+        """Reverse the codes for a descending order, and put NULL at one end."""
         codes = self.span - 1 - codes if is_descending else codes
         return codes if nulls is None else np.where(nulls, 0 if nulls_first else self.span - 1, codes)
 
@@ -91,6 +100,7 @@ def view_decimals(array: pa.Array, dtype: str) -> np.ndarray:
 def _to_comparable(array: pa.Array) -> np.ndarray:
     """Return values that NumPy orders as SQL does. It already takes NaN for the largest float. NULLs are arbitrary."""
     if pa.types.is_decimal(array.type):
+        # With the most significant byte first and the sign bit flipped, the bytes compare as the numbers do.
         digits = view_decimals(array, "u1")[:, ::-1].copy()
         digits[:, 0] ^= 0x80
         return digits.view(f"S{array.type.byte_width}").ravel()

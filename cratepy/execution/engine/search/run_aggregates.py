@@ -2,6 +2,10 @@
 
 Counts and exact sums are differences of running totals. Floats would lose digits that way, and one NaN would spoil all
 later runs, so they are merged from the results for 1, 2, 4 … rows, as minima and maxima are.
+
+For the values 5, 1, 4, 2, 3, take the run 1, 4, 2. The running totals are 0, 5, 6, 10, 12, 15, so its sum is 12 - 5.
+For maxima, each *level* merges pairs of the one below, as in a segment tree: 5, 1, 4, 2, 3, then 5, 4, then 5. The
+run's maximum is that of the 1 in the first level and the 4 in the second.
 """
 
 from __future__ import annotations
@@ -50,6 +54,7 @@ class RunAggregate:
         elif pa.types.is_floating(result):
             self._build_levels(to_numbers(values), np.add)
         elif pa.types.is_decimal(result):
+            # A decimal is added in pieces, and ``finish`` carries what overflows one piece into the next.
             addends += [piece * is_valid for piece in view_decimals(values.cast(result), "<u4").T]
         elif function != "count":
             addends.append(to_numbers(values))
@@ -88,6 +93,7 @@ class RunAggregate:
             return take(self._ranked, summary[0]).cast(self._result)
         if not pa.types.is_decimal(self._result):
             return pa.array(summary[0], mask=counts == 0)
+        # Carry from the least significant piece upwards. The cast below drops the bits that were carried.
         for index in range(1, len(summary)):
             summary[index] += summary[index - 1] >> _PIECE_BITS
         content = pa.py_buffer(np.stack(summary, axis=1).astype("<u4"))

@@ -2,6 +2,9 @@
 
 The engine shortens its batches if a join may repeat a wide row. One country's outline would leave a few rows in each,
 although the pairs that a search returns do not have that column.
+
+In ``SELECT c.name, p.id FROM countries c JOIN places p ON within(p.position, c.outline)``, that column is ``outline``.
+A column is *needed* if an operator above reads it, and *repeated* if a join above copies it into its pairs.
 """
 
 from __future__ import annotations
@@ -46,6 +49,7 @@ def _find_repeated(step: Relation, *, needed: frozenset[int], repeated: frozense
         case Filter() | Sort() | Limit():
             needed |= column_ids(*expressions_of(step))
         case SortedJoin():
+            # The search reads any column, but copies only those that are needed above it.
             needed, repeated = given, needed
         case Join():
             needed = repeated = needed | column_ids(*expressions_of(step))

@@ -1,4 +1,9 @@
-"""Defines the join that searches an index of its right side. It exists only inside the engine, and is never sent."""
+"""Defines the join that searches an index of its right side. It exists only inside the engine, and is never sent.
+
+``rewrite.searched_joins`` splits a join's condition into the fields of a :class:`Search`, and :mod:`.join_index`
+answers that. In ``a JOIN b ON b.k = a.k AND b.t <= a.t AND a.n > 0 AND a.x + b.x > 0``, the four terms are a key, a
+bound, the guard and the residual.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 The boxes are cut into strips from south to north, and each strip is sorted by group and from west to east. One large
 box would lengthen all runs of its strip, so boxes of very different sizes have separate strips.
+
+A *place* is a point or a shape, and its *box* is the rectangle around it. To search for a box from 10° to 11° east,
+this takes the strips that overlap its latitudes. In each, two binary searches give the run from the first box that
+reaches 10° to the last that begins by 11°. :mod:`.join_index` calls this, and explains groups and positions.
 """
 
 from __future__ import annotations
@@ -46,13 +50,15 @@ class SortedPlaces:
         boxes = np.nan_to_num(right.boxes, nan=360) if joined.nearest else right.boxes
         (rows,) = (~np.isnan(boxes).any(axis=0)).nonzero()
         west, south, east, north = boxes.take(rows, axis=1)
+        # A layer is the boxes of one size. Each is cut into strips with equal numbers of boxes.
         layers = _SIZE_EDGES.searchsorted(np.maximum(east - west, north - south))
         strips: np.ndarray = np.zeros(len(rows), np.int64)
         spans: list[tuple[float, float]] = []
         for layer in np.bincount(layers).nonzero()[0]:
             (members,) = (layers == layer).nonzero()
             count = min(math.isqrt(len(members)) // 2 + 1, PLACE_STRIPS_MAX)
-            for strip in np.array_split(members.take(south.take(members).argsort()), count):
+            south_to_north = members.take(south.take(members).argsort())
+            for strip in np.array_split(south_to_north, count):
                 strips[strip] = len(spans)
                 spans.append((south[strip[0]], north.take(strip).max()))
         self._souths, self._norths = np.array(spans).reshape(-1, 2).T.copy()
@@ -62,12 +68,14 @@ class SortedPlaces:
         #: The row at each position.
         self.rows: np.ndarray = rows.take(order)
         self._wests = wests.take(order)
+        # The eastern edges are not sorted, but their running maximum is, and so can be searched.
         self._easts = np.maximum.accumulate(self._make_keys(strips, groups, east).take(order))
 
     def find_runs(self, rows: np.ndarray, groups: np.ndarray, boxes: np.ndarray) -> Runs:
         """Return the candidates of some rows of a batch, given their boxes and the groups of all its rows."""
         west, south, east, north = boxes
-        found, strips = ((south[:, None] <= self._norths) & (north[:, None] >= self._souths)).nonzero()
+        overlaps_strip = (south[:, None] <= self._norths) & (north[:, None] >= self._souths)
+        found, strips = overlaps_strip.nonzero()
         rows = rows.take(found)
         groups = groups.take(rows)
         starts = self._easts.searchsorted(self._make_keys(strips, groups, west.take(found)))
@@ -87,6 +95,7 @@ class SortedPlaces:
         return relate(test.function, places[left_side], places[1 - left_side])
 
     def _make_keys(self, strips: np.ndarray, groups: np.ndarray, longitudes: np.ndarray) -> np.ndarray:
+        """Return integers that sort by strip, then by group, and then by longitude."""
         steps = ((longitudes.clip(-180, 180) + 180) * ((2**_LONGITUDE_BITS - 1) / 360)).astype(np.int64)
         keys: np.ndarray = (strips * len(self.sizes) + groups) << _LONGITUDE_BITS | steps
         return keys

@@ -5,6 +5,9 @@ code is at least the threshold. In any order of the rows, a binary search in the
 first row that passes, and one from the other end finds the last. If the codes only rise or only fall, as the starts and
 the ends of consecutive periods do, all rows in between pass too. Otherwise those are candidates.
 
+For example, take the codes 2, 5, 3, 8, 4 and the threshold 5. The first row that passes has 5 and the last has 8, so
+the run is 5, 3, 8, and its rows still have to be tested. :mod:`.join_index` calls this, and explains groups and bounds.
+
 One long period would make all later ones candidates. The rows are therefore divided into *layers*, by how far their
 rank in one bound is from their rank in another, and each layer is searched by itself.
 """
@@ -38,7 +41,11 @@ def limit_span(group_count: int) -> int:
 
 
 class BoundCodes:
-    """The codes of the right rows for one bound."""
+    """The codes of the right rows for one bound.
+
+    A bound may compare several values, as ``(b.x, b.y) >= (a.x, a.y)`` does. Their codes are then combined like the
+    digits of a number. A bound is *open* for a row that passes whatever the other side has.
+    """
 
     def __init__(self, bound: Bound, values: Sequence[pa.Array], is_open: pa.Array | None, span_max: int) -> None:
         self.bound = bound
@@ -51,6 +58,7 @@ class BoundCodes:
             both = codes * column.span + column.encode_column(is_descending=is_descending)
             self._combined.append(OrderCodes(pa.array(both), span_max))
             codes = self._combined[-1].encode_column()
+        # The further code is for open rows, which reach every threshold.
         self.span = (self._combined or self._columns)[-1].span + 1
         self.codes = codes if is_open is None else np.where(to_mask(is_open), self.span - 1, codes)
         #: A mask of the rows that pass for no left row, or None.
@@ -66,6 +74,7 @@ class BoundCodes:
         )
         for column, combined, more in zip(self._columns[1:], self._combined, later, strict=True):
             codes = combined.encode(pa.array(codes * column.span + more))
+        # Under < and >, an equal code does not pass.
         thresholds = codes if self.bound.functions[-1].endswith("=") else codes + 1
         return thresholds if is_open is None else np.where(to_mask(is_open), 0, thresholds)
 
@@ -75,6 +84,7 @@ class _SortedCodes:
 
     def __init__(self, codes: np.ndarray, span: int, sections: np.ndarray) -> None:
         self._span = span
+        # Adding the section makes one binary search serve all sections.
         rising, falling = sections * span + codes, sections * span - codes
         self._for_starts: np.ndarray | None = None
         self._for_ends: np.ndarray | None = None
@@ -110,6 +120,7 @@ class SortedRows:
             rows = rows[~np.logical_or.reduce(excluded)]
         self._layer_count = 1
         if keys or len(bounds) < 2 or len(rows) < 2:
+            # The sorts are stable, so the most significant key comes last.
             for codes in reversed(keys or [bound.codes for bound in bounds]):
                 rows = _sort(rows, groups, codes)
             sections = groups.take(rows)
@@ -120,6 +131,7 @@ class SortedRows:
         #: The row at each position.
         self.rows = rows
         self._group_count = len(sizes)
+        #: The first position of each section, and then the end of the last.
         self._edges: np.ndarray = np.append(0, np.bincount(sections, minlength=self._layer_count * len(sizes)).cumsum())
         self._codes = [_SortedCodes(bound.codes.take(rows), bound.span, sections) for bound in bounds]
         #: True if all rows of the runs are within the bounds.
@@ -127,6 +139,7 @@ class SortedRows:
 
     def find_runs(self, rows: np.ndarray, groups: np.ndarray, thresholds: Sequence[np.ndarray]) -> Runs:
         """Return the candidates of some rows of a batch, given the group and the thresholds of all its rows."""
+        # Each left row starts with one run in each layer, which is the whole section of its group.
         sections = (groups.take(rows)[:, None] + np.arange(self._layer_count) * self._group_count).ravel()
         runs = Runs(rows.repeat(self._layer_count), self._edges.take(sections), self._edges.take(sections + 1))
         for codes, least in zip(self._codes, thresholds, strict=True):
@@ -149,8 +162,11 @@ def _sort_into_layers(
     first, second = _choose_opposite_bounds(rows, bounds)
     rows = _sort(rows, groups, second.span - second.codes)
     order = _sort(np.arange(len(rows)), groups.take(rows), first.codes.take(rows))
-    classes = _LAYER_EDGES.searchsorted(order - np.arange(len(order)))
-    layers = ((np.bincount(classes) > 0).cumsum() - 1).take(classes)
+    rank_differences = order - np.arange(len(order))
+    classes = _LAYER_EDGES.searchsorted(rank_differences)
+    # Only the classes that have rows become layers.
+    layer_of_class = (np.bincount(classes) > 0).cumsum() - 1
+    layers = layer_of_class.take(classes)
     by_layer = layers.astype(np.int8).argsort(kind="stable")
     return rows.take(order.take(by_layer)), layers.take(by_layer)
 
@@ -159,12 +175,14 @@ def _choose_opposite_bounds(rows: np.ndarray, bounds: Sequence[BoundCodes]) -> t
     """Return the two bounds whose codes are most nearly in opposite order, as those of a start and an end are."""
     sample = rows[:: 1 + len(rows) // _SAMPLE_ROWS]
     ranks = {bound: invert_order(bound.codes.take(sample).argsort()) for bound in bounds}
+    # The dot product of two rankings is least if one is the reverse of the other.
     return min(itertools.combinations(bounds, 2), key=lambda pair: int(ranks[pair[0]] @ ranks[pair[1]]))
 
 
 def _sort(rows: np.ndarray, groups: np.ndarray, codes: np.ndarray) -> np.ndarray:
     """Sort some rows by group and code. The sort is stable, and fast on rows that arrive in the order of time."""
-    return rows.take((groups * (codes.max(initial=0) + 1) + codes).take(rows).argsort(kind="stable"))
+    keys = (groups * (codes.max(initial=0) + 1) + codes).take(rows)
+    return rows.take(keys.argsort(kind="stable"))
 
 
 def _is_sorted(codes: np.ndarray) -> bool:

@@ -65,12 +65,7 @@ def batch_windows(relation: Relation, held: HeldRows, context: StatementContext)
         batched = {
             column_id: Item(column_id, "", _mark(call))
             for calls in by_keys.values()
-            if any(_is_quadratic(call) or (is_large and _is_slow(call)) for call in calls.values())
-            and all(_can_batch(call, node.child, context) for call in calls.values())
-            and not (
-                all(map(_takes_one_step, calls.values()))
-                and held.have_few_partitions(node.child, next(iter(calls.values())))
-            )
+            if _should_batch(calls, node.child, held, context, is_large=is_large)
             for column_id, call in calls.items()
         }
         if not batched:
@@ -83,7 +78,12 @@ def batch_windows(relation: Relation, held: HeldRows, context: StatementContext)
 
 
 def find_distances(call: Window, context: StatementContext) -> Distances:
-    """Return the distances of a frame's ends. Raise ValueError if they are invalid or no fixed integers."""
+    """Return the distances of a frame's ends. Raise ValueError if they are invalid or no fixed integers.
+
+    ``ROWS BETWEEN 2 PRECEDING AND CURRENT ROW`` gives ``(-2, 0)``, and an unbounded end is None. Under RANGE, an
+    interval is counted in *ticks*, which are the unit of the key: days for a date, and fractions of a second for a
+    timestamp.
+    """
 
     def measure(bound: FrameBound, unit: str) -> int | None:
         if bound.offset is None:
@@ -94,9 +94,8 @@ def find_distances(call: Window, context: StatementContext) -> Distances:
         key = call.order_by[0].expression.type if unit == "range" else None
         if key and key.kind in DATETIME_KINDS and isinstance(value, list):
             months, days, micros = intervals.unpack(value)
-            ticks, rest = divmod(
-                days * MICROS_PER_DAY + micros, key.unit.micros if key.is_timestamp else MICROS_PER_DAY
-            )
+            tick_micros = key.unit.micros if key.is_timestamp else MICROS_PER_DAY
+            ticks, rest = divmod(days * MICROS_PER_DAY + micros, tick_micros)
             value = None if months or rest or min(days, micros) < 0 else ticks
         elif not bound.offset.type.is_integer or (key and not key.is_integer):
             value = None
@@ -110,6 +109,20 @@ def find_distances(call: Window, context: StatementContext) -> Distances:
     if start is not None and end is not None and start > end:
         raise ValueError("the frame starts after its end")
     return start, end
+
+
+def _should_batch(
+    calls: dict[int, Window], rows: Relation, held: HeldRows, context: StatementContext, *, is_large: bool
+) -> bool:
+    """Return True if the evaluator can compute all these calls with equal keys, and is faster than the engine."""
+    if not any(_is_quadratic(call) or (is_large and _is_slow(call)) for call in calls.values()):
+        return False
+    if not all(_can_batch(call, rows, context) for call in calls.values()):
+        return False
+    if not all(map(_takes_one_step, calls.values())):
+        return True
+    first = next(iter(calls.values()))
+    return not held.have_few_partitions(rows, first)
 
 
 def _is_quadratic(call: Window) -> bool:
@@ -133,6 +146,7 @@ def _takes_one_step(call: Window) -> bool:
 
 
 def _can_batch(call: Window, rows: Relation, context: StatementContext) -> bool:
+    """Return True if the evaluator supports the call's frame, keys, types and function."""
     try:
         find_distances(call, context)
     except (ValueError, CrateError):

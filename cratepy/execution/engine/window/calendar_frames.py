@@ -38,19 +38,23 @@ def list_calendar_measures(frame: WindowFrame, key: SortKey) -> list[Expression]
 
 def find_calendar_frames(frame: WindowFrame, partitions: Ranges, measures: list[Any]) -> Ranges:
     """Return each row's frame, given its partition and the values of :func:`list_calendar_measures`."""
-    signs, is_null = to_numbers(measures[0]), to_mask(measures[1].is_null())
+    signs = to_numbers(measures[0])  # These make the times ascend, also in a descending order.
+    is_null = to_mask(measures[1].is_null())
     times, firsts, lasts = (np.where(is_null, 0, signs * to_numbers(column)) for column in measures[1:])
     # No offset leads out of a run, which is the rows of a partition that have a time, or those that have none.
     runs = np.cumsum(np.diff(2 * partitions[0] + is_null, prepend=-1) != 0)
+    # A row's rank is its run and then its time, so that one binary search serves all partitions.
     distinct = np.unique(times)
     bases = runs * (len(distinct) + 1)
     ranks = bases + distinct.searchsorted(times)
     starts, ends = partitions
     # As in PostgreSQL, a frame never moves backwards, even when the clocks do.
     if frame.start.kind != "unbounded_preceding":
-        starts = np.maximum.accumulate(ranks.searchsorted(bases + distinct.searchsorted(firsts)))
+        first_ranks = bases + distinct.searchsorted(firsts)
+        starts = np.maximum.accumulate(ranks.searchsorted(first_ranks))
     if frame.end.kind != "unbounded_following":
-        ends = np.maximum.accumulate(ranks.searchsorted(bases + distinct.searchsorted(lasts, "right")))
+        end_ranks = bases + distinct.searchsorted(lasts, "right")
+        ends = np.maximum.accumulate(ranks.searchsorted(end_ranks))
     return starts, np.maximum(starts, ends)
 
 

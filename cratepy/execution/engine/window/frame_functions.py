@@ -6,6 +6,9 @@ A frame is a range of rows. With an EXCLUDE clause it is up to three ranges, of 
 
 Counts, sums, variances of floats, extremes and medians take at most O(rows × log(rows)) time. Any other aggregate gets
 a list of each frame's values. Neighbours with the same frame share one result, so a whole partition is read only once.
+
+Start at ``evaluate_frames``. ``Ranges`` are two arrays, with the start of each row's range and the position after its
+end. For three rows, ``ROWS 1 PRECEDING`` is ``([0, 0, 1], [1, 2, 3])``, and the sums of 5, 1, 4 are then 5, 6, 5.
 """
 
 from __future__ import annotations
@@ -50,6 +53,7 @@ from cratepy.types.values import numeric_text
 
 VALUE_FUNCTIONS: Final = frozenset({"first_value", "last_value", "nth_value"})
 EXTREMES: Final = frozenset({"min", "max", "min_by", "max_by"})
+#: The functions that ignore the rows whose value is NULL, even without IGNORE NULLS.
 _SKIP_NULLS: Final = INTERVAL_SUMS | EXTREMES | {"count", "any_value", "median", "percentile"}
 #: The lists of several frames hold about this many bytes at a time. A single frame may have more.
 _GATHERED_BYTES: Final = 2**21
@@ -85,8 +89,10 @@ def evaluate_frames(function: FrameFunction, arguments: Sequence[Any], condition
     call, is_counted = function.call, to_mask(condition)
     numbers = to_numbers(arguments[1]) if call.function == "nth_value" else np.ones(1)
     if arguments and (call.ignores_nulls or call.function in _SKIP_NULLS):
-        is_counted = is_counted & to_mask(arguments[-1 if call.function in EXTREMES else 0].is_valid())
+        deciding = arguments[-1 if call.function in EXTREMES else 0]  # min_by(x, y) skips the rows without y.
+        is_counted = is_counted & to_mask(deciding.is_valid())
     if not is_counted.all():
+        # Remove the other rows, and renumber the ranges to match.
         counted_before: np.ndarray = np.append(0, is_counted.cumsum())
         ranges = [(counted_before[starts], counted_before[ends]) for starts, ends in ranges]
         arguments = [take(argument, np.flatnonzero(is_counted)) for argument in arguments]
@@ -95,6 +101,7 @@ def evaluate_frames(function: FrameFunction, arguments: Sequence[Any], condition
     if call.function in VALUE_FUNCTIONS or call.function == "any_value":
         places = _find_nth(ranges, _count_rows(ranges) if call.function == "last_value" else numbers)
         return _take_or_null(arguments[0], places)
+    # Only the frames that differ from that of the row before are computed.
     is_new = reduce(np.logical_or, (np.diff(bound, prepend=-1) != 0 for bounds in ranges for bound in bounds))
     with np.errstate(all="ignore"):
         found = _aggregate(function, arguments, [(starts[is_new], ends[is_new]) for starts, ends in ranges])
@@ -120,6 +127,7 @@ def evaluate_lists(function: FrameFunction, lists: Any) -> Any:
 
 
 def _aggregate(function: FrameFunction, arguments: Sequence[Any], ranges: list[Ranges]) -> Any:
+    """Return the aggregate of each frame, by the fastest method that its function and its type allow."""
     call, values, sizes = function.call, arguments[0], _count_rows(ranges)
     name, kind, is_one_range = call.function, call.arguments[0].type, len(ranges) == 1
     if name in EXTREMES:
@@ -137,6 +145,7 @@ def _aggregate(function: FrameFunction, arguments: Sequence[Any], ranges: list[R
     if name in INTERVAL_SUMS:
         return _sum(call, values, ranges) if len(values) else pa.nulls(len(sizes), arrow_type(call.type))
     is_quantile = name in ("median", "percentile") and call.type == DOUBLE and all(map(is_constant, call.arguments[1:]))
+    # Selecting by rank takes rows × log(rows) steps, which pays once the frames together have more rows than that.
     if is_quantile and is_one_range and sizes.sum() > len(values) * len(values).bit_length():
         return _collect_middles(function, arguments, ranges[0])
     return _collect(function, arguments, ranges)
@@ -175,7 +184,8 @@ def _sum(call: Window, values: Any, ranges: list[Ranges]) -> Any:
     if call.type.is_integer:
         numbers: np.ndarray = to_numbers(values).astype(np.int64)
         # Running totals may wrap around. The sums of the halves cannot, so they show whether a result has.
-        sums, high = add(numbers), add(numbers >> 32) + (add(numbers & (2**32 - 1)) >> 32)
+        sums = add(numbers)
+        high = add(numbers >> 32) + (add(numbers & (2**32 - 1)) >> 32)
         if (sums >> 32 != high).any():
             raise RowOverflow("long overflow")
         return pa.array(sums, mask=sizes == 0)
@@ -198,10 +208,14 @@ def _sum_exactly(
     with decimal.localcontext(prec=decimal.MAX_PREC):
         before = np.array([decimal.Decimal(0), *map(decimal.Decimal, values)], object).cumsum()
         totals = np.sum([before[ends] - before[starts] for starts, ends in ranges], axis=0)
-    found = [
-        None if not size else total if function == "sum" else decimal_quotient(total, decimal.Decimal(size))
-        for total, size in zip(totals.tolist(), sizes.tolist(), strict=True)
-    ]
+    found: list[Any] = []
+    for total, size in zip(totals.tolist(), sizes.tolist(), strict=True):
+        if not size:
+            found.append(None)
+        elif function == "sum":
+            found.append(total)
+        else:
+            found.append(decimal_quotient(total, decimal.Decimal(size)))
     return [
         None if number is None else convert(numeric_text(number), NUMERIC, result, is_implicit=True) for number in found
     ]
@@ -216,7 +230,9 @@ def _collect_middles(function: FrameFunction, arguments: Sequence[Any], frames: 
         wanted = np.stack([(sizes - 1) // 2, sizes // 2])
     else:
         wanted = (to_numbers(arguments[1])[0] * sizes).astype(np.int64).clip(0, sizes - 1)[None]
-    rows = order[select_ranks(invert_order(order), (starts, ends), wanted, function.check).T.ravel()]
+    ranks = select_ranks(invert_order(order), (starts, ends), wanted, function.check)
+    rows = order[ranks.T.ravel()]
+    # Each frame now consists of just its selected rows. An odd median has selected one row twice, and takes it once.
     firsts = (has_rows.cumsum() - has_rows) * len(wanted)
     lasts = firsts.copy()
     lasts[has_rows] += 1 + wanted[-1] - wanted[0]
@@ -229,10 +245,12 @@ def _collect(function: FrameFunction, arguments: Sequence[Any], ranges: list[Ran
     bytes_before: np.ndarray = np.append(0, reduce(np.add, map(_measure_values, arguments)).cumsum())
     gathered = (bytes_before[ends] - bytes_before[starts]).sum(axis=1).cumsum()
     pieces, result_bytes = [], 0
-    for frames in np.split(np.arange(len(starts)), np.flatnonzero(np.diff(gathered // _GATHERED_BYTES)) + 1):
+    cuts = np.flatnonzero(np.diff(gathered // _GATHERED_BYTES)) + 1
+    for frames in np.split(np.arange(len(starts)), cuts):
         function.check()
         lengths = (ends[frames] - starts[frames]).ravel()
         before: np.ndarray = np.append(0, lengths.cumsum())
+        # List the rows of all these ranges one after the other. The ranges of one frame make one list.
         rows = (starts[frames].ravel() - before[:-1]).repeat(lengths) + np.arange(before[-1])
         offsets: np.ndarray = before[:: len(ranges)].astype(np.int32)
         is_empty = pa.array(np.diff(offsets) == 0)
@@ -251,5 +269,6 @@ def _measure_values(values: Any) -> np.ndarray:
 
 
 def _check_result(function: FrameFunction, size: int) -> None:
+    """Raise BatchTooLarge if a result of this many bytes would not fit in memory."""
     if _RESULT_COPIES * size > function.memory_bytes:
         raise BatchTooLarge(f"{size} bytes")

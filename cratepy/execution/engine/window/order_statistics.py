@@ -1,4 +1,8 @@
-"""Finds the least or the n-th least value of each of many overlapping ranges of rows, without reading every range."""
+"""Finds the least or the n-th least value of each of many overlapping ranges of rows, without reading every range.
+
+:mod:`.frame_functions` uses this for the minima, maxima and medians of window frames. The values are sorted once, and
+each is then replaced by its *rank*, so that the rest works on integers: 30, 10, 40, 20 become 2, 0, 3, 1.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +35,7 @@ def sort_values(values: pa.Array, kind: DataType, *, is_descending: bool) -> np.
     else:
         keys = [order_key(value, kind) for value in from_arrow(values, kind)]
         return np.array(sorted(range(len(keys)), key=keys.__getitem__, reverse=is_descending))
+    # For a descending order, the rows are reversed before and after the sort, which keeps ties in their order.
     step = -1 if is_descending else 1
     order = find_order([column.take(rows[::step]) for column in columns])
     return rows if order is None else rows[::step].take(order)[::step]
@@ -48,15 +53,22 @@ def select_ranks(ranks: np.ndarray, frames: Ranges, wanted: np.ndarray, check: C
 
     Each step settles one bit of all results. It moves the rows without that bit in front of the others, and follows
     each frame into the half that has its result (Claude and Navarro, "The Wavelet Matrix").
+
+    For example, take the frame 2, 0, 3 and ``wanted`` 1. Only one rank lacks the bit 2, so the result has that bit, and
+    is the least of 2 and 3.
     """
-    (starts, ends), found = frames, np.zeros_like(wanted)
+    starts, ends = frames
+    found = np.zeros_like(wanted)
     for bit in reversed(range(len(ranks).bit_length())):
         check()
         is_low = ranks & (1 << bit) == 0
         low_before: np.ndarray = np.append(0, is_low.cumsum())
         first, last = low_before.take(starts), low_before.take(ends)
-        is_high = wanted >= last - first
-        found, wanted = 2 * found + is_high, wanted - is_high * (last - first)
+        low_count = last - first
+        is_high = wanted >= low_count
+        found = 2 * found + is_high
+        wanted = wanted - is_high * low_count
+        # The rows with the bit follow all those without it, of which there are ``low_before[-1]``.
         starts = np.where(is_high, low_before[-1] + starts - first, first)
         ends = np.where(is_high, low_before[-1] + ends - last, last)
         ranks = np.concatenate([ranks.compress(is_low), ranks.compress(~is_low)])

@@ -1,6 +1,9 @@
 """Finds the partitions, peers, ranks and frames of rows that are sorted by PARTITION BY and then ORDER BY.
 
 *Peers* are rows of a partition that tie in ORDER BY. Each step is a few array operations for all partitions.
+
+For the rows (a, 1), (a, 1), (a, 5), (b, 2), the partitions start at the rows 0, 0, 0, 3, and the peers at 0, 0, 2, 3.
+``rank()`` is their difference plus one: 1, 1, 3, 1.
 """
 
 from __future__ import annotations
@@ -103,6 +106,7 @@ def find_frames(layout: Layout, call: Window, distances: Distances, order: Seque
         if unit == "groups":
             edges: np.ndarray = np.append(layout.peers.firsts, len(peers))
             return edges.take(layout.peers.numbers + (distance + is_end), mode="clip")
+        # The unit is RANGE, so the distance is one between values of the key. The frame of a NULL ends at its peers.
         line = _line_up(layout, order[0], abs(distance) + 1, is_descending=call.order_by[0].is_descending)
         found = line.searchsorted(line + distance, "right" if is_end else "left")
         return np.where(to_mask(order[0].is_null()), peers, found)
@@ -114,11 +118,13 @@ def find_frames(layout: Layout, call: Window, distances: Distances, order: Seque
 def _line_up(layout: Layout, key: pa.Array, far: int, *, is_descending: bool) -> np.ndarray:
     """Place all rows on one ascending line, which keeps those distances between keys that are less than ``far``.
 
-    Partitions are far from each other, and so are NULL and the other keys.
+    Partitions are far from each other, and so are NULL and the other keys. If ``far`` is 3, a partition with the keys
+    1, 2, 50 and another with the key 3 become 0, 1, 4, 7.
     """
-    numbers: np.ndarray = (
-        to_numbers(key.view(pa.int32()) if key.type == pa.date32() else key).astype(np.int64).view(np.uint64)
-    )
+    signed = to_numbers(key.view(pa.int32()) if key.type == pa.date32() else key).astype(np.int64)
+    numbers: np.ndarray = signed.view(np.uint64)  # The difference of two signed numbers could overflow.
     gaps = np.minimum(np.diff(~numbers if is_descending else numbers), np.uint64(far)).astype(np.int64)
-    gaps[layout.partitions.firsts[1:] - 1] = gaps[np.diff(to_mask(key.is_null()))] = far
-    return np.append(0, gaps.cumsum(dtype=np.int64 if gaps.sum(dtype=float) < 2**62 else object))
+    gaps[layout.partitions.firsts[1:] - 1] = far
+    gaps[np.diff(to_mask(key.is_null()))] = far
+    fits_int64 = gaps.sum(dtype=float) < 2**62
+    return np.append(0, gaps.cumsum(dtype=np.int64 if fits_int64 else object))

@@ -1,4 +1,7 @@
-"""Defines the messages with which another node imports a chunk of a file, without loading the readers of files."""
+"""Defines the messages with which another node imports a chunk of a file, without loading the readers of files.
+
+The *reader* of a file sends :class:`ImportChunk` to a *helper* node, as :mod:`.shared_chunks` explains.
+"""
 
 from __future__ import annotations
 

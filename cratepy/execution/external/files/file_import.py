@@ -1,4 +1,13 @@
-"""Reads the files of a COPY FROM on one node: chooses their options and columns, and parses and writes their chunks."""
+"""Reads the files of a COPY FROM on one node: chooses their options and columns, and parses and writes their chunks.
+
+Start at :meth:`FileImport.copy_file`::
+
+    file ─► chunks of bytes ─► parsed columns ─► rows with defaults and ids ─► write ─► the file's summary
+       _read_chunks        _parse            _build                              _record_outcome
+
+A *chunk* is a piece of a file with whole records. Chunks are read one after the other, but several are parsed and
+written at once. :mod:`.shared_import` extends this class, so that other nodes can take some of them.
+"""
 
 from __future__ import annotations
 
@@ -88,8 +97,10 @@ class FileImport:
         layout = make_layout(self._latest_definition())
         self._defaults = {item.name: item.expression for item in plan.insert.defaults}
         self._generated = {item.name for item in plan.insert.generated}
+        #: The columns that the cells of a CSV file go to if it has no header.
         self._positional = plan.targets or tuple(c.name for c in layout.columns if c.name not in self._generated)
         self._has_path_options = bool(options.hive_partitioning or options.filename_column)
+        #: What becomes of a file's names that are no columns of the import.
         self._unknown: UnknownNames = "refused"
         if plan.targets is not None:
             self._unknown = "ignored"
@@ -229,8 +240,10 @@ class FileImport:
             self._options = replace(options, reads_log_records=True, **chosen)
             self._line_targets = {name: name for name in RECORD_COLUMNS if name in self._wanted}
             return replace(file, format=chosen["format"])
-        is_open = options.format is None and file.format == "json" and not re.search(r"\.(nd)?json", file.uri)
-        if file.format == "lines" or (is_open and (file.path or ".log" in file.uri)):
+        is_json_by_default = (
+            options.format is None and file.format == "json" and not re.search(r"\.(nd)?json", file.uri)
+        )
+        if file.format == "lines" or (is_json_by_default and (file.path or ".log" in file.uri)):
             beginning = await self._run_in_thread(partial(read_beginning, file, options))
             if file.format == "json" and await self._run_in_thread(partial(is_log_for_copy, beginning, options)):
                 self._add_notices(file, ["the file looks like a log and is read as lines"])
@@ -243,7 +256,8 @@ class FileImport:
                 return file
         name = options.time_field
         if name is not None:
-            (name,) = match_table_columns([(await self._find_columns([name], lambda _: TIME_TYPE))[name]], self._wanted)
+            time_columns = await self._find_columns([name], lambda _: TIME_TYPE)
+            (name,) = match_table_columns([time_columns[name]], self._wanted)
             await self._require_columns({name: TIME_TYPE})
         check_time_options(options, {column.name: column.type for column in self._layout.columns}, name)
         self._options = replace(options, time_field=name)
@@ -301,13 +315,15 @@ class FileImport:
         return {key: found.columns.get(key, key) for key in keys}
 
     def _may_rename(self, keys: Sequence[str]) -> bool:
+        """Return True if a key has dots, or if a column was made for a key with another name."""
         return any("." in key for key in keys) or any(column.source_key for column in self._layout.columns)
 
     async def _rename_columns(self, chunk: Chunk) -> Chunk:
         """Return a chunk of CSV or Parquet with the names of the table's columns."""
         if chunk.header is not None and self._may_rename(chunk.header.names):
             names = await self._find_columns(chunk.header.names, lambda _: TEXT)
-            return replace(chunk, header=replace(chunk.header, names=tuple(map(names.__getitem__, chunk.header.names))))
+            renamed = tuple(names[key] for key in chunk.header.names)
+            return replace(chunk, header=replace(chunk.header, names=renamed))
         if isinstance(batch := chunk.data, pa.RecordBatch) and self._may_rename(batch.schema.names):
             names = await self._find_columns(batch.schema.names, lambda key: _infer_parquet_type(batch.column(key)))
             return replace(chunk, data=batch.rename_columns([names[key] for key in batch.schema.names]))
@@ -372,9 +388,10 @@ class FileImport:
             program, block = await self._build(part, may_change_schema=wait_turn is None)
             if wait_turn is not None:
                 await wait_turn()
-            self._record_outcome(part, await self._blocks.write(program, block, self._context), summary)
+            outcome = await self._blocks.write(program, block, self._context)
+            self._record_outcome(part, outcome, summary)
             wait_turn = None
-            del block  # Its memory is needed for the next one.
+            del block, outcome  # Their memory is needed for the next block.
 
     async def _parse_blocks(self, chunk: Chunk) -> Iterator[ParsedBlock]:
         """Parse a chunk into blocks that are small enough for one write."""
@@ -400,7 +417,8 @@ class FileImport:
         """
         are_records = self._options.reads_log_records
         if are_records or chunk.line_format is not None:
-            parsed = (parse_log_records if are_records else parse_lines)(chunk, self._options)
+            parse_records = parse_log_records if are_records else parse_lines
+            parsed = parse_records(chunk, self._options)
             found = dict(zip(parsed.targets, parsed.columns, strict=True))
             parsed.targets = tuple(self._line_targets.values())
             parsed.columns = [found[name] for name in self._line_targets]

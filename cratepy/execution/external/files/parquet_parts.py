@@ -1,8 +1,11 @@
 """Divides the row groups of a Parquet file into parts that give the same table in whatever order they are written.
 
-With a primary key, the file is cut only where the statistics of a key column prove that no value is on both sides. A
-helper first compares the file's size, its footer, and its time of change or ETag. If they differ, or if it cannot open
-the file, the reader imports that range. ``sys.jobs`` counts the helpers' rows only at the end of the file.
+The node that runs the COPY is the *reader*, and gives each further part to a *helper* node. With a primary key, the
+file is cut only where the statistics of a key column prove that no value is on both sides. Row groups with the ids
+1 to 10, 5 to 20 and 21 to 30 can thus be cut only before the third.
+
+A helper first compares the file's size, its footer, and its time of change or ETag. If they differ, or if it cannot
+open the file, the reader imports that range. ``sys.jobs`` counts the helpers' rows only at the end of the file.
 
 Other Parquet files are shared like text if they have nested columns. Flat batches cost as much to send as to convert,
 so the reader imports those alone.
@@ -45,6 +48,7 @@ def divide_file(
     with open_source_file(file) as raw, open_parquet(file, raw) as parquet:
         schema, version = parquet.schema_arrow, _read_version(file, raw)
         groups = list(map(parquet.metadata.row_group, range(parquet.num_row_groups)))
+        # A cut is the number of the row group with which a part begins.
         allowed = set(range(1, len(groups))) if keys is None else set()
         integers = {field.name for field in schema if pa.types.is_signed_integer(field.type)}.intersection(keys or ())
         for index in range(parquet.metadata.num_columns):
@@ -52,7 +56,11 @@ def divide_file(
                 allowed.update(_find_gaps([group.column(index).statistics for group in groups]))
         starts = [0, *accumulate(group.num_rows for group in groups)]
     count = min(parts_max, starts[-1] // rows_min) if allowed else 1
-    cuts = {min((abs(starts[cut] - starts[-1] * n / count), cut) for cut in allowed)[1] for n in range(1, count)}
+    cuts = set()
+    for number in range(1, count):
+        ideal_start = starts[-1] * number / count
+        _, nearest = min((abs(starts[cut] - ideal_start), cut) for cut in allowed)
+        cuts.add(nearest)
     bounds = pairwise([0, *sorted(cuts), len(groups)])
     return schema, [ParquetPart(path=file.path, version=version, start=start, end=end) for start, end in bounds]
 
@@ -73,6 +81,8 @@ def is_same_file(file: SourceFile, part: ParquetPart) -> bool:
 
 
 def _read_version(file: SourceFile, raw: IO[bytes]) -> str:
+    """Return a text that changes with the file's time of change or ETag, its size and its footer."""
+    # A Parquet file ends with its footer, four bytes with the footer's length, and the four bytes "PAR1".
     raw.seek(-8, 2)
     footer_bytes = int.from_bytes(raw.read(4), "little")
     raw.seek(-8 - footer_bytes, 2)

@@ -1,4 +1,8 @@
-"""Encodes the completed rows that a helper returns to the reader of a file. Call these functions on a thread."""
+"""Encodes the completed rows that a helper returns to the reader of a file. Call these functions on a thread.
+
+If a table has replicas, its import has to survive the loss of any *helper* node (:mod:`.shared_chunks`). A helper then
+only parses its chunk and *completes* the rows with their defaults, ids and shards, and the *reader* writes them.
+"""
 
 from __future__ import annotations
 

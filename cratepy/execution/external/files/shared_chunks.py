@@ -1,7 +1,7 @@
 """Shares the chunks of a large file among nodes, which parse them and write or return their rows.
 
-One node cuts the file, exactly as it does when it works alone. The writes begin in the order of the file. See
-``docs/architecture/writes.md#shared-imports-and-exports``.
+One node, the *reader*, cuts the file exactly as it does when it works alone. The others are its *helpers*. The writes
+begin in the order of the file. See ``docs/architecture/writes.md#shared-imports-and-exports``.
 
 The reader imports the first four chunks itself. A helper may write its chunk once all chunks that are four or more
 places earlier have ended, or with ``overwrite_duplicates`` all earlier ones. The reader works alone if the table draws
@@ -139,6 +139,7 @@ class Helpers:
             chosen = [own_id, *(node for node in chosen if node != own_id)]
         level_of = cluster.transport.message_version
         others = [n for n in chosen[: options.readers_max] if n != own_id and level_of(n) >= Capability.SHARED_FILES]
+        #: The nodes in the order in which they get chunks. None stands for this node.
         self._next: deque[str | None] = deque([*others, None])
 
     @property
@@ -155,7 +156,8 @@ class Helpers:
         """Return the node for the next chunk, or None for this one."""
         is_fast = chunk.header is not None
         enough = _HELPERS_FOR_ALL_FAST_CHUNKS if is_fast else _HELPERS_FOR_ALL_CHUNKS
-        self._next.rotate(-2 if self._next[0] is None and len(self._next) > enough else -1)
+        skips_reader = self._next[0] is None and len(self._next) > enough
+        self._next.rotate(-2 if skips_reader else -1)
         return self._next[-1]
 
     async def send(

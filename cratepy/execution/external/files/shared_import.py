@@ -1,6 +1,14 @@
 """Adds to an import what its reader and its helpers need to share a file.
 
-See ``docs/architecture/writes.md#shared-imports-and-exports``.
+The *reader* is the node that opens the file, and calls ``share_file``. It gives its *helpers*, which are other nodes,
+one of three kinds of work:
+
+* ``import_in_turn``: parse a chunk, and write its rows once the reader allows that.
+* ``prepare_chunk``: parse a chunk, and return its rows for the reader to write. This is for tables with replicas.
+* ``import_part``: open a Parquet file, and import some of its row groups.
+
+The reader does the work itself if a helper returns no report. See
+``docs/architecture/writes.md#shared-imports-and-exports``.
 """
 
 from __future__ import annotations
@@ -67,6 +75,7 @@ class SharedImport(FileImport):
         return state
 
     def _describe(self, uri: str) -> FileSetup:
+        """Return what a helper has to know in order to parse the current file as this node does."""
         options = {field.name: getattr(self._options, field.name) for field in fields(CopyOptions)}
         return FileSetup(
             plan=self._plan,
@@ -129,7 +138,8 @@ class SharedImport(FileImport):
         needs_reader = options.fail_fast or options.reads_log_records or table.unique_indexes or self._has_replicas()
         if len(parts) > 1 and not needs_reader and self._has_fixed_types([*schema.names, *self._path_values]):
             return parts, helpers
-        return [], helpers if any(map(pa.types.is_nested, schema.types)) else None
+        has_nested = any(map(pa.types.is_nested, schema.types))
+        return [], (helpers if has_nested else None)
 
     def _has_fixed_types(self, names: Sequence[str]) -> bool:
         """Return True if each name has a column of its own whose type no value can change."""
@@ -175,6 +185,7 @@ class SharedImport(FileImport):
         await self._copy_alone(file, read_part(file, self._options, part), summary)
 
     def _fork(self, setup: FileSetup) -> SharedImport:
+        """Return a separate state with which this node works on a piece as a helper would."""
         return self.for_chunk(setup, cluster=self._early.cluster, blocks=self._blocks, threads=self._threads)
 
     def _add_report(self, summary: FileSummary, report: ChunkReport) -> None:

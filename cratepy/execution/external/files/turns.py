@@ -1,6 +1,10 @@
 """Lets a node that helps with a COPY ask for its turn before it changes anything.
 
 A helper that fails before it was given its turn has written nothing and never will, so its work can be repeated.
+
+The node that hands out work issues a :class:`Ticket` with it. The helper parses its chunk, and then calls
+``wait_turn``, which returns once the issuer permits the write. If the helper is lost, ``is_granted`` says whether it
+may have written.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 For ``distance(position, $1) < 500``, only the points in the box around that circle get the exact test.
 
+A scan calls ``choose_points`` and ``choose_shapes``. Each of its conditions has a *bit*, ``1 << index``. To *decide* a
+condition is to keep exactly the rows that pass it, so that the engine need not test it again.
+
 Nothing is stored, so the first search after a restart or a merge reads the whole column. Stored cells, as in CrateDB's
 ``geohash``, would need a new format and a rebuild of existing tables.
 """
@@ -83,7 +86,8 @@ def _find_conditions(program: ScanProgram) -> _Conditions:
         alternatives = disjuncts(condition)
         tests = [test for part in alternatives if (test := _find_column_test(program, part))]
         if tests and len(tests) == len(alternatives):
-            (found.of_shapes if any(test.has_shapes for test in tests) else found.of_points)[1 << index] = tests
+            by_bit = found.of_shapes if any(test.has_shapes for test in tests) else found.of_points
+            by_bit[1 << index] = tests
     return found
 
 
@@ -96,13 +100,13 @@ def _find_column_test(program: ScanProgram, condition: Expression) -> _ColumnTes
 
 
 def _decide(request: ScanRequest, given: Blocks, bits: Sequence[int], piece_rows: int) -> Blocks | Declined:
+    """Return the rows that pass the conditions with these bits. Under a LIMIT, stop once there are enough."""
     if request.context.calls_user_functions:
         return Declined("the statement calls a user-defined function")
     if (searches := request.remember(_prepare_searches)) is None:
         return Declined("a constant cannot be computed")
-    limit = (
-        None if request.program.plan.matches or request.text_matches else request.find_limit(given.decided | sum(bits))
-    )
+    has_text_search = request.program.plan.matches or request.text_matches
+    limit = None if has_text_search else request.find_limit(given.decided | sum(bits))
     wanted = math.inf if limit is None else limit
     kept = []
     for part in given.parts:
@@ -131,6 +135,7 @@ def _list_pieces(rows: BlockRows, size: int) -> list[BlockRows]:
 
 
 def _unite(selections: Sequence[BlockRows | None]) -> BlockRows | None:
+    """Return the union of some selections from one block, or None if it is empty."""
     found = [rows for rows in selections if rows is not None and rows.row_count]
     positions = [rows.positions for rows in found if rows.positions is not None]
     return found[0].with_positions(reduce(np.union1d, positions)) if found else None
@@ -161,7 +166,8 @@ def _prepare_search(column: _ColumnTest, context: StatementContext) -> _Search |
         return partial(_search_shapes if column.has_shapes else _search_area, column, shape)
     if (radius := evaluate_expression(test.radius, NO_COLUMNS, context)) is None:
         return None
-    return partial(_search_circle, column, value, radius, tuple(bound_circles(value, radius * test.unit_m).tolist()))
+    box = tuple(bound_circles(value, radius * test.unit_m).tolist())
+    return partial(_search_circle, column, value, radius, box)
 
 
 def _search_circle(

@@ -2,6 +2,10 @@
 
 This serves the scans that :mod:`cratepy.execution.scan.lookups.few_rows` has declined, because they find thousands of
 rows or only some segments have the index. An index may report more rows than pass, so no condition is decided here.
+
+A *stored* index comes from CREATE INDEX. An *adaptive* one is built in memory for a column that scans keep filtering
+by. For ``WHERE customer = 7`` without an index, a sample first has to show that few rows match. Each scan then reports
+the rows that it had to read, until building the index pays. ``lookups.probes`` explains searches and probes.
 """
 
 from __future__ import annotations
@@ -17,7 +21,7 @@ import numpy as np
 from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.execution.scan.indexes.interface import Blocks, ScanRequest, Selection
 from cratepy.execution.scan.indexes.range_tests import has_small_dictionary, lists_strings
-from cratepy.execution.scan.lookups.plans import VERDICT_EXECUTIONS, LookupPlan, find_lookup_plan
+from cratepy.execution.scan.lookups.plans import EXECUTIONS_PER_SAMPLE, LookupPlan, find_lookup_plan
 from cratepy.execution.scan.lookups.probes import Probe, Search, is_scan_faster, list_searches
 from cratepy.execution.scan.lookups.row_tests import mark_members
 from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed, is_forced
@@ -30,6 +34,7 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged
 
 #: An index is used only if at most one in this many rows matches.
 _SELECTIVE: Final = 64
+#: The rows that are sampled from a block. At most two of them may then match.
 _SAMPLE_ROWS: Final = 2 * _SELECTIVE
 #: The rough time in nanoseconds for reading a value of a sample.
 _SAMPLED_VALUE_NS: Final = 2_000
@@ -76,6 +81,7 @@ def _is_indexable(rows: BlockRows) -> bool:
 
 
 def _is_untouched(rows: BlockRows) -> bool:
+    """Return True if no other index has narrowed the block or decided a condition."""
     return rows.positions is None and not rows.decided
 
 
@@ -99,12 +105,13 @@ def _list_adaptive_searches(request: ScanRequest, blocks: Sequence[LiveBlock]) -
         return plan, searches
     if is_sampled:
         largest = max(blocks, key=lambda block: block.row_count)
-        sampled = searches if searches and (plan.has_entities or not _compares_codes(request, largest)) else ()
+        may_pay = searches and (plan.has_entities or not _compares_codes(request, largest))
+        sampled = searches if may_pay else ()
         selective = (s for s in sampled if all(_seems_selective(probe, largest) for probe in _list_adaptive(s)))
         # One selective index is enough, and each further one would take memory.
         chosen = next(selective, None)
         plan.selective = frozenset(() if chosen is None else [probe.number for probe in chosen.probes])
-        plan.executions_until_sample = VERDICT_EXECUTIONS
+        plan.executions_until_sample = EXECUTIONS_PER_SAMPLE
     return plan, [search for search in searches if all(probe.number in plan.selective for probe in search.probes)]
 
 
@@ -153,7 +160,9 @@ def _narrow(
         if found is None:
             kept += blocks
             continue
-        is_answered, starts = True, blocks[0].block.live.segment.starts
+        is_answered = True
+        # The found positions count through the whole segment, so they are cut where each of its blocks starts.
+        starts = blocks[0].block.live.segment.starts
         cuts = np.asarray(found.searchsorted(starts)).tolist()
         for rows in blocks:
             index = rows.block.index

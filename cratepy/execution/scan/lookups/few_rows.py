@@ -7,6 +7,10 @@
 
 The real number of positions decides. If there are too many, or a segment has no index, the ordinary scan runs, in which
 the same indexes narrow the blocks (:mod:`cratepy.execution.scan.indexes.sorted_indexes`).
+
+A *probe* is the keys to search one index for (:mod:`.probes`), and a *walk* reads an index in order. A set of
+conditions is a mask of bits, and ``decided`` has those that the found rows are known to pass. Start at
+``look_up_rows``.
 """
 
 from __future__ import annotations
@@ -165,13 +169,15 @@ class _Lookup:
         return count if count is not None and 0 < count <= limits.TOP_ROWS_MAX else 0
 
     def _search_best(self, rows_max: int) -> _Hits | None:
+        """Return the hits of the search that finds the fewest rows, or None if each finds too many."""
         plan, best = self._plan, None
         paths = self._paths if plan.has_adaptive else [p for p in self._paths if p is AccessPath.STORED_INDEXES]
         worthwhile = _ROWS_OF_ANY_SCAN + _ROWS_PER_BLOCK * sum([len(live.segment.blocks) for _, live in self._segments])
         mean_rows = sum([live.segment.rows for _, live in self._segments]) // len(self._segments)
         for search in list_searches(plan, plan.choices, paths, self._context, mean_rows):
             keys = sum([probe.key_count for probe in search.probes])
-            if (hits := self._search(search, min(rows_max, worthwhile + _ROWS_PER_KEY * keys))) is not None:
+            hits = self._search(search, min(rows_max, worthwhile + _ROWS_PER_KEY * keys))
+            if hits is not None:
                 best, rows_max = hits, hits.row_count - 1
                 if hits.row_count <= _FEW_ROWS:
                     break
@@ -228,7 +234,8 @@ class _Lookup:
                 plan.walks.record_failure()
                 return None
             rows, size = locate_rows([(*segments[number], positions.tolist()) for number, positions in found])
-            if (total_size := total_size + size) > FETCHED_BYTES_MAX:
+            total_size += size
+            if total_size > FETCHED_BYTES_MAX:
                 return None
             spend_work(size)
             try:
@@ -259,7 +266,10 @@ class _Lookup:
                     missing.append(number)
             if not missing:
                 return indexes
-            is_in_use, is_complete = bool(indexes) or path is AccessPath.STORED_INDEXES, True
+            # A small segment is indexed at once if the index is in use. Any other may lack it only if its bounds rule
+            # out all of its rows.
+            is_in_use = bool(indexes) or path is AccessPath.STORED_INDEXES
+            is_complete = True
             if not (is_in_use or requests_missing):
                 return None
             for number in missing:

@@ -1,4 +1,9 @@
-"""Lists the sorted indexes that may serve a scan: those of CREATE INDEX, and those that a node may build in memory."""
+"""Lists the sorted indexes that may serve a scan: those of CREATE INDEX, and those that a node may build in memory.
+
+The first kind is called *stored*, and the second *adaptive*. For ``WHERE customer = $1 ORDER BY created LIMIT 10``, a
+:class:`LookupPlan` has the indexes that match the filter in ``choices``, and those that give the order in ``orders``.
+It does not depend on parameters, so all executions of a statement share it.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,7 @@ from cratepy.types.data_types import DataType
 #: The columns of one scan for which an adaptive index is considered.
 ADAPTIVE_COLUMNS_MAX: Final = 16
 #: What one execution has found out about the data is assumed for this many more.
-VERDICT_EXECUTIONS: Final = 15
+EXECUTIONS_PER_SAMPLE: Final = 15
 #: The rough time in nanoseconds for matching a node of a condition with an index.
 _MATCHED_NODE_NS: Final = 2_000
 
@@ -87,13 +92,15 @@ def find_lookup_plan(program: ScanProgram, layout: Layout) -> LookupPlan:
 
 
 def _create_slot(_program: ScanProgram) -> list[LookupPlan | None]:
+    """Return the place in which a scan's program keeps its latest plan."""
     return [None]
 
 
 def _list_indexes(program: ScanProgram, layout: Layout, key_sources: Sequence[str]) -> list[OfferedIndex]:
     """Return the table's indexes, and an adaptive one for its key and for each used column that begins no other."""
     indexes = [OfferedIndex(spec, AccessPath.STORED_INDEXES) for spec in list_declared(layout).values()]
-    expressions = [*program.conditions, *(key.expression for key in find_order(program.parents)[0][:1])]
+    sort_keys = find_order(program.parents)[0]
+    expressions = [*program.conditions, *(key.expression for key in sort_keys[:1])]
     used = frozenset[int]().union(*map(column_ids, expressions))
     columns = [[column.source] for column in program.plan.columns if column.id in used]
     for sources in (key_sources, *columns[:ADAPTIVE_COLUMNS_MAX]):

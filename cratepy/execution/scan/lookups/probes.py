@@ -2,6 +2,9 @@
 
 For an index of (shop, created), ``shop IN (1, 2) AND created >= 5`` gives a probe with two ranges of keys. An OR across
 indexes gives a probe for each branch.
+
+A *part* is one column of an index, and its *domain* is the values that the conditions leave for it, as a list or a
+range. A set of conditions is a mask of bits. :mod:`.few_rows` and ``indexes.sorted_indexes`` call ``list_searches``.
 """
 
 from __future__ import annotations
@@ -67,8 +70,10 @@ def list_searches(
     for match in choices.matches:
         if isinstance(match, UnionMatch):
             search = _bind_union(plan, match, paths, context, segment_rows)
+        elif plan.indexes[match.number].path in paths:
+            search = _bind_key(plan, match, context, segment_rows)
         else:
-            search = _bind_key(plan, match, context, segment_rows) if plan.indexes[match.number].path in paths else None
+            continue
         if search is not None:
             yield search
 
@@ -100,6 +105,7 @@ def bind_order(spec: IndexSpec, order: OrderMatch, context: StatementContext) ->
 def _bind_union(
     plan: LookupPlan, union: UnionMatch, paths: Container[AccessPath], context: StatementContext, segment_rows: int
 ) -> Search | None:
+    """Return the probes of the best search for each branch of an OR, or None if a branch has none."""
     probes: list[Probe] = []
     decided = union.bit
     for branch in union.branches:
@@ -125,7 +131,10 @@ def _bind_key(plan: LookupPlan, match: KeyMatch, context: StatementContext, segm
         domain, exact = _compute_domain(part, conditions, context)
         if domain is None:
             break
-        count = domain.allows_null + (len(domain.alternatives) or 1 if domain.values is None else len(domain.values))
+        if domain.values is None:
+            count = domain.allows_null + (len(domain.alternatives) or 1)  # Each range counts as one key.
+        else:
+            count = domain.allows_null + len(domain.values)
         if key_count * count > limits.LOOKUP_VALUES_MAX:
             break
         is_one_search = not domains and part.form is Form.INTEGER  # NumPy finds a list of integers all at once.
@@ -174,7 +183,8 @@ def _compute_domain(
     for condition in conditions:
         if condition.needs_all:
             return _compute_required_element(part, condition, context)
-        each.append(bounds := compute_bounds(condition.restriction, _PART, context))
+        bounds = compute_bounds(condition.restriction, _PART, context)
+        each.append(bounds)
         if bounds.is_exact:
             exact |= condition.bit
     bounds = each[0] if len(each) == 1 else intersect_bounds(each)
@@ -203,7 +213,8 @@ def _compute_required_element(
     domain, exact = _compute_domain(part, [PartCondition(condition.restriction, condition.bit)], context)
     if not required or domain is None or domain.values is None:
         return None, 0
-    return Domain(values=frozenset(sorted(domain.values, key=str)[:1])), exact if len(required) == 1 else 0
+    first = Domain(values=frozenset(sorted(domain.values, key=str)[:1]))
+    return first, (exact if len(required) == 1 else 0)
 
 
 def _compute_unordered_domain(conditions: Sequence[PartCondition], context: StatementContext) -> Domain | None:

@@ -1,4 +1,9 @@
-"""Tests the conditions of a scan on the rows that an index has found, before their other columns are read."""
+"""Tests the conditions of a scan on the rows that an index has found, before their other columns are read.
+
+Suppose that an index has answered ``customer = 7``. ``total > 100`` is then a *comparison*: its column is fetched and
+tested against a *domain*, which is a list or a range of values. ``total > paid`` has to be evaluated row by row. A set
+of conditions is a mask with the bit ``1 << index`` for each. :mod:`.few_rows` calls this.
+"""
 
 from __future__ import annotations
 

@@ -38,6 +38,7 @@ class SearchPlan:
         self.required_texts = sum(match.is_required for match in self.texts)
         self.nearest = [match for match in scan.matches if match.kind == NEAREST]
 
+        # These columns are known only once the neighbours have been found.
         late_ids = self.score_ids | {key for key, match in self.flags.items() if match.kind == NEAREST}
         #: What each condition asks of the candidates, by the source of the ``knn_match``.
         self.candidates = {match.source: self._describe_candidates(match, late_ids) for match in self.nearest}
@@ -96,7 +97,8 @@ def _relax(condition: Expression, flag_ids: Set[int], late_ids: Set[int], *, is_
             return disjunction(list(map(relax, conjuncts(condition))))
         case Call("op_or") if is_wanted:
             branches = disjuncts(condition)
-            return disjunction(list(map(relax, list(filter(has_flag, branches)) or branches)))
+            flagged = list(filter(has_flag, branches))
+            return disjunction(list(map(relax, flagged or branches)))
         case Call("op_or"):
             return conjunction(list(map(relax, disjuncts(condition))))
     inner = [relax(part, is_wanted=True) for part in child_expressions(condition) if has_flag(part)]

@@ -2,6 +2,9 @@
 
 A *rank* is a number that is lower the earlier a row sorts (:mod:`cratepy.execution.scan.cutoffs`). The sort above the
 scan stays in the plan, so keeping too many rows is harmless.
+
+For ``ORDER BY price, name LIMIT 2`` and the prices 3, 5, 5, 9, 9 and so on, ``keep_first`` keeps the 3 and drops the
+nines. The rows that tie at 5 are ranked by name if they are many. ``probe_first`` avoids even listing all hits.
 """
 
 from __future__ import annotations
@@ -38,7 +41,8 @@ def keep_first(
             break
         if np.isnan(ranks).any():
             break
-        cutoff, start = np.partition(ranks, count - 1)[count - 1], 0
+        cutoff = np.partition(ranks, count - 1)[count - 1]
+        start = 0
         count -= int(np.count_nonzero(ranks < cutoff))
         for index, rows in enumerate(tied):
             numbers, of_shard = to_numbers(rows), ranks[start : start + len(rows)]
@@ -59,9 +63,8 @@ def _rank(selections: Sequence[ShardSelection], found: Sequence[BitMap], key: So
     if not (kind == TEXT or kind.is_integer or kind.is_timestamp or kind.kind in (TypeKind.DATE, *FLOAT_KINDS)):
         return None
     values = pa.concat_arrays([part for selection, rows in pairs for part in selection.evaluate(key.expression, rows)])
-    numbers, _ = to_numpy(
-        pc.rank(values.cast(pa.large_string()), tiebreaker="dense").cast(pa.int64()) if kind == TEXT else values
-    )
+    sortable = pc.rank(values.cast(pa.large_string()), tiebreaker="dense").cast(pa.int64()) if kind == TEXT else values
+    numbers, _ = to_numpy(sortable)
     ranks: np.ndarray = np.multiply(numbers, -1 if key.is_descending else 1, dtype=np.float64)
     if values.null_count:
         ranks[np.asarray(values.is_null())] = -math.inf if key.nulls_first else math.inf
@@ -83,6 +86,8 @@ def plan_probes(plan: SearchPlan, count: int, *, hits: int, rows: int) -> list[i
         return []
     if not has_bounds(plan.columns[key.expression.id].source):
         return []
+    # The number of hits among the first rows varies by about its square root, so the first round allows for 1.5 times
+    # that. The next two double it.
     share = hits / max(rows, hits)
     expected = (count + 1.5 * math.sqrt(count)) / share
     return [int(expected * factor) for factor in (1, 2, 4) if expected * factor <= SCANNED_ROWS_PER_HIT * share]

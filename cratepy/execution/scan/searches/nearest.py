@@ -1,4 +1,8 @@
-"""Finds the neighbours of each ``knn_match`` in a shard, among its candidates (:mod:`conditions`)."""
+"""Finds the neighbours of each ``knn_match`` in a shard, among its candidates (:mod:`conditions`).
+
+The *candidates* are the rows that pass the other conditions. So ``knn_match(embedding, $1, 10) AND shop = 3`` finds the
+ten nearest rows of that shop in each shard. :mod:`.reading` calls ``apply_nearest``.
+"""
 
 from __future__ import annotations
 
@@ -85,11 +89,11 @@ class NearestSearch:
         )
         if not near:
             return NO_SCORED_ROWS
-        distances, indexes, positions = map(np.array, zip(*sorted(near, key=lambda found: found[1:]), strict=True))
+        in_row_order = sorted(near, key=lambda found: found[1:])
+        distances, indexes, positions = map(np.array, zip(*in_row_order, strict=True))
         found = (allowed[index].with_positions(positions[indexes == index]) for index in sorted(set(indexes.tolist())))
-        return ScoredRows(
-            np.concatenate(list(map(numbering.number, found))), self._measure.score(distances).astype(np.float32)
-        )
+        numbers = np.concatenate(list(map(numbering.number, found)))
+        return ScoredRows(numbers, self._measure.score(distances).astype(np.float32))
 
 
 def apply_nearest(selection: ShardSelection, searches: list[NearestSearch]) -> None:

@@ -1,4 +1,8 @@
-"""Converts between the rows of a shard's blocks and a bitmap of row numbers, which is what searches combine."""
+"""Converts between the rows of a shard's blocks and a bitmap of row numbers, which is what searches combine.
+
+A row's number is the start of its block plus its *stored position*, which counts deleted rows too. If the first block
+stores 100 rows, the third row of the next one has the number 102.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +33,7 @@ class RowNumbering:
         return rows.block.stored_positions(positions).astype(np.int64) + self._starts[id(rows.block)]
 
     def join(self, blocks: Iterable[BlockRows]) -> BitMap:
+        """Return the numbers of the rows of all these blocks."""
         joined = BitMap()
         for rows in blocks:
             block, start = rows.block, self._starts[id(rows.block)]
@@ -38,7 +43,8 @@ class RowNumbering:
                 joined.add_range(start, start + block.row_count)
             else:
                 first = block.live.segment.starts[block.index]
-                joined |= (_span(first, block.stored.row_count) - block.live.deletes).shift(start - first)
+                live = _span(first, block.stored.row_count) - block.live.deletes  # Deletes count within the segment.
+                joined |= live.shift(start - first)
         return joined
 
     def split(self, selected: BitMap) -> Iterator[BlockRows]:

@@ -7,6 +7,9 @@
                                                                   └─ MATCH, then the filter ────────────┘
 
 The first two are for ORDER BY with LIMIT, by ``_score`` (:mod:`best_scores`) or by a column (:mod:`first_rows`).
+
+Each shard has a *selection*, which tests conditions on bitmaps of its rows (:mod:`.selection`). A set of conditions is
+a mask of bits, and ``decided`` has those that the returned rows are known to pass. The engine tests the rest.
 """
 
 from __future__ import annotations
@@ -54,15 +57,19 @@ def read_search(
         return _read(request, selections, _select_first(selections, count, context), program.all_conditions)
 
     # Any number of rows may be left, so the other conditions are for the engine, which uses all threads.
-    decided, found, rows_left = program.all_conditions, [], request.find_limit(plan.of_flags)
+    decided = program.all_conditions
+    found = []
+    rows_left = request.find_limit(plan.of_flags)
     for selection in selections:
         selection.apply_required_texts(needs_all_scores=True)
         cheap = selection.decided | plan.of_flags | selection.comparisons.conditions
         rows = selection.filter(selection.rows, skipped=~cheap)
         decided &= cheap
         found.append(rows if rows_left is None or not 0 < rows_left < len(rows) else rows[:rows_left])
-        if rows_left is not None and (rows_left := rows_left - len(rows)) <= 0:
-            break
+        if rows_left is not None:
+            rows_left -= len(rows)
+            if rows_left <= 0:
+                break
     return _read(request, selections, found, decided)
 
 

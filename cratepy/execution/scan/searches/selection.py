@@ -2,6 +2,11 @@
 
 Each test gets a bitmap of rows and returns those that pass, so the caller chooses what comes first: the best hits of a
 text, the cheapest rows, or all rows. A test reads only its own columns, and only for the rows that it gets.
+
+A *text* is a MATCH predicate, which is *required* if every row of the result has to satisfy it. A *flag* is the Boolean
+column that stands for a MATCH or a ``knn_match`` in other conditions (:mod:`.conditions`). For
+``MATCH(a, 'x') OR n > 5``, the text index is asked first, and ``n`` is read only for the rows that it has not found.
+:mod:`.reading` is the caller.
 """
 
 from __future__ import annotations
@@ -234,7 +239,8 @@ class ShardSelection:
         if column.id not in self.plan.flags:
             return None
         flags: np.ndarray = np.zeros(len(rows), bool)
-        flags[to_numbers(rows).searchsorted(to_numbers(self._select_flagged(self.plan.flags[column.id], rows)))] = True
+        flagged = self._select_flagged(self.plan.flags[column.id], rows)
+        flags[to_numbers(rows).searchsorted(to_numbers(flagged))] = True
         return pa.array(flags)
 
     def _read_column(self, column: ScanColumn, blocks: Sequence[BlockRows]) -> pa.Array:

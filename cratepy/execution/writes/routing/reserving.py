@@ -1,5 +1,9 @@
 """Reserves rows for a statement that decides on its handler node, so that faster writers cannot starve it.
 
+Such a statement reads its rows, computes their new versions, and writes those if the rows have not changed meanwhile.
+That is one *round*, and it is *lost* if they have. After two lost rounds, the statement asks the primaries to make
+other writers of these rows wait for a short time, which is a *reservation*.
+
 :mod:`cratepy.shards.primary.reservations` is the other side. Two rules prevent deadlocks between nodes: a statement
 waits for them in the order of their ids, and the writes of a statement that holds a reservation never wait.
 """

@@ -3,6 +3,9 @@
 That concerns the tables of :func:`cratepy.model.catalog.unique_placement.list_scattered_indexes`. Each shard checks all
 rows without writing them, and the rows that none of them refuses are written afterwards. The writes of such a table
 take turns (:mod:`.table_turns`).
+
+A row is routed by the text of a value, and equal values can have different texts, as 0.0 and -0.0 do. Unique keys
+with such a routing column are called *scattered*. A check without a write is a *trial*.
 """
 
 from __future__ import annotations
@@ -79,6 +82,7 @@ async def find_withheld_rows(writes: RowWrites, state: ClusterState, run_trial: 
                 if isinstance(reason, KeyRefusal):
                     withheld.owner_shards[reason.owner] = shard
     failing = min((row for row, reason in withheld.refused.items() if _stops_others(writes, reason)), default=None)
+    # A violation also withholds the later rows, or all rows, depending on the rule's scope.
     if failing is not None:
         violation = withheld.refused[failing]
         withheld.refused.update(dict.fromkeys(range(failing if rule.scope == "rest" else 0, count), "conflict"))

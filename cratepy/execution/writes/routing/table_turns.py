@@ -1,5 +1,8 @@
 """Lets the writes of a table with scattered keys take turns, so that no key is taken between a check and its write.
 
+Keys are *scattered* if equal ones may be on different shards, so that a write has to ask all of those first
+(:mod:`.scattered_keys`). Having the *turn* means holding a lock on the table for the whole cluster.
+
 The writes of one node queue for a lock. Its holder then reserves a made-up row of the table on the master, which makes
 the other nodes wait. That reservation lapses, so a node that dies stops nobody for long. In return, two writes can
 overlap if one of them is very slow, or if the master changes.
@@ -30,6 +33,7 @@ from cratepy.shards.primary.reservations import (
     RowsReserved,
 )
 
+#: The id of the made-up row.
 _TURN_ID: Final = "\0unique keys"
 #: True within a turn. A write that has to follow a resize asks for its turn a second time.
 _HAS_TURN: Final = ContextVar("has_turn", default=False)

@@ -3,6 +3,10 @@
 A `KeyChange` holds all that this needs of a plan. It uses the steps of the write program, and like their form for
 tuples it never reports an error: a row that fails, warns or needs a new column is declined, and its statement then runs
 on the general path.
+
+For ``UPDATE t SET n = n + 1 WHERE id = 7 AND n < 10``, the change has the assignment and the condition ``n < 10``.
+``find_key_change`` takes it from the plan, and :meth:`BoundChange.apply` turns the stored row (7, 3) into (7, 4). In an
+upsert, a negative column id stands for that column of ``excluded``.
 """
 
 from __future__ import annotations
@@ -66,9 +70,10 @@ def find_key_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> KeyCh
     """Return the change of a plan, or None unless it depends only on one row and may be computed more than once."""
     if any(may_fail(item.expression) for item in plan.returning):
         return None  # The primary would write the row before RETURNING has been tried.
-    if (isinstance(plan, UpdatePlan) and find_single_key(plan) is None) or not (
-        change := describe_change(plan, layout)
-    ):
+    if isinstance(plan, UpdatePlan) and find_single_key(plan) is None:
+        return None
+    change = describe_change(plan, layout)
+    if not change:
         return None
     items = (*change.assignments, *change.generated, *change.checks)
     return change if all(_is_repeatable(item.expression) for item in items) else None
@@ -89,13 +94,15 @@ def describe_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> KeyCh
     """Return what a plan does to a row that it has found, or None if that depends on more than the row."""
     if isinstance(plan, UpdatePlan):
         read = find_single_key(plan)
-        changes, condition = update_changes(plan), None if read is None else read.filter
+        changes = update_changes(plan)
+        condition = None if read is None else read.filter
         sources = {} if read is None else {column.id: column.source for column in read.columns}
     else:
         conflict = insert_program(plan).conflict if plan.conflict and plan.conflict.handles_primary_key else None
         if conflict is None or not conflict.assignments or conflict.query is not None or plan.new_columns:
             return None
-        changes, condition = conflict, None if conflict.condition is None else conflict.condition.expression
+        changes = conflict
+        condition = None if conflict.condition is None else conflict.condition.expression
         sources = dict(zip(layout.by_oid, layout.schema.names, strict=True))
     if changes.find_conflict(layout) is not None or has_widened(changes.table_columns, layout):
         return None
