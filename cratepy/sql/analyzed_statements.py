@@ -75,11 +75,14 @@ class AnalyzedQuery(msgspec.Struct, frozen=True, kw_only=True):
 class AnalyzedLocking(msgspec.Struct, frozen=True, kw_only=True):
     """An analyzed query with a locking clause. It has the fields of RowLocking, and the search for its candidates."""
 
+    #: The clause, for errors.
+    name: str
     candidates: Relation
     recheck: Relation
     inputs: tuple[LockInput, ...]
     is_ordered: bool
     bounds: Project | None = None
+    outer_values: Relation | None = None
     columns: tuple[OutputColumn, ...] = ()
     #: True for a subquery in FROM, which locks only the rows that pass its reader's conditions, unlike a WITH query.
     takes_conditions: bool = False

@@ -24,6 +24,8 @@ FREE_ROWS = [f"c: SELECT id FROM {table} ORDER BY id FOR UPDATE SKIP LOCKED" for
 NEXT = "SELECT id FROM jobs WHERE n > 0 ORDER BY n FOR UPDATE SKIP LOCKED"
 JOIN = "SELECT j.id, n, name FROM jobs j JOIN owners o ON o.id = owner"
 LEFT_JOIN = JOIN.replace("JOIN", "LEFT JOIN")
+OF_OWNER = "SELECT id, n FROM jobs WHERE owner = o.id ORDER BY n"
+EACH = f"SELECT o.id AS owner, j.id FROM owners o, LATERAL ({OF_OWNER} LIMIT 1 FOR UPDATE SKIP LOCKED) j"
 MODES = ("UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE")
 
 
@@ -113,6 +115,26 @@ def compare(open_session, shared_postgres):
         f"WITH next AS ({NEXT} LIMIT 2), done AS (DELETE FROM jobs WHERE id IN (SELECT id FROM next) RETURNING n) "
         "SELECT sum(n) FROM done",
         "INSERT INTO jobs SELECT id + 10, '7', NULL FROM owners WHERE id > 1 FOR KEY SHARE",
+        f"{EACH} ORDER BY 1",
+        f"{EACH} WHERE name = 'bob'",
+        f"{EACH} WHERE (fee = 2) IS FALSE",
+        f"{EACH} WHERE name = 'nobody'",
+        f"SELECT name, j.* FROM owners o LEFT JOIN LATERAL ({OF_OWNER} LIMIT o.id FOR SHARE) j ON true ORDER BY 1, 2",
+        f"SELECT j.* FROM (VALUES (2), (2), (NULL)) o (id), LATERAL ({OF_OWNER} FOR UPDATE) j ORDER BY 1",
+        f"SELECT j.* FROM (SELECT * FROM owners ORDER BY fee LIMIT 1) o, LATERAL ({OF_OWNER} OFFSET 1 FOR UPDATE) j",
+        f"SELECT j.* FROM (SELECT * FROM owners WHERE id = 2 FOR UPDATE) o, LATERAL ({OF_OWNER} LIMIT 1 FOR UPDATE) j",
+        "SELECT j.* FROM (VALUES (NULL::int)) o (id), "
+        "LATERAL (SELECT id FROM jobs WHERE owner IS NOT DISTINCT FROM o.id FOR UPDATE) j",
+        "SELECT j.* FROM owners o, LATERAL (SELECT n, name, fee, fee * 2 FROM jobs WHERE id = o.id FOR UPDATE) j "
+        "ORDER BY 1",
+        "SELECT j.* FROM (VALUES (ARRAY[1, 3], '{\"a\": 1}'::jsonb, date '2024-01-02')) o (ids, doc, day), "
+        "LATERAL (SELECT id, doc ->> 'a', day + id FROM jobs WHERE id = ANY (ids) FOR UPDATE) j ORDER BY 1",
+        "SELECT j.* FROM (VALUES ('ann', 1), ('bob', NULL), ('cy', 2)) p (name, slots), LATERAL ("
+        f"SELECT j.* FROM owners o, LATERAL ({OF_OWNER} LIMIT least(5, slots) FOR UPDATE SKIP LOCKED) j "
+        "WHERE o.name = p.name ORDER BY n LIMIT 9) j WHERE p.name IN ('ann') ORDER BY 1",
+        f"WITH next AS ({EACH}) SELECT * FROM next a JOIN next b USING (owner) ORDER BY 1",
+        f"UPDATE jobs SET n = 0 WHERE id IN (SELECT id FROM ({EACH}) s)",
+        f"WITH next AS ({EACH} WHERE o.id = 1) DELETE FROM jobs USING next WHERE jobs.id = next.id RETURNING n",
         "SELECT count(*) FROM jobs FOR UPDATE",
         "SELECT DISTINCT n FROM jobs FOR UPDATE",
         "SELECT n FROM jobs GROUP BY n FOR UPDATE",
@@ -249,6 +271,28 @@ def test_each_job_goes_to_one_worker(open_session, take):
     with open_session() as session, ThreadPoolExecutor(8) as pool:
         session.execute(f"DELETE FROM jobs; INSERT INTO jobs SELECT g, g, 1 FROM generate_series(1, {count}) g")
         assert sorted(itertools.chain(*pool.map(work, range(8)))) == list(range(1, count + 1))
+
+
+def test_a_lateral_query_checks_a_changed_row_against_its_own_outer_row(compare):
+    outcomes = compare(
+        "a: UPDATE jobs SET owner = 2 WHERE id = 1",
+        "a: UPDATE jobs SET n = 31 WHERE id = 3",
+        f"b waits: SELECT name, j.* FROM owners o, LATERAL ({OF_OWNER} LIMIT 1 FOR UPDATE) j ORDER BY 1",
+        "a: COMMIT",
+        *FREE_ROWS,
+    )
+    assert outcomes[2] == [("ann", 2, 20), ("bob", 3, 31)]
+
+
+def test_a_prepared_lateral_query_has_its_parameters_beside_the_outer_values(open_session):
+    statement = f"SELECT j.id FROM owners o, LATERAL ({OF_OWNER} LIMIT %s FOR UPDATE) j WHERE o.id IN (%s::int)"
+    with open_session() as session, open_session() as other:
+        session.execute(RESET)
+        for count, owner, ids in [(1, 1, {1}), (2, 2, {3, 4}), (1, 2, {3})]:
+            with session.transaction():
+                assert {job for (job,) in session.execute(statement, (count, owner), prepare=True)} == ids
+                assert {job for (job,) in other.execute(NEXT)} == {1, 2, 3, 4, 5} - ids
+            assert {job for (job,) in session.execute(statement % (count, owner))} == ids
 
 
 @pytest.mark.parametrize(

@@ -49,7 +49,7 @@ from cratepy.execution.distributed.subqueries import NOT_CAUSED_BY_SHARING, eval
 from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_error, shard_failure_error
 from cratepy.execution.jobs import Job
 from cratepy.execution.local_operators import OperatorResult
-from cratepy.execution.locking.queries import LockingQuery
+from cratepy.execution.locking.queries import lock_rows
 from cratepy.execution.locking.table_rows import LockServices
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import VALUES_MAX
@@ -276,8 +276,9 @@ class QueryRunner:
             kept = job.materialized if subplan.kind == MATERIALIZED_FOR_STEPS else materialized
             if subplan.slot not in kept and subplan.locking is not None:
                 assert self.lock_services is not None
-                query = LockingQuery(self.lock_services, subplan.plan, subplan.locking, context, run_part)
-                kept[subplan.slot] = await query.run()
+                kept[subplan.slot] = await lock_rows(
+                    self.lock_services, subplan.plan, subplan.locking, context, run_part
+                )
             elif subplan.slot not in kept:
                 kept[subplan.slot] = await self.keep(await execute(subplan.plan, context), shares=len(plan.subplans))
             materialized[subplan.slot] = kept[subplan.slot]

@@ -15,6 +15,7 @@ import itertools
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing
+from functools import partial
 from typing import Final, NamedTuple
 
 import trio
@@ -35,6 +36,7 @@ from cratepy.model.plan.row_locks import CANDIDATE_COUNT
 from cratepy.model.plan.transactions import LockMode
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.transactions.handler import get_transaction
+from cratepy.types.data_types import DataType
 
 #: The first search returns this many candidates beyond the LIMIT, and each further one so many times as many as before.
 _SPARE_CANDIDATES: Final = 32
@@ -55,8 +57,31 @@ class _Candidate(NamedTuple):
     rows: tuple[SeenRow, ...]
 
 
-class LockingQuery:
-    """One execution of a query with a locking clause."""
+async def lock_rows(
+    services: LockServices, search: QueryPlan, locking: RowLocking, context: StatementContext, run: RunPart
+) -> MaterializedRows:
+    """Lock the rows of a query, including those that OFFSET skips, and return its result. Raises CrateError."""
+    if get_transaction() is None:
+        raise UnsupportedFeature("This statement cannot lock rows, because it runs outside of transactions")
+    outer_rows: list[Row] = [()]
+    outer_types: list[DataType] = []
+    if locking.outer_values is not None:
+        outer_rows = await read_rows(await run(locking.outer_values, context, {}))
+        outer_types = [column.type for column in locking.outer_values.columns]
+        # In one order, so that two such statements do not deadlock.
+        await run_in_thread(partial(outer_rows.sort, key=repr))
+    types = (*context.parameter_types, *reversed(outer_types), CANDIDATE_COUNT.type)
+    rows: list[Row] = []
+    for values in outer_rows:
+        within = replace(context, parameters=(*context.parameters, *reversed(values), None), parameter_types=types)
+        rows += await _LockingQuery(services, search, locking, within, run).run()
+        if values:
+            await trio.lowlevel.checkpoint()
+    return MaterializedRows.from_rows(locking.recheck.columns, rows)
+
+
+class _LockingQuery:
+    """One execution of a query with a locking clause. The last parameter of its context is for CANDIDATE_COUNT."""
 
     def __init__(
         self, services: LockServices, search: QueryPlan, locking: RowLocking, context: StatementContext, run: RunPart
@@ -69,10 +94,7 @@ class LockingQuery:
         self._width = len(locking.recheck.columns)
         self._locked: list[Row] = []
 
-    async def run(self) -> MaterializedRows:
-        """Lock the rows of the result, including those that OFFSET skips, and return it. Raises CrateError."""
-        if get_transaction() is None:
-            raise UnsupportedFeature("This statement cannot lock rows, because it runs outside of transactions")
+    async def run(self) -> list[Row]:
         count, offset = await self._evaluate_bounds()
         wanted = count + offset if count else 0
         size = wanted + _SPARE_CANDIDATES
@@ -86,7 +108,7 @@ class LockingQuery:
                 break
             tried += new
             size *= _SEARCH_GROWTH
-        return MaterializedRows.from_rows(self._locking.recheck.columns, self._locked[offset:])
+        return self._locked[offset:]
 
     async def _evaluate_bounds(self) -> tuple[int, int]:
         bounds = self._locking.bounds
@@ -100,10 +122,8 @@ class LockingQuery:
         return ALL_ROWS.value if count is None else count, offset or 0
 
     async def _find(self, size: int) -> list[Row]:
-        """Run the search for this many candidates, which it takes as a further parameter."""
-        context = self._context
-        types = (*context.parameter_types, CANDIDATE_COUNT.type)
-        context = replace(context, parameters=(*context.parameters, size), parameter_types=types)
+        """Run the search for this many candidates, which it takes as its last parameter."""
+        context = replace(self._context, parameters=(*self._context.parameters[:-1], size))
         return await read_rows(await self._run(self._search, context, {}))
 
     async def _locate(self, found: list[Row], *, takes_all: bool) -> deque[_Candidate]:

@@ -194,10 +194,12 @@ class RowLocking(msgspec.Struct, frozen=True, kw_only=True):
     #: LIMIT and OFFSET if there is either, or a query for them if they have subqueries.
     bounds: tuple[Expression, ...] | QueryPlan
     is_ordered: bool
+    #: In a LATERAL subquery, the distinct values of the outer columns. Everything else runs once for each of its rows.
+    outer_values: QueryPlan | None = None
 
     @property
     def queries(self) -> tuple[QueryPlan, ...]:
-        return (self.recheck, self.bounds) if isinstance(self.bounds, QueryPlan) else (self.recheck,)
+        return tuple(part for part in (self.recheck, self.bounds, self.outer_values) if isinstance(part, QueryPlan))
 
 
 class SubPlan(msgspec.Struct, frozen=True, tag_field="$", tag="subplan", kw_only=True):

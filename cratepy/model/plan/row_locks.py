@@ -25,6 +25,16 @@ CANDIDATE_COUNT: Final = Parameter(-1, BIGINT)
 FIRST_INPUT_SLOT: Final = -(2**24)
 
 
+def locate_outer_value(position: int) -> int:
+    """Return the index of the parameter with an outer value of a LATERAL query. These precede CANDIDATE_COUNT."""
+    return CANDIDATE_COUNT.index - 1 - position
+
+
+def is_lock_parameter(node: object) -> bool:
+    """Return True for a parameter whose value comes from a locking query, and not from the client."""
+    return isinstance(node, Parameter) and node.index < 0
+
+
 class LockedTable(msgspec.Struct, frozen=True, kw_only=True):
     """A table whose rows are locked. A candidate has a row's ``_id``, its version and its ``placing`` columns."""
 

@@ -45,6 +45,7 @@ from cratepy.sql.analyze.expression.scales import find_column_scales
 from cratepy.sql.analyze.expression.session_calls import extract_session_calls
 from cratepy.sql.analyze.option_parameters import describe_without_values
 from cratepy.sql.analyze.query import shows
+from cratepy.sql.analyze.query.lateral_locks import check_outer_values
 from cratepy.sql.analyze.query.origins import find_origins
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyze.query.relation_names import name_relations
@@ -118,6 +119,7 @@ def analyze(
         as_text = [_AS_TEXT.get(kind, kind) for kind in parameter_types]
         return analyze(parsed, catalog, parameter_types=as_text, session=session, fold=fold, new_id=new_id)
     _refuse_hidden_types(catalog, parameter_types)
+    check_outer_values(context)
     watch_parameters(context)
     types = [kind if kind is not None else TEXT for kind in context.parameter_types]
     types += [TEXT] * (parsed.parameters - len(types))

@@ -39,7 +39,7 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
 )
 from cratepy.model.plan.relations import Aggregation, Item, KeyRead, Scan, ScanColumn, TextMatch
-from cratepy.model.plan.row_locks import CANDIDATE_COUNT
+from cratepy.model.plan.row_locks import is_lock_parameter
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.plan_analysis.volatility import is_foldable_function
@@ -170,7 +170,7 @@ def is_plain_json(kind: DataType) -> bool:
 def _list_parameters(expression: Expression) -> list[Parameter]:
     found = list(subexpressions(expression))
     spend_steps(len(found) // 8)
-    return [node for node in found if isinstance(node, Parameter) and node != CANDIDATE_COUNT]
+    return [node for node in found if isinstance(node, Parameter) and not is_lock_parameter(node)]
 
 
 def _is_computable(node: Expression) -> bool:
@@ -181,7 +181,7 @@ def _is_computable(node: Expression) -> bool:
         return is_foldable_function(node.function) and is_bounded
     if isinstance(node, Cast):
         return innermost(node.type).kind not in (TypeKind.CHARACTER, TypeKind.BIT)
-    return isinstance(node, Literal | Parameter | InList | Case) and node != CANDIDATE_COUNT
+    return isinstance(node, Literal | Parameter | InList | Case) and not is_lock_parameter(node)
 
 
 def _is_comparison(call: Call) -> bool:

@@ -312,7 +312,10 @@ def _plan_locking(context: PlannerContext, number: int, locking: AnalyzedLocking
         )
     search = plan(Limit(locking.candidates, CANDIDATE_COUNT) if bounds else locking.candidates, context)
     recheck = plan(locking.recheck, replace(context, paths=PlanningScope(context.paths.settings, {})))
-    planned = RowLocking(inputs=locking.inputs, recheck=recheck, bounds=bounds, is_ordered=locking.is_ordered)
+    outer_values = None if locking.outer_values is None else plan(locking.outer_values, context)
+    planned = RowLocking(
+        inputs=locking.inputs, recheck=recheck, bounds=bounds, is_ordered=locking.is_ordered, outer_values=outer_values
+    )
     return SubPlan(slot=number, kind=MATERIALIZED_FOR_STEPS, plan=search, locking=planned)
 
 

@@ -73,6 +73,7 @@ from cratepy.sql.analyze.query.lateral import (
     has_subquery,
 )
 from cratepy.sql.analyze.query.lateral_joins import build_lateral_join, filter_lateral_rows, find_lateral_columns
+from cratepy.sql.analyze.query.lateral_locks import supply_outer_values
 from cratepy.sql.analyze.query.materialization import needs_materializing, read_materialized
 from cratepy.sql.analyze.query.outer_join_subqueries import join_through_pairs
 from cratepy.sql.analyze.query.promql_functions import PROMQL_FUNCTIONS, analyze_promql
@@ -186,6 +187,8 @@ def _build_join(context: Context, right: tree.TableNode, join: Join, applies: Se
     subqueries ``applies``.
     """
     if outer := find_lateral_columns(right, join.left, join.right):
+        if context.lockings:
+            join = supply_outer_values(context, join)
         if not applies:
             return build_lateral_join(context, join, outer)
         assert join.condition is not None

@@ -141,7 +141,7 @@ def _remove_references(
     # A subquery that can raise or is volatile must be computed for exactly the left rows that need it.
     is_exact = (fails_by_outer_row(right) or varies_by_outer_row(right)) and _may_read_twice(left)
     if is_exact:
-        left = _keep_asked_rows(left, context.where_condition)
+        left = keep_asked_rows(left, context.where_condition)
     if (not is_exact or is_joinable(right, outer)) and (pulled := pull_up_predicates(right, outer)) is not None:
         return Join(kind, left, pulled.relation, conjunction([*pulled.predicates, *written]))
     if is_exact and isinstance(right, Project) and (kind == "inner" or not written):
@@ -170,14 +170,16 @@ def filter_lateral_rows(join: Join, applies: Sequence[PendingApply]) -> Relation
     return filter_with_applies(join.right, moved, transform(join.condition, as_outer))
 
 
-def _keep_asked_rows(left: Relation, where: Expression | None) -> Relation:
+def keep_asked_rows(left: Relation, where: Expression | None, *, may_refer_to_outer: bool = False) -> Relation:
     """Filter the left side by the parts of WHERE about it alone, so that the subquery cannot fail for other rows.
 
     A later outer join may pad its other side with NULLs instead of these rows, so the parts have to reject NULLs.
     """
     ids = output_ids(left)
     known = (
-        conjunct for conjunct in conjuncts(where) if column_ids(conjunct) <= ids and not outer_column_ids(conjunct)
+        conjunct
+        for conjunct in conjuncts(where)
+        if column_ids(conjunct) <= ids and (may_refer_to_outer or not outer_column_ids(conjunct))
     )
     kept = [
         condition

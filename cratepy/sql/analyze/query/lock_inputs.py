@@ -76,6 +76,7 @@ def build_locking(
         return Project(ignore_padding(context, rows), renamed)
 
     return AnalyzedLocking(
+        name=name,
         candidates=project(forms.search, columns + forms.carried),
         recheck=project(forms.recheck, columns),
         inputs=tuple(splitter.inputs),

@@ -13,13 +13,19 @@ from msgspec.structs import replace
 
 from cratepy.errors import RelationUnknown, SQLParseError, UnsupportedFeature
 from cratepy.model.plan.expressions import Literal, Parameter
-from cratepy.model.plan.relations import Item, Limit, Project, output_columns
+from cratepy.model.plan.relations import Item, Limit, Project, Relation, output_columns
 from cratepy.model.plan.transactions import WAIT_POLICIES
-from cratepy.model.plan.walk import pass_through
+from cratepy.model.plan.walk import has_outer_recursion, pass_through, with_items
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.scales import note_scales
 from cratepy.sql.analyze.query.applies import empty_row, with_applies
+from cratepy.sql.analyze.query.lateral_locks import (
+    keep_rows_of_outer_row,
+    list_outer_values,
+    run_for_outer_values,
+    use_parameters,
+)
 from cratepy.sql.analyze.query.lock_inputs import build_locking
 from cratepy.sql.analyze.query.materialization import WithReaders, read_materialized
 from cratepy.sql.analyze.query.queries import (
@@ -32,7 +38,6 @@ from cratepy.sql.analyze.query.queries import (
 from cratepy.sql.analyze.query.scope import Scope, WithBinding
 from cratepy.sql.analyze.query.selects import analyze_select
 from cratepy.sql.parse import tree
-from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import BIGINT
 
 #: The estimate for a LIMIT that is no literal. With it, the UPDATE of a queue reads its jobs by key.
@@ -45,8 +50,9 @@ def analyze_locking_query(
     context: Context, written: tree.Query, *, parent: Scope | None, with_names: dict[str, WithBinding]
 ) -> QueryRelation:
     """Return the rows that a query has locked. Raises UnsupportedFeature for a form that cannot be locked."""
-    if id(written) in context.locking_numbers:
-        return _read_again(context, context.locking_numbers[id(written)][0])
+    known, _ = context.locking_numbers.get(id(written), (None, None))
+    if known is not None and context.lockings[known].outer_values is None:
+        return _read_again(context, known, ())
     query = _remove_parentheses(written)
     name = query.locks[0].name
     select = _check_form(context, query)
@@ -58,10 +64,11 @@ def analyze_locking_query(
     around, context.from_items = context.from_items, []
     try:
         result = analyze_select(context, select, query.order_by, parent=parent, with_names=names)
-        locking = build_locking(context, result.relation, context.from_items, wanted, name)
+        items = context.from_items
     finally:
         context.from_items = around
     scope = Scope(parent=parent, with_names=names)
+    locking = build_locking(context, result.relation, items, wanted, name)
     if locking is None:
         return apply_limit(context, result, query, scope)
 
@@ -71,17 +78,28 @@ def analyze_locking_query(
     bounds = Project(
         with_applies(empty_row(), a.applies, values), tuple(Item(context.next_id(), "rows", value) for value in values)
     )
-    if not (is_self_contained(result.relation) and is_self_contained(bounds)):
+    if has_outer_recursion(result.relation) or has_outer_recursion(bounds):
         raise UnsupportedFeature(f"{name} is not supported in a subquery that refers to an outer query")
+    outer = list_outer_values(context, result.relation, bounds)
+    if known is not None:
+        return _read_again(context, known, outer)
+    rows = with_items(result.relation, outer)
+    if outer:  # The locked rows have to say which outer values they belong to.
+        locking = build_locking(context, rows, items, wanted, name)
+        assert locking is not None
     number = len(context.materialized)
     # The planner takes its estimates and the order of the materialized relations from this.
     likely_count = count if count is None or isinstance(count, Literal) else _LIKELY_LIMIT
-    context.materialized.append(Limit(with_applies(result.relation, a.applies, ()), likely_count))
+    estimated: Relation = Limit(with_applies(rows, a.applies, ()), likely_count)
     is_limited = count is not None or offset is not None
-    context.lockings[number] = replace(locking, bounds=bounds if is_limited else None, columns=result.columns)
+    locking = replace(locking, bounds=bounds if is_limited else None, columns=output_columns(rows))
+    if outer:
+        estimated, locking = use_parameters(estimated, outer), run_for_outer_values(locking, outer)
+    context.materialized.append(estimated)
+    context.lockings[number] = locking
     context.locking_numbers[id(written)] = number, written
     note_scales(context, result.relation)
-    return _read_first(context, number, result)
+    return _read_first(context, number, result, outer)
 
 
 def _remove_parentheses(query: tree.Query) -> tree.Query:
@@ -163,23 +181,24 @@ def _lock_within_limits(table: tree.TableNode, locks: Sequence[tree.LockClause])
     return table
 
 
-def _read_first(context: Context, number: int, result: QueryRelation) -> QueryRelation:
+def _read_first(context: Context, number: int, result: QueryRelation, outer: Sequence[Item]) -> QueryRelation:
     """Read the locked rows under their former ids. Constants stay visible, since their reader may give them a type."""
-    rows = read_materialized(context, number, "locked", result.columns, keeps_ids=True)
+    rows = read_materialized(context, number, "locked", context.lockings[number].columns, keeps_ids=True)
     items = []
     for column in result.columns:
         value = projected_value(result.relation, column)
         is_constant = isinstance(value, Literal | Parameter)
         items.append(Item(context.next_id(), column.name, value) if is_constant else pass_through(column))
-    relation = Project(rows, tuple(items))
+    relation = Project(keep_rows_of_outer_row(rows, outer), tuple(items))
     return QueryRelation(relation, output_columns(relation))
 
 
-def _read_again(context: Context, number: int) -> QueryRelation:
+def _read_again(context: Context, number: int, outer: Sequence[Item]) -> QueryRelation:
     """Give a further reader of a WITH query the same locked rows."""
     columns = context.lockings[number].columns
     rows = read_materialized(context, number, "locked", columns)
     for old, new in zip(columns, output_columns(rows), strict=True):
         if old.id in context.column_scales:
             context.column_scales[new.id] = context.column_scales[old.id]
+    rows = keep_rows_of_outer_row(rows, outer)
     return QueryRelation(rows, output_columns(rows))

@@ -356,6 +356,8 @@ def rejects_nulls(predicate: Expression, ids: frozenset[int]) -> bool:
             return all(rejects_nulls(argument, ids) for argument in predicate.arguments)
         case Call(function="op_not", arguments=(Call(function="op_isnull", arguments=(operand,)),)):
             return _is_null_with(operand, ids)
+        case Call(function="op_is_true" | "op_is_false", arguments=(operand,)):
+            return _is_null_with(operand, ids)
         case _:
             return is_false(predicate) or _is_null_with(predicate, ids)
 
