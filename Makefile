@@ -39,7 +39,7 @@ $(COMPILED): $(STAMP) $(shell find cratepy -name '*.py')
 
 setup: $(COMPILED)  ## make the virtual environment and install everything into it
 
-demo: $(DEMO_STAMP)  ## three nodes with a join, a constraint, live telemetry and a lost node, until Ctrl-C (ARGS=flights: the second tour)
+demo: $(DEMO_STAMP)  ## three nodes with a join, transfers, live telemetry and a lost node, until Ctrl-C (ARGS=flights: the second tour)
 	@$(BIN)/python -m demo $(ARGS)
 
 demo-check: $(DEMO_STAMP)  ## both tours, with every answer checked; prints N passed, N failed

@@ -1,4 +1,4 @@
-"""The first tour: a join, a unique constraint, a rollup, PromQL, a log search, an alert and the loss of a node.
+"""The first tour: a join, a unique constraint, a rollup, PromQL, a log search, an alert, transfers and a lost node.
 
 The agents keep sending meanwhile. Each answer is compared with one that is computed from what was sent.
 """
@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from statistics import fmean
 from typing import Final
 
-from demo import orders
+from demo import orders, transfers
 from demo.printing import print_rows, print_statement, print_title, show_answer
 from harness.agents import Agents
 from harness.processes import Cluster, Node, polls
@@ -21,6 +21,8 @@ TABLES: Final = "telegraf.cpu, prometheus.samples, otel.spans, otel.logs"
 RATES: Final = "sum by (route) (rate(http_requests_total[2m]))"
 _RATE_TICKS: Final = 120_000 // TICK_MS
 _OUTAGE_MS: Final = 6000
+#: The tour waits for this many transfers before it kills a node, and again at the end of the outage.
+_TRANSFERS_MIN: Final = 10
 
 
 def run_tour(cluster: Cluster, agents: Agents) -> list[bool]:
@@ -115,15 +117,27 @@ def _show_alert(node: Node, ticks: list[Tick]) -> bool:
     return show_answer(node, query, [("timeouts", "firing", summary) for summary in sorted(summaries)])
 
 
+def _wait_for_commits(bank: transfers.Bank) -> None:
+    wanted = bank.commits + _TRANSFERS_MIN
+    for _ in polls(60, interval_s=0.1):
+        if bank.commits >= wanted:
+            break
+
+
 def _kill_a_node(cluster: Cluster, agents: Agents) -> list[bool]:
     """Kill a node, and check that the others hold everything that was acknowledged before and meanwhile."""
+    transfers.create_accounts(cluster.nodes[0])
     cluster.nodes[0].wait_for_copies(120)
     # Losing this node shows the most, because a replica then has to enforce the constraint.
     primary = orders.find_primary_of_customers(cluster.nodes[0])
     node, *_, victim = sorted(cluster.nodes, key=lambda node: node.name == primary)
     print_title("A node dies", f"every shard has a copy on two nodes, and now {victim.name} is killed (kill -9)")
-    victim.kill()
-    ticks = agents.wait_until(time.time() * 1000 + _OUTAGE_MS)
+    with transfers.Bank(node) as bank:
+        _wait_for_commits(bank)
+        victim.kill()
+        commits_before_the_loss = bank.commits
+        ticks = agents.wait_until(time.time() * 1000 + _OUTAGE_MS)
+        _wait_for_commits(bank)
     print(f"   The data kept arriving. {agents.retries} requests were sent again, to another node.")
     node.sql(f"REFRESH TABLE {TABLES}")
     until = _format_time(ticks[-1].time_ms)
@@ -141,6 +155,7 @@ def _kill_a_node(cluster: Cluster, agents: Agents) -> list[bool]:
     print_rows(("table", "acknowledged", "stored"), rows)
     results = [
         *(sent == stored for _, sent, stored in rows),
+        bank.show_totals(commits_before_the_loss),
         orders.show_join(node, f"gives the same answer without {victim.name}"),
         orders.show_duplicate(node, f"is still refused, although it was {victim.name} that checked the addresses"),
     ]
