@@ -59,6 +59,8 @@ class Fault(StrEnum):
     UNKNOWN_RELATION = "unknown relation"
     UNKNOWN_CONSTRAINT = "unknown constraint"
     UNKNOWN_TYPE = "unknown type"
+    #: The key or the condition of an index calls a function such as ``random``.
+    VOLATILE_INDEX = "volatile index"
     WRONG_COLUMN_COUNT = "wrong column count"
     #: A write has not reached its table, because another one has replaced it.
     REPLACED_TABLE = "replaced table"

@@ -96,6 +96,8 @@ def test_a_session_in_a_database_reaches_no_other_schema(runner, connect, user):
     tests.execute("DROP TABLE IF EXISTS public.real_orders; DROP SCHEMA IF EXISTS live CASCADE")
     with pytest.raises(psycopg.Error, match="beyond the database 'test_shop'"):
         tests.execute("CREATE SCHEMA more")
+    tests.execute("DROP SCHEMA test_shop CASCADE; CREATE SCHEMA test_shop; CREATE SCHEMA IF NOT EXISTS test_shop")
+    assert fetch(tests, ALL_TABLES) == []
     with pytest.raises(errors.ObjectInUse):
         tests.execute("DROP DATABASE test_shop")
 

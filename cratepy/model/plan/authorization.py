@@ -201,6 +201,8 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             for schema in command.names:
                 _authorize_database(schema, access.without_database())
                 _authorize_drop_schema(schema, state, access.without_database(), cascade=True)
+        case commands.CreateSchema() if command.name in state.databases:
+            access.require("DDL", command.name)  # Tools empty a database by dropping and creating its schema.
         case commands.CreateSchema():
             access.require("DDL")
             _require_on_all(access, "DDL", (RelationName(command.name, ""),))

@@ -27,6 +27,7 @@ _STATE_OF_FAULT: Final[dict[Fault | None, str]] = {
     Fault.UNKNOWN_CONSTRAINT: "42704",
     Fault.UNKNOWN_RELATION: "42P01",
     Fault.UNKNOWN_TYPE: "42704",
+    Fault.VOLATILE_INDEX: "42P17",
     Fault.WRONG_COLUMN_COUNT: "42601",
 }
 #: The errors of single values may come from other nodes, which send only their class and their message.

@@ -51,6 +51,8 @@ def check_statement_privileges(context: Context, node: statement_tree.Statement)
         case statement_tree.NoOperation():
             if node.tag == "ANALYZE":
                 access.require("AL")
+        case statement_tree.CreateSchemaNode(name=(name,)) if name == access.database:
+            access.require("DDL", name)
         case (
             statement_tree.CreateAnalyzerNode()
             | statement_tree.DropAnalyzerNode()

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cratepy.errors import CrateError, UnsupportedFeature
+from cratepy.errors import CrateError, Fault, SQLParseError, UnsupportedFeature
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.names import quoted_name
@@ -27,7 +27,7 @@ from cratepy.model.catalog.subcolumns import subcolumn_at
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.walk import has_columns, replace_subexpressions
-from cratepy.plan_analysis.volatility import is_foldable, is_immutable
+from cratepy.plan_analysis.volatility import is_foldable, is_immutable, is_volatile
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.stored_expressions import (
@@ -167,6 +167,9 @@ def _analyze_sql(context: Context, table: TableDefinition, sql: str, *, is_postg
             expression = analyzer.analyze(parse_stored_sql(sql))
     finally:
         del context.notices[notice_count:]
+    if context.has_postgres_profile and is_volatile(expression, counts_user_functions=False):
+        # PostgreSQL refuses it too, so the index is not even recorded.
+        raise SQLParseError(_invalid_key_error(sql).message, fault=Fault.VOLATILE_INDEX)
     if not all(table.column(path[0]) for path in referenced_paths(sql)) or not is_immutable(expression):
         raise _invalid_key_error(sql)
     return _bind_to_storage(expression, table)

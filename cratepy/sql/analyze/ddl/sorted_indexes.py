@@ -14,6 +14,7 @@ from cratepy.errors import (
     ColumnUnknown,
     CrateError,
     DependentObjects,
+    Fault,
     RelationAlreadyExists,
     RelationUnknown,
     ResourceUnknown,
@@ -52,7 +53,7 @@ def analyze_index_ddl(context: Context, node: CreateIndexNode | ChangeIndexNode)
     except CrateError as error:
         if isinstance(node, ChangeIndexNode) and not context.accepts_unenforced_unique and _drops_unique(context, node):
             raise
-        if context.has_postgres_profile and isinstance(error, _WRONG_NAMES):
+        if context.has_postgres_profile and (isinstance(error, _WRONG_NAMES) or error.fault is Fault.VOLATILE_INDEX):
             raise
         context.catalog.note_tolerated(error)
         return NoOperationPlan(notice=f"{tag} does nothing: {error.message}"), tag
