@@ -16,7 +16,7 @@ SPHINX := $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: postgres-versions programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim isolation sim-transactions histories help demo demo-check test test-rest gate test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: django-tests postgres-versions programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim isolation sim-transactions histories help demo demo-check test test-rest gate test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -186,10 +186,21 @@ drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdb
 .drivers/pgx: $(wildcard tests/processes/drivers/pgx/*)
 	@cd tests/processes/drivers/pgx && go build -o $(CURDIR)/.drivers/pgx .
 
-client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/gorm .drivers/prometheus .drivers/promtool .drivers/vmalert .drivers/telegraf .drivers/collector .drivers/jaeger .drivers/jaeger-ui .drivers/rsyslog .drivers/syslog-ng .drivers/nginx .drivers/odbc .drivers/migrations .drivers/seaweedfs/bin/weed .drivers/clients/.installed .drivers/cratedb-django/.installed .drivers/cratedb-meltano/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
+client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/gorm .drivers/prometheus .drivers/promtool .drivers/vmalert .drivers/telegraf .drivers/collector .drivers/jaeger .drivers/jaeger-ui .drivers/rsyslog .drivers/syslog-ng .drivers/nginx .drivers/odbc .drivers/migrations .drivers/seaweedfs/bin/weed .drivers/clients/.installed .drivers/cratedb-django/.installed .drivers/cratedb-meltano/.installed .drivers/django-tests/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
 
 clients: $(COMPILED) client-tools  ## drivers, ORMs, migration tools, data frames, dbt, agents and log shippers against three nodes, a real S3 server and nginx
 	@$(BIN)/python -m pytest tests/clients tests/processes/clients/test_proxies.py --long $(ARGS)
+
+django-tests: $(COMPILED) .drivers/django-tests/.installed  ## nine suites of Django's own tests, beside PostgreSQL (ARGS="-k schema")
+	@$(BIN)/python -m pytest tests/clients/django_suite/suites.py --timeout 3600 -rP $(ARGS)
+
+# Only the source distribution has Django's tests.
+.drivers/django-tests/.installed:
+	@$(PYTHON) -m venv --clear $(@D)
+	@$(@D)/bin/python -m pip download --quiet --disable-pip-version-check --no-deps --no-binary django --dest $(@D) 'django==5.2.*'
+	@mkdir $(@D)/source && tar -xf $(@D)/django-*.tar.gz --strip-components=1 -C $(@D)/source
+	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check $(@D)/source 'psycopg[binary]'
+	@touch $@
 
 # Debian's packages are unpacked instead of installed, because installing them would start services.
 .drivers/prometheus .drivers/promtool: PACKAGE = prometheus

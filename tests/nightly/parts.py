@@ -43,11 +43,13 @@ _ROLLUP_SHARES: Final = 4
 _CLIENTS, _COSTS, _ROLLUP_MODEL = "tests/clients", "tests/costs", "tests/processes/views/test_rollup_model.py"
 #: The compatibility, the number of nodes, the grammar and the deep number of queries of each part of the fuzzer.
 _FUZZ: Final = (
-    *[("cratedb", 1, "all", 15_000), ("cratedb", 3, "all", 9_000)] * 3,
-    *[("postgres", 1, "all", 14_000)] * 2,
+    *[("cratedb", 1, "all", 13_500), ("cratedb", 3, "all", 8_100)] * 3,
+    *[("postgres", 1, "all", 12_600)] * 2,
     # Only dashboards on several nodes take paths like top_groups, and a short part may end before their turn.
     ("cratedb", 3, "dashboards", 3_000),
 )
+#: The slices of Django's own tests, as the option ``-k`` selects their suites.
+_DJANGO_SLICES: Final = ("migrations", "schema", "not migrations and not schema")
 #: The deep number of histories, the options and the deep minutes of each part of the model of the whole database.
 _HISTORIES: Final = ((1_200, "", 17), (500, "--steps 40", 18), (300, "--nodes 3 --steps 20", 12))
 #: Together, the fuzzer's parts of a deep run must take each access path of reads so often. Otherwise once is enough.
@@ -292,7 +294,7 @@ def _fuzz(run: Run) -> Iterator[Part]:
         reports.append(f"{run.directory}/fuzz-{number}.counts-at-{run.scale:g}.json")
         command = f"tests.fuzz --queries {run.count(queries)} --compatibility {compatibility} --nodes {nodes}"
         command += f" --grammar {grammar} --report {reports[-1]}"
-        minutes = Minutes(share=1.5, ending=0.2, deep=9 if grammar == "all" else 5)
+        minutes = Minutes(share=1.2, ending=0.2, deep=8.1 if grammar == "all" else 5)
         part = run.program(f"fuzz-{number}", command, minutes, at_least=queries * _SEEDS_FRACTION_MIN, needs=needs)
         searches.append(replace(part, resume_options=("--add-to-report",)))
     yield from searches
@@ -389,6 +391,7 @@ def _single_suites(run: Run) -> Iterator[Part]:
     command, minutes = f"tests.isolation --nodes 3 --seeds {run.count(40)}", Minutes(share=0.75, ending=0.1, deep=4)
     yield run.program("isolation", command, minutes, at_least=20, cores=1, needs=(_needs_postgres,))
     yield run.pytest("clients", _CLIENTS, Minutes(share=11, ending=0.5, deep=8), cores=1)
+    yield _django_suites(run)
     packages = "tests/packages/installs.py tests/packages/upgrades.py"
     yield run.pytest("packages", packages, Minutes(share=12, ending=0.7, deep=8), cores=1, needs=(_needs_history,))
     yield run.pytest(
@@ -412,6 +415,16 @@ def _single_suites(run: Run) -> Iterator[Part]:
     scenarios = tuple(scenario.__name__ for scenario in SCENARIOS)
     netns = _slice_names(run, "netns", "tests.netns", scenarios, Minutes(share=4, ending=0, deep=8))
     yield replace(netns, needs=(unavailable,))
+
+
+def _django_suites(run: Run) -> Part:
+    """Return the part with Django's own tests, of which the usual run takes a third."""
+    selection, chosen = "tests/clients/django_suite/suites.py", run.choose_slice(len(_DJANGO_SLICES))
+    if chosen is not None:
+        selection += f" -k '{_DJANGO_SLICES[chosen.number - 1]}'"
+    minutes = Minutes(share=5, ending=0.5, deep=14)
+    part = run.pytest("django", selection, minutes, cores=1, needs=(_needs_postgres,), options="--timeout 1800")
+    return replace(part, slice=chosen)
 
 
 def _slice_names(run: Run, name: str, module: str, names: tuple[str, ...], minutes: Minutes) -> Part:
