@@ -115,6 +115,8 @@ class SessionEntry:
     last_job_id: str | None = None
     #: The role that the user has taken with SET ROLE.
     role: str | None = None
+    #: The database of CREATE DATABASE to which the session has connected, if there is one.
+    database: str = ""
     settings: tuple[tuple[str, str], ...] = ()
     cursors: tuple[CursorEntry, ...] = ()
     backend_pid: int = -1

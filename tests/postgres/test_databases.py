@@ -135,6 +135,29 @@ def test_a_drop_changes_nothing_in_other_schemas(runner, create, drop):
     runner.execute("DROP DATABASE test_shop")
 
 
+def test_a_view_may_name_its_database(runner, connect):
+    tests = connect(user="tester", dbname="test_shop")
+    tests.execute("CREATE TABLE orders (id int) CLUSTERED INTO 1 SHARDS; INSERT INTO orders VALUES (1)")
+    tests.execute("CREATE VIEW recent AS SELECT id FROM test_shop.test_shop.orders")
+    tests.execute("CREATE MATERIALIZED VIEW kept AS SELECT id FROM test_shop.test_shop.orders")
+    tests.execute("CREATE VIEW listed AS SELECT 1 AS id FROM test_shop.information_schema.tables LIMIT 1")
+    for session in (tests, runner):
+        for view in ("recent", "kept", "listed"):
+            assert fetch(session, f"SELECT id FROM test_shop.{view}") == [(1,)]
+        session.execute("SELECT * FROM pg_depend")  # pg_dump reads it, which analyzes all views.
+    with pytest.raises(psycopg.Error, match="Unexpected catalog name"):
+        runner.execute("SELECT * FROM test_shop.public.real_orders")
+
+
+def test_the_catalogs_know_the_database_of_a_session(runner, connect):
+    own = "SELECT d.datname FROM pg_stat_activity a JOIN pg_database d ON d.oid = datid AND d.datname = a.datname"
+    for session, name in ((runner, "crate"), (connect(user="tester", dbname="test_shop"), "test_shop")):
+        assert fetch(session, f"{own} WHERE pid = pg_backend_pid()") == [(name,)]
+        may_create = "SELECT datname FROM pg_database WHERE has_database_privilege({}, 'CREATE')"
+        for column in ("oid", "datname"):
+            assert fetch(session, may_create.format(column)) == [("test_shop",)]
+
+
 def test_privileges_hold(runner, connect):
     runner.execute("CREATE TABLE test_shop.orders (id int) CLUSTERED INTO 1 SHARDS")
     with pytest.raises(psycopg.Error, match="GRANT ALL ON SCHEMA other TO tester"):

@@ -30,10 +30,10 @@ from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction, us
 from cratepy.model.catalog.index_text import list_indexes, list_unique_constraints
 from cratepy.model.catalog.names import CATALOG_NAME, RelationName
 from cratepy.model.catalog.oids import (
-    DATABASE_OID,
     PRIMARY_KEY_INDEX_OFFSET,
     SUPERUSER_OID,
     constraint_oid,
+    database_oid,
     default_oid,
     role_oid,
     schema_oid,
@@ -69,7 +69,7 @@ def _pg_namespace(view: SystemView) -> Iterator[Row]:
 def _pg_database(view: SystemView) -> Iterable[Row]:
     return (
         {
-            "oid": DATABASE_OID if name == CATALOG_NAME else schema_oid(name),
+            "oid": database_oid(name),
             "datname": name,
             "datdba": SUPERUSER_OID,
             "encoding": 6,

@@ -11,7 +11,7 @@ from typing import Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.names import CATALOG_NAME
-from cratepy.model.catalog.oids import DATABASE_OID, role_oid
+from cratepy.model.catalog.oids import database_oid, role_oid
 from cratepy.model.settings.session_settings import SETTINGS, SILENT_SETTINGS
 from cratepy.types.registry import type_oid
 
@@ -76,8 +76,8 @@ def _pg_stat_activity(view: SystemView) -> Iterator[Row]:
         if session.backend_pid > 0:
             wait_event = view.local.find_wait_event(session.last_job_id or "")
             yield {
-                "datid": DATABASE_OID,
-                "datname": CATALOG_NAME,
+                "datid": database_oid(session.database or CATALOG_NAME),
+                "datname": session.database or CATALOG_NAME,
                 "pid": session.backend_pid,
                 "usesysid": role_oid(session.username),
                 "usename": session.username,

@@ -477,5 +477,6 @@ def visible_catalog(state: ClusterState, user: str, *, is_dump: bool = False, da
         tuple(kind.named for kind in visible.user_types() if kind.named),
         (*(known for known in visible.objects.values() if isinstance(known, ForeignTable | UserFunction)), *carriers),
         {key: counter.last for key, counter in state.counters.items() if counter.is_taken},
+        visible.databases,
     )
     return _CATALOG_CACHE.put((user, database, is_dump), made, state)

@@ -20,7 +20,7 @@ from cratepy.functions.catalog.pg_functions import (
 )
 from cratepy.functions.signatures import Declaration
 from cratepy.model.catalog.names import CATALOG_NAME, SUPERUSER
-from cratepy.model.catalog.oids import DATABASE_OID, role_oid
+from cratepy.model.catalog.oids import DATABASE_OID, database_oid, role_oid
 from cratepy.model.catalog.roles import Access, Permission, Role, would_escape_denial
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.session_settings import DATABASE
@@ -83,8 +83,9 @@ def _make_has_privilege(kind: str, object_parts: int = 1) -> Callable[..., bool]
     def has_privilege(context: StatementContext, *arguments: Any) -> bool:
         *who, named = arguments[:-object_parts]
         user = _resolve_role(context, who[0]) if who else context.user
-        if kind == "database" and named != context.settings.get(DATABASE):
-            _check_database_exists(named)
+        schema = relation = ""
+        if kind == "database":
+            schema = _find_database_schema(context, named)
         elif kind == "function":
             _check_function_exists(named)
         permissions = []
@@ -97,7 +98,6 @@ def _make_has_privilege(kind: str, object_parts: int = 1) -> Callable[..., bool]
         access = Access(_roles(context), SUPERUSER if user == _PUBLIC else user)
         if access.is_superuser:
             return True
-        schema = relation = ""
         if kind in _OF_RELATIONS:
             found = find_relation_name(context, named)
             if found is None:
@@ -112,12 +112,16 @@ def _make_has_privilege(kind: str, object_parts: int = 1) -> Callable[..., bool]
     return has_privilege
 
 
-def _check_database_exists(database: str | int) -> None:
-    if isinstance(database, str):
-        if database != CATALOG_NAME:
-            raise SQLParseError(f'database "{database}" does not exist')
-    elif database != DATABASE_OID:
-        raise SQLParseError(f'database with OID "{database}" does not exist')
+def _find_database_schema(context: StatementContext, database: str | int) -> str:
+    """Return the schema of the database with this name or oid, or "" for ``crate``, which is the whole cluster."""
+    if database in (CATALOG_NAME, DATABASE_OID):
+        return ""
+    visible = () if context.catalog is None else context.catalog.databases
+    for name in (*visible, str(context.settings.get(DATABASE, ""))):
+        if name and database in (name, database_oid(name)):
+            return name
+    described = "database" if isinstance(database, str) else "database with OID"
+    raise SQLParseError(f'{described} "{database}" does not exist')
 
 
 #: A function with its argument types, such as ``abs(integer)``.

@@ -23,3 +23,4 @@ class CatalogFacts(msgspec.Struct, frozen=True):
     objects: tuple[ForeignTable | UserFunction, ...] = ()
     #: The highest reserved number of each sequence that has been used, by its key.
     last_values: dict[str, int] = {}
+    databases: tuple[str, ...] = ()

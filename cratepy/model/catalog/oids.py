@@ -11,7 +11,7 @@ import zlib
 from functools import cache
 from typing import Final
 
-from cratepy.model.catalog.names import SUPERUSER, RelationName
+from cratepy.model.catalog.names import CATALOG_NAME, SUPERUSER, RelationName
 from cratepy.model.catalog.sorted_indexes import TABLE_INDEXES_MAX
 from cratepy.types.system_relations import assign_system_oids
 
@@ -39,6 +39,10 @@ def constraint_oid(table_oid: int, name: str) -> int:
 def default_oid(table_oid: int, column: int) -> int:
     """Return the oid of a column's default in pg_attrdef."""
     return 0x6000_0000 | (zlib.crc32(f"{table_oid}/{column}".encode()) & 0x1FFF_FFFF)
+
+
+def database_oid(name: str) -> int:
+    return DATABASE_OID if name == CATALOG_NAME else schema_oid(name)
 
 
 def role_oid(name: str) -> int:

@@ -261,7 +261,7 @@ class CatalogView:
 
     def find(self, parts: tuple[str, ...]) -> CatalogRelation | None:
         """Return the relation with this possibly qualified name, or None if the user can see none."""
-        schema, name = split_name(parts, self.access.database)
+        schema, name = self._split_name(parts)
         if schema == PG_TEMP:
             schema = self._find_temporary_schema(name) or schema
         is_hidden = False
@@ -276,6 +276,18 @@ class CatalogView:
         self.has_hidden_object |= is_hidden
         return None
 
+    def _split_name(self, parts: tuple[str, ...]) -> tuple[str | None, str]:
+        """Split a name as ``split_name`` does, but let it start with a database, as ``shop.shop.orders`` does.
+
+        A view keeps such a name, and is also read by sessions that have not connected to its database.
+        """
+        match parts:
+            case (catalog, schema, name) if catalog and catalog in (schema, self.access.database):
+                return schema, name
+            case (catalog, schema, name) if schema in SYSTEM_SCHEMAS and catalog in self.search_path:
+                return (schema, name) if catalog in self.state.databases else split_name(parts)
+        return split_name(parts)
+
     def note_tolerated(self, error: CrateError) -> None:
         """Record that the statement goes on after an error, which the audit log has to show if it is a refusal."""
         if error.is_refusal:
@@ -283,7 +295,7 @@ class CatalogView:
 
     def candidates(self, parts: tuple[str, ...]) -> list[RelationName]:
         """Return the fully qualified names that a name may refer to, in search path order."""
-        schema, name = split_name(parts, self.access.database)
+        schema, name = self._split_name(parts)
         if schema == PG_TEMP:
             schema = self._find_temporary_schema(name) or schema
         return [RelationName(place, name) for place in ((schema,) if schema else self._effective_search_path())]
@@ -348,7 +360,7 @@ class CatalogView:
 
         Return None if no such one is visible.
         """
-        schema, name = split_name(parts, self.access.database)
+        schema, name = self._split_name(parts)
         named = [sequence for sequence in self.state.all_sequences() if sequence.name.name == name]
         places = (schema,) if schema else self._effective_search_path()
         found = [sequence for place in places for sequence in named if sequence.name.schema == place]
@@ -406,7 +418,7 @@ class CatalogView:
 
     def _describe_unknown(self, parts: tuple[str, ...]) -> CrateError:
         """Return the error for a relation that does not exist, which is the same for one that is hidden."""
-        schema, name = split_name(parts, self.access.database)
+        schema, name = self._split_name(parts)
         if not self.access.is_superuser and not self.access.sees(schema or self.current_schema):
             return self.access.describe_unknown_schema(schema or self.current_schema)
         if schema is None:
@@ -443,7 +455,7 @@ class CatalogView:
 
     def new_name(self, parts: tuple[str, ...]) -> RelationName:
         """Return the qualified name for a new relation, in the current schema unless the name has one."""
-        schema, name = split_name(parts, self.access.database)
+        schema, name = self._split_name(parts)
         return RelationName(schema if schema is not None else self.current_schema, name)
 
     def new_relation(self, parts: tuple[str, ...]) -> RelationName:
@@ -506,7 +518,7 @@ class CatalogView:
                 return f". Maybe you meant one of: {', '.join(several)}"
 
 
-def split_name(parts: tuple[str, ...], database: str = "") -> tuple[str | None, str]:
+def split_name(parts: tuple[str, ...]) -> tuple[str | None, str]:
     """Split a qualified name into its schema (None if absent) and its relation name."""
     match parts:
         case (name,):
@@ -514,7 +526,7 @@ def split_name(parts: tuple[str, ...], database: str = "") -> tuple[str | None, 
         case (schema, name):
             return schema, name
         case (catalog, schema, name):
-            if catalog not in (CATALOG_NAME, database or CATALOG_NAME):
+            if catalog != CATALOG_NAME:
                 raise SQLParseError(f"Unexpected catalog name: {catalog}. Only available catalog is {CATALOG_NAME}")
             return schema, name
         case _:

@@ -112,6 +112,7 @@ class SessionRegistry:
                 id=session.id,
                 username=session.roles.current.session_user,
                 role=session.roles.current.role,
+                database=session.settings.database,
                 protocol=session.protocol,
                 client_address=session.client_address,
                 started_ms=session.started_ms,
