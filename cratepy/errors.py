@@ -55,6 +55,8 @@ class Fault(StrEnum):
     #: No value of an expression's type can be stored in the column.
     NO_ASSIGNMENT = "no assignment"
     NO_IDENTITY = "no identity"
+    #: The expression of WHERE, HAVING or ON is not boolean.
+    NO_CONDITION = "no condition"
     #: A query or a write names a relation of an unknown schema.
     UNKNOWN_RELATION = "unknown relation"
     UNKNOWN_CONSTRAINT = "unknown constraint"

@@ -111,6 +111,34 @@ def test_missing_names_and_bad_values_have_the_codes_of_postgresql(compare):
     compare([*skipping, "DROP INDEX by_n", "DROP INDEX IF EXISTS by_n, missing", "PREPARE p AS SELECT 1; DEALLOCATE p"])
 
 
+def test_statements_that_other_sessions_tolerate_fail_as_in_postgresql(compare):
+    refused = [
+        "DROP INDEX t_pkey",
+        "DROP VIEW t",
+        "SELECT 1 FROM t WHERE n",
+        "CREATE TABLE pairs (a int PRIMARY KEY, b int PRIMARY KEY)",
+        "CREATE TABLE pairs (a int PRIMARY KEY, b int, PRIMARY KEY (b))",
+        "SET TRANSACTION READ ONLY; CREATE INDEX ON t (note)",
+        "SET TRANSACTION READ ONLY; DROP INDEX by_n",
+    ]
+    answers = compare([step for statement in refused for step in (f"BEGIN; {statement}", "ROLLBACK")])
+    assert all(isinstance(code, str) for code in answers[::2])
+
+
+def test_a_reader_may_analyze_a_table_but_not_change_its_indexes(compare, connect):
+    superuser = connect()
+    superuser.execute("CREATE USER reader WITH (password = 'secret', profile = 'postgres')")
+    superuser.execute("GRANT DQL ON SCHEMA applications TO reader")
+    reader = connect(user="reader", password="secret", dbname="applications")
+    reader.execute("ANALYZE t")
+    assert run(reader, "CREATE INDEX ON t (note)") == run(reader, "DROP INDEX by_n") == "42501"
+    superuser.execute("DROP USER reader")
+
+
+def test_a_string_after_a_nested_comment_keeps_its_at_signs(compare):
+    assert compare(["SELECT /* a /* b */ isn't */ 'a@@b'"]) == [[("a@@b",)]]
+
+
 def test_an_index_that_serves_no_query_can_be_listed_renamed_and_dropped(compare, connect):
     listed = "SELECT indexname::text, indexdef FROM pg_indexes WHERE tablename IN ('docs', 'copied') ORDER BY 1"
     compare(
@@ -143,13 +171,17 @@ def test_raise_has_the_messages_and_codes_of_postgresql(compare, connect):
         "RAISE 'caught'; EXCEPTION WHEN raise_exception THEN UPDATE t SET n = n + 1",
         "RAISE 'passed'; EXCEPTION WHEN division_by_zero THEN NULL",
         "PERFORM 1 / 0; EXCEPTION WHEN OTHERS THEN RAISE",
+        "PERFORM 1 / 0; EXCEPTION WHEN OTHERS THEN RAISE NOTICE '%, skipping', SQLERRM USING ERRCODE = SQLSTATE",
+        "PERFORM 1 / 0; EXCEPTION WHEN OTHERS THEN RAISE 'failed: %', SQLERRM USING ERRCODE = SQLSTATE",
+        "RAISE 'fine' USING ERRCODE = '00000'",
         "RAISE WARNING 'a'; RAISE LOG 'b'",
         "RAISE NOTICE '% and %', 1",
     ]
     compare([*(f"DO $$ BEGIN {body}; END $$" for body in bodies), "SELECT sum(n) FROM t"])
     session = connect()
     session.execute("DO $$ BEGIN RAISE NOTICE '% %% of %: %', 5, true, NULL; RAISE DEBUG 'hidden'; END $$")
-    assert session.told == ["5 % of t: <NULL>"]
+    session.execute("DO $$ BEGIN RAISE 'a'; EXCEPTION WHEN OTHERS THEN RAISE INFO '% %', SQLSTATE, SQLERRM; END $$")
+    assert session.told == ["5 % of t: <NULL>", "P0001 a"]
 
 
 def test_an_upsert_cannot_meet_a_row_twice(compare, connect):

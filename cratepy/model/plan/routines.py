@@ -14,6 +14,10 @@ from cratepy.types.data_types import Field
 #: The items of GET STACKED DIAGNOSTICS.
 DIAGNOSTICS: Final = ("returned_sqlstate", "message_text", "pg_exception_detail")
 
+#: The variables with the SQLSTATE and the message of the error that a handler has caught. RAISE can name them.
+CAUGHT_STATE: Final = "sqlstate"
+CAUGHT_MESSAGE: Final = "sqlerrm"
+
 
 class SqlStep(msgspec.Struct, frozen=True, tag="sql"):
     """A SQL statement, and the OUT parameter that gets its first row, if any."""

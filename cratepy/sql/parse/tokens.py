@@ -363,7 +363,15 @@ def separate_match_operators(text: str) -> str:
     """Put spaces around each ``@@`` that touches a word. In CrateDB, ``a@@b`` is a name, but not in PostgreSQL."""
     if len(text) > limits.STATEMENT_CHARS_MAX or "@@" not in text or not _ATTACHED_MATCH.search(text):
         return text
-    return _MATCH_OR_PIECE.sub(lambda found: " @@ " if found[0] == "@@" else found[0], text)
+    is_lost = False
+
+    def separate(found: re.Match[str]) -> str:
+        nonlocal is_lost
+        # The pattern ends a nested comment too early, and could then take the inside of a string for SQL.
+        is_lost = is_lost or (found[0].startswith("/*") and "/*" in found[0][2:])
+        return " @@ " if found[0] == "@@" and not is_lost else found[0]
+
+    return _MATCH_OR_PIECE.sub(separate, text)
 
 
 def _detach_at_signs(tokens: list[Token]) -> list[Token]:

@@ -23,6 +23,7 @@ _STATE_OF_FAULT: Final[dict[Fault | None, str]] = {
     Fault.NEGATIVE_OFFSET: "2201X",
     Fault.NO_ASSIGNMENT: "42804",
     Fault.NO_CAST: "42846",
+    Fault.NO_CONDITION: "42804",
     Fault.NO_IDENTITY: "55000",
     Fault.UNKNOWN_CONSTRAINT: "42704",
     Fault.UNKNOWN_RELATION: "42P01",

@@ -17,6 +17,8 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan, RoutinePlan, ScriptPlan
 from cratepy.model.plan.routines import (
+    CAUGHT_MESSAGE,
+    CAUGHT_STATE,
     DIAGNOSTICS,
     Block,
     DiagnosticsStep,
@@ -43,6 +45,8 @@ SESSION_ROUTINES_MAX: Final = 64
 #: a cancellation or a failure of the cluster. Under the profile postgres it also catches what is not supported, as
 #: migrations expect of an optional extension, and warns of that.
 _CATCHABLE: Final = ("21", "22", "23", "2B", "3F", "42")
+#: A client would not take this SQLSTATE for an error, so RAISE EXCEPTION ignores it.
+_SUCCESS: Final = "00000"
 
 
 async def run_routine(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
@@ -126,20 +130,31 @@ class _Call:
         """Raise the error of a RAISE, or keep its message for the client. DEBUG and LOG are not sent to clients."""
         if step.level == "again":
             raise caught or SQLParseError("RAISE without parameters cannot be used outside an exception handler")
+        variables: dict[str, str] = {}
+        if caught is not None:
+            caught_state = find_handler_state(caught, has_postgres_profile=self._has_postgres_profile)
+            variables = {CAUGHT_STATE: caught_state, CAUGHT_MESSAGE: caught.message}
+        elif step.sqlstate == CAUGHT_STATE:
+            raise SQLParseError("SQLSTATE cannot be used outside an exception handler")
         message = step.pieces[0]
         for argument, piece in zip(step.arguments, step.pieces[1:], strict=True):
-            rows, (kind,) = await self._run_text(f"SELECT (SELECT {argument}\n)")  # It has exactly one row.
-            value = rows[0][0]
-            message += "<NULL>" if value is None else output_text(value, kind, self._session.settings.zone)
+            name = argument.lower()
+            message += variables[name] if name in variables else await self._format_argument(argument)
             message += piece
         if step.level == "exception":
             error = RaisedException(message, detail=step.detail or None)
-            error.sqlstate = step.sqlstate or error.sqlstate
+            if step.sqlstate not in ("", _SUCCESS):
+                error.sqlstate = variables.get(step.sqlstate, step.sqlstate)
             raise error
         if step.level == "warning":
             self.warnings.append(message)
         elif step.level in ("info", "notice"):
             self.notices.append(message)
+
+    async def _format_argument(self, argument: str) -> str:
+        rows, (kind,) = await self._run_text(f"SELECT (SELECT {argument}\n)")  # It has exactly one row.
+        value = rows[0][0]
+        return "<NULL>" if value is None else output_text(value, kind, self._session.settings.zone)
 
     async def _choose_branch(self, step: IfStep) -> Sequence[Step]:
         for condition, steps in step.branches:

@@ -49,7 +49,7 @@ def check_statement_privileges(context: Context, node: statement_tree.Statement)
             if node.is_global:
                 access.require("AL")
         case statement_tree.NoOperation():
-            if node.tag == "ANALYZE":
+            if node.tag == "ANALYZE" and not context.has_postgres_profile:  # It has no effect, and migrations run it.
                 access.require("AL")
         case statement_tree.CreateSchemaNode(name=(name,)) if name == access.database:
             access.require("DDL", name)

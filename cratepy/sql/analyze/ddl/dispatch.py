@@ -309,6 +309,8 @@ def _drop_view(context: Context, node: statement_tree.DropNode) -> tuple[Analyze
         if isinstance(found, ViewDefinition):
             context.catalog.access.require("DDL", found.name.schema, found.name.name)
             names.append(found.name)
+        elif found is not None and context.has_postgres_profile and not node.if_exists:
+            raise OperationOnInaccessibleRelation(f'"{found.name.name}" is not a view')
         else:
             missing.append(found.name if found is not None else context.catalog.new_name(parts))
     if missing and not node.if_exists:

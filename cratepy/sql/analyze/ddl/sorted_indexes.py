@@ -15,6 +15,7 @@ from cratepy.errors import (
     CrateError,
     DependentObjects,
     Fault,
+    MissingPrivilege,
     RelationAlreadyExists,
     RelationUnknown,
     ResourceUnknown,
@@ -36,7 +37,15 @@ from cratepy.sql.parse.statement_tree import ChangeIndexNode, CreateIndexNode
 from cratepy.types.vector_measures import VECTOR_INDEX_METHODS
 
 #: The errors that fail a statement under the profile postgres. Other sessions get a notice, as they always did.
-_WRONG_NAMES: Final = (ColumnUnknown, RelationAlreadyExists, RelationUnknown, ResourceUnknown, SchemaUnknown)
+_FAILURES: Final = (
+    ColumnUnknown,
+    DependentObjects,
+    MissingPrivilege,
+    RelationAlreadyExists,
+    RelationUnknown,
+    ResourceUnknown,
+    SchemaUnknown,
+)
 
 
 def analyze_index_ddl(context: Context, node: CreateIndexNode | ChangeIndexNode) -> tuple[Plan, str]:
@@ -45,7 +54,7 @@ def analyze_index_ddl(context: Context, node: CreateIndexNode | ChangeIndexNode)
     if isinstance(node, CreateIndexNode) and node.is_unique:
         return create_unique_index(context, node), tag
     try:
-        if context.session.is_read_only:
+        if context.session.is_read_only and not context.has_postgres_profile:
             raise UnsupportedFeature("the transaction is read-only")
         if isinstance(node, CreateIndexNode):
             return _create(context, node), tag
@@ -53,7 +62,7 @@ def analyze_index_ddl(context: Context, node: CreateIndexNode | ChangeIndexNode)
     except CrateError as error:
         if isinstance(node, ChangeIndexNode) and not context.accepts_unenforced_unique and _drops_unique(context, node):
             raise
-        if context.has_postgres_profile and (isinstance(error, _WRONG_NAMES) or error.fault is Fault.VOLATILE_INDEX):
+        if context.has_postgres_profile and (isinstance(error, _FAILURES) or error.fault is Fault.VOLATILE_INDEX):
             raise
         context.catalog.note_tolerated(error)
         return NoOperationPlan(notice=f"{tag} does nothing: {error.message}"), tag
@@ -98,7 +107,9 @@ def _change(context: Context, node: ChangeIndexNode) -> Plan:
     if found.declared is None and node.tag == "ALTER INDEX" and context.has_postgres_profile:
         return _rename_primary_key(context, found.table.name, node.text)
     if (index := found.declared) is None:
-        raise UnsupportedFeature(f'"{found.name.name}" is the primary key of {found.table.name}')
+        is_drop = node.tag == "DROP INDEX" and context.dump_mode != RESTORE
+        error = DependentObjects if is_drop else UnsupportedFeature
+        raise error(f'"{found.name.name}" is the primary key of {found.table.name}')
     operation = "ALTER SPACE" if node.tag == "DROP INDEX" else "ALTER"
     table = context.catalog.table((found.name.schema, found.table.name.name), operation)
     match node.tag:

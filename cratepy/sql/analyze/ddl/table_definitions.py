@@ -121,6 +121,8 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
     definition = analyze_generated_columns(context, definition, node.columns, row_keys)
     if any(part.is_generated for part in definition.part_defaults):
         for_keys = definition  # A key is a sub-column only once it has a type.
+    if context.has_postgres_profile:
+        _refuse_second_primary_key(node)
     key, key_name = _primary_key(node, for_keys)
     columns = tuple(
         msgspec.structs.replace(column, is_nullable=False) if column.name in key else column
@@ -357,6 +359,14 @@ def _key_type(definition: TableDefinition, name: str) -> DataType:
     if kind.kind not in (*_INVALID_KEY_KINDS, TypeKind.ARRAY):
         raise UnsupportedFeature(f"Column {name} of an IGNORED object cannot be in a key")
     return kind
+
+
+def _refuse_second_primary_key(node: statement_tree.CreateTableNode) -> None:
+    """Raise an error if PRIMARY KEY is written twice, which CrateDB takes for one key of several columns."""
+    inline_count = sum(column.is_primary_key for _, column in walk_declarations(node.columns))
+    if inline_count + (node.primary_key is not None) > 1:
+        message = "Multiple primary keys are not allowed. Write PRIMARY KEY (a, b) for a key of several columns"
+        raise SQLParseError(message, fault=Fault.INVALID_DEFINITION)
 
 
 def _primary_key(

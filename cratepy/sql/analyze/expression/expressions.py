@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import ColumnUnknown, FunctionUnknown, SQLParseError, UnsupportedFeature
+from cratepy.errors import ColumnUnknown, Fault, FunctionUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter, strip_casts
 from cratepy.model.plan.relations import Item, Relation
@@ -217,7 +217,8 @@ class ExpressionAnalyzer:
             self.filter_operands, self.filter_alternatives = {id(node)}, set()
         condition = self.analyze(node)
         if condition.type.kind not in (TypeKind.BOOLEAN, TypeKind.UNDEFINED):
-            raise SQLParseError(f"Expected query value to be of type `Boolean`, but got: {self.format_node(node)}")
+            message = f"Expected query value to be of type `Boolean`, but got: {self.format_node(node)}"
+            raise SQLParseError(message, fault=Fault.NO_CONDITION)
         return cast_to(self.context, condition, BOOLEAN)
 
     def call(self, name: str, arguments: list[Expression], node: Node) -> Expression:

@@ -13,6 +13,7 @@ from typing import Final
 from cratepy.errors import ParsingError, SQLParseError, StatementTooComplex, UnsupportedFeature
 from cratepy.model.catalog.temporary_schemas import PG_TEMP
 from cratepy.model.plan.routines import (
+    CAUGHT_STATE,
     DIAGNOSTICS,
     Block,
     DiagnosticsStep,
@@ -171,6 +172,8 @@ def _parse_raise_option(cursor: Cursor) -> tuple[str, str]:
     name = cursor.any_word()
     if not cursor.take(":="):
         cursor.expect("=")
+    if name == "errcode" and cursor.take(CAUGHT_STATE):
+        return name, CAUGHT_STATE
     if name not in ("errcode", "detail", "hint") or cursor.key != STRING or cursor.peek() not in (",", END):
         raise UnsupportedFeature("USING in RAISE is supported only with ERRCODE, DETAIL and HINT as string constants")
     if name != "errcode":
