@@ -44,6 +44,7 @@ class ShapeTotals(msgspec.Struct, gc=False, array_like=True):
     squares: float = 0.0
     rows: int = 0
     rows_read: int = 0
+    #: True if a view has hidden rows from the user, who must then not be shown ``rows_read``.
     has_hidden_rows: bool = False
     #: The part of ``total_s`` that is too old to protect the shape from eviction.
     aged_s: float = 0.0
@@ -68,6 +69,7 @@ class StatementTotals:
 
     def add(self, context: StatementContext, took_s: float, rows: int) -> None:
         """Count a statement that has succeeded. Every read by key comes through here, so it avoids calls."""
+        # The tally has the statement's shape, the rows that it has read, and its executions, of which a batch has many.
         tally = context.tally
         shape, calls = tally.shape, tally.calls
         if shape is None or not calls:
@@ -90,6 +92,8 @@ class StatementTotals:
             totals.max_s = each_s
         if rows > 0:
             totals.rows += rows
+        # An UPDATE or DELETE has read each row that it has changed, even if the primary did that and no scan counted
+        # it.
         totals.rows_read += max(tally.rows_read, rows) if shape.reads_changed_rows else tally.rows_read
         if shape.has_hidden_rows:
             totals.has_hidden_rows = True
@@ -115,6 +119,8 @@ class StatementTotals:
             return
         self._evictions += 1
         count_max, bytes_max = _KEPT_SHARE * STATEMENT_SHAPES_MAX, _KEPT_SHARE * STATEMENT_SHAPES_BYTES_MAX
+        # Drop the shapes with the least recent time until there is room. The others lose a tenth of their recent time,
+        # so that a shape which was costly only long ago is dropped in the end.
         for key, totals in sorted(shapes.items(), key=lambda item: item[1].total_s - item[1].aged_s):
             if len(shapes) > count_max or self._bytes > bytes_max:
                 self._bytes -= len(shapes.pop(key).text.encode())

@@ -2,6 +2,11 @@
 
 To *pin* a shard is to fix the *view* of its rows that the statement will read. A statement pins all its shards at its
 start, so that it sees both halves of a transfer between two accounts, or neither. A read of one row needs no pin.
+
+A query plan has *phases*, each of which reads some shards, and *subplans*, which compute its subqueries first. It may
+have other *forms* that run in its place, such as ``by_key``, which finds the rows by their keys. ``key_read`` returns
+the read by primary key if a plan is nothing more. ``job.unread_queries`` are the queries of the statement that have not
+run yet. StaleRouting makes the session compile and run the statement again, which is a new *attempt*.
 """
 
 from __future__ import annotations
@@ -34,23 +39,34 @@ class StatementViews:
         plan = compiled.plan
         job.unread_queries = list(list_queries(plan))
         job.subquery_values.clear()  # Those of an earlier attempt come from other views.
+        # A direct write is INSERT … VALUES, or an UPDATE or DELETE by primary key. It runs no query that needs a view.
         if bind_statement(plan).kind is StatementKind.DIRECT_WRITE or (type(plan) is QueryPlan and not needs_pin(plan)):
             return
         state = self._cluster.state
-        is_whole = len(job.unread_queries) == 1  # The steps of a larger statement get further parameters.
+        # Parameters may rule out shards only for a single query. The queries of a larger statement get further
+        # parameters, which are not known yet.
+        is_single = len(job.unread_queries) == 1
         shards = {
-            shard for query in job.unread_queries for shard in _list_shards(query, state, context if is_whole else None)
+            shard
+            for query in job.unread_queries
+            for shard in _list_shards(query, state, context if is_single else None)
         }
         if not shards:
             return
         pinned_version = await self._transactions.pin(context, sorted(shards))
+        # The views may include a commit that depends on a newer cluster state than the plan has seen.
         if pinned_version > compiled.state_version:
             tables = filter(None, (state.tables.get(uuid) for query in job.unread_queries for uuid in query.tables))
             if compiled.may_recompile and any(table.definition.partitioned_by for table in tables):
                 raise StaleRouting("A commit may have added a partition since the statement was compiled")
 
     async def pin_query(self, job: Job, query: QueryPlan, context: StatementContext) -> None:
-        """Pin anew for a search that is repeated, which has to see the writes that it has waited for."""
+        """Make sure that a query which is about to run has the right views.
+
+        Its first run keeps those of the statement's start. A write repeats its search after it has waited for another
+        transaction, and has to see that one's rows, so the shards are then pinned anew.
+        """
+        # A query with `rechecks_in_views` reads only its changed rows anew, and all else from the old views.
         if context.rechecks_in_views and self._transactions.is_pinned(context.job_id):
             return
         # The first run of each query reads the views of the statement's start.
@@ -70,11 +86,14 @@ def needs_pin(plan: QueryPlan) -> bool:
 
 def _reads_several_rows(plan: QueryPlan) -> bool:
     if len(plan.subplans) == 1 and (locking := plan.subplans[0].locking) is not None:
+        # With FOR UPDATE, the subplan finds and locks the rows. It alone decides, unless the outer plan reads shards
+        # too, or the locking has further queries beside the one that tests a locked row again.
         is_only_read = len(locking.queries) == 1 and not any(phase.shards for phase in plan.phases)
         return not is_only_read or _reads_several_rows(plan.subplans[0].plan)
     if plan.subplans:
         return True
     if (leaf := key_read(plan)) is not None:
+        # ``key_list`` is the array of `= ANY($1)`. One key may find several rows, as 0.0 also finds -0.0.
         return len(leaf.keys) != 1 or leaf.key_list is not None or leaf.may_find_several
     return plan.by_key is not None or any(phase.shards for phase in plan.phases)
 
@@ -87,11 +106,13 @@ def _list_shards(plan: QueryPlan, state: ClusterState, context: StatementContext
     forms = list_all_forms(plan)
     for form in forms:
         if (leaf := key_read(form)) is not None:
+            # A read by key names no shards in its plan, so all shards of the table and its partitions are listed.
             for uuid in tables_with_shards(state, state.current_uuid(leaf.table_uuid)):
                 routings = state.tables[uuid].routing if uuid in state.tables else ()
                 yield from ((uuid, routing.shard) for routing in routings)
         phases = form.phases
         if context is not None and len(forms) == 1 and not (plan.subplans or plan.rollups):
             phases = prune_phases(phases, state, context)
+        # The uncut and the fallback phases are alternatives that may be chosen while the query runs.
         for phase in (*phases, *form.uncut_phases, *form.fallback_phases):
             yield from ((source.table_uuid, number) for source in phase.shards for number in source.shards)

@@ -2,6 +2,13 @@
 
 A sample of the rows suggests a radius that holds enough points. The radius grows until enough of those within it pass
 the filter. No point outside of it can then be among the first.
+
+For ``LIMIT 10`` among a million rows, every thousandth row is sampled. The radii are the distances of the nearest
+sampled point, then of the 6th, the 36th and the 216th. Each round finds the points in the bounding box of the circle,
+drops those in its corners, and tests the filter on the rest.
+
+``scan.decided`` is a mask with a bit for each condition that the engine need not test again. A function returns
+``Declined`` to give up with a reason. ``run_path`` notes that reason and returns None, so that all rows are kept.
 """
 
 from __future__ import annotations
@@ -42,6 +49,11 @@ _GROWTH: Final = 6
 
 
 class _Order(msgspec.Struct, frozen=True):
+    """The stored column of points, the constant point, the metres in a unit of the sort key, and the LIMIT.
+
+    ``unit_m`` is 1000 for ``ORDER BY distance(position, $1) / 1000``.
+    """
+
     source: str
     centre: Expression
     unit_m: float
@@ -50,13 +62,14 @@ class _Order(msgspec.Struct, frozen=True):
 
 def keep_nearest_points(scan: BlockScan, blocks: Sequence[BlockRows]) -> Sequence[BlockRows]:
     """Return those of the rows that the indexes have left which may be among the first."""
-    order = scan.program.analyze(_find_order)
+    order = scan.program.analyze(_find_order)  # This is computed once for each plan.
     if order is None or not blocks or scan.program.plan.matches:
         return blocks
     return run_path(AccessPath.BOUNDING_BOXES, scan.context, _search, scan, blocks, order) or blocks
 
 
 def _find_order(program: ScanProgram) -> _Order | None:
+    """Return the order if the operators above the scan keep the rows that are nearest to a constant point."""
     match program.parents:
         case [Sort(_, (key, *_)), Limit() as limit, *_]:
             value = key.expression
@@ -70,6 +83,7 @@ def _find_order(program: ScanProgram) -> _Order | None:
     stored = find_stored_place(program, places)
     if stored is None:
         return None
+    # ``places`` are the two arguments of ``distance``. The one at ``side`` is the column, and the other the centre.
     side, source = stored
     return _Order(source, places[1 - side].value, unit_m, limit)
 
@@ -98,6 +112,7 @@ def _search(scan: BlockScan, blocks: Sequence[BlockRows], order: _Order) -> list
             return passes
         if passes.sum() >= count:
             scan.decided = scan.program.all_conditions
+            # This is the distance of the last wanted row.
             cutoff = np.partition(distances[passes], count - 1)[count - 1]
             return _keep(near, passes & (distances <= cutoff))
     return Declined("too few of the nearer points pass the filter")
@@ -110,6 +125,7 @@ def _list_radii(blocks: Sequence[BlockRows], source: str, centre: list[float], c
     sample = np.sort(_measure(sampled, source, centre))
     # Each sampled point stands for ``step`` rows, so the first radius should hold twice the wanted ones.
     rank = 2 * count // step + 1
+    # NaN, which stands for a row without a distance, sorts last.
     while 2 * rank <= len(sample) and not math.isnan(sample[rank - 1]):
         yield float(sample[rank - 1])
         rank *= _GROWTH
@@ -131,13 +147,14 @@ def _test_filter(scan: BlockScan, blocks: Sequence[BlockRows]) -> np.ndarray | D
     if rest.plan.filter is None or not blocks:
         return np.ones(row_count(blocks), bool)
     ids = column_ids(rest.plan.filter)
+    # Only the filter's columns are read. If it has none, any one column gives the batches their length.
     columns = tuple(column for column in rest.plan.columns if column.id in ids) or rest.plan.columns[:1]
     schema = pa.schema([rest.schema.field(f"c{column.id}") for column in columns])
     narrow = [msgspec.structs.replace(rows, columns=columns, schema=schema) for rows in blocks]
     if row_count(narrow) > limits.EAGER_SCAN_ROWS_MAX or sum(rows.wide_bytes() for rows in narrow) > bulk.run_bytes():
         return Declined("too many rows would have to be tested")
     if scan.program.costly_conditions & ~scan.decided:
-        leave_event_loop()
+        leave_event_loop()  # On the event loop, this raises NeedsWorkerThread.
     masks = []
     for batch in read_all(narrow):
         found = evaluate_on_arrays((Item(0, "", rest.plan.filter),), batch, scan.context)

@@ -1,4 +1,9 @@
-"""Describes foreign keys for ``pg_constraint`` and the tables of ``information_schema``."""
+"""Describes foreign keys for ``pg_constraint`` and the tables of ``information_schema``.
+
+A ``Reference`` is the triple of the *child* table, which declares the key, the key, and the *parent* or *target* table,
+to which it refers. The functions that are named after a table of ``information_schema`` yield that table's rows for
+foreign keys. A ``SystemView`` has the cluster state as the current user may see it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Provides sys.transactions, sys.locks and pg_locks. A user without the privilege AL sees only their own sessions."""
+"""Provides sys.transactions, sys.locks and pg_locks. A user without the privilege AL sees only their own sessions.
+
+``view.local.lock_reports`` has each node's report of its sessions and locks. A session is identified by (node id,
+number), and a shard by (table uuid, number). A lock is either an advisory lock, which has a ``key``, or stands for some
+locked rows of one shard. ``view.state`` has only the tables that the user may see. ``x and x.name`` gives NULL where
+``x`` is missing.
+"""
 
 from __future__ import annotations
 
@@ -89,6 +95,7 @@ def _pg_locks(view: SystemView) -> Iterator[Row]:
             key = {"classid": high, "objid": str(low % 2**32), "objsubid": len(lock.key)}
             yield {**row, **key, "locktype": "advisory", "mode": _PG_ADVISORY_MODES[lock.mode]}
         else:
+            # The lock of a partition is shown under its table.
             whole = view.state.tables[table.partition.table_uuid].definition if table and table.partition else table
             yield {**row, "locktype": "tuple", "mode": _PG_MODES[lock.mode], "relation": whole and whole.oid}
 

@@ -15,6 +15,9 @@ def list_reindex_statements(state: ClusterState) -> tuple[list[str], list[str]]:
     """Return the statements that are advised, and those for logs, where the tokens of ASCII text would stay the same.
 
     There are none until the cluster can run them. A subscribed table has none, because it follows its publisher.
+
+    The first list has a REINDEX for each table with an index from an older version of its analyzer. A table of logs
+    with only the usual analyzers goes into the second list instead, since it needs one only for other text than ASCII.
     """
     needed: list[str] = []
     optional: list[str] = []

@@ -1,4 +1,9 @@
-"""Provides ``pg_index`` and ``pg_indexes``, and tells the other catalogs about the indexes and their columns."""
+"""Provides ``pg_index`` and ``pg_indexes``, and tells the other catalogs about the indexes and their columns.
+
+A ``ListedIndex`` is an index with its oid, name and table. Its ``declared`` is what CREATE INDEX or a constraint has
+defined, or None for the primary key, and its ``definition`` describes either. A ``source`` such as ``c7`` is the name
+in storage of the column with that oid.
+"""
 
 from __future__ import annotations
 
@@ -70,6 +75,7 @@ def pg_index(view: SystemView) -> Iterator[Row]:
             "indkey": numbers,
             "indcollation": [0] * len(index.keys),
             "indclass": [OPERATOR_CLASS_OID] * len(index.keys),
+            # PostgreSQL's bits are 1 for DESC and 2 for NULLS FIRST.
             "indoption": [key.is_descending + 2 * key.has_nulls_first for key in index.keys],
             "indexprs": ", ".join(map(printer.format_expression, expressions)) or None,
             "indpred": index.condition and printer.format_expression(index.condition),
@@ -77,11 +83,13 @@ def pg_index(view: SystemView) -> Iterator[Row]:
 
 
 def _is_valid(view: SystemView, listed: ListedIndex) -> bool:
+    """Return ``indisvalid``. It is False while the old rows are checked, and for a failed or violated index."""
     index = listed.definition
     if not listed.table.is_verified(index):
         return False
     if is_dumping(view.context):
-        # pg_dump leaves out an invalid index. One that is only recorded would make the restore fail.
+        # pg_dump leaves out an invalid index. We use that to hide an index that is recorded but not enforced, because
+        # creating it would make the restore fail.
         return index.is_enforced
     return not (index.may_have_duplicates or find_failure(listed.table, index))
 

@@ -1,6 +1,9 @@
 """Provides pg_stat_statements and pg_stat_statements_info, by adding up the totals that the nodes have sent.
 
 PostgreSQL's counters of buffers, WAL, planning and JIT are 0 and not NULL, because monitoring tools compute with them.
+
+A *shape* is a statement without its constants, and is identified by ``query_id``
+(:mod:`cratepy.execution.statement_totals`).
 """
 
 from __future__ import annotations
@@ -44,6 +47,7 @@ def _add_up(parts: Sequence[ShapeTotals], *, is_superuser: bool) -> Row:
         "mean": total_s / calls,
         "stddev": math.sqrt(max(variance, 0)),
     }
+    # If a view hides rows from the user, the number of rows read would reveal how many there are.
     hides_reads = not is_superuser and any(part.has_hidden_rows for part in parts)
     return {
         "userid": role_oid(first.user),

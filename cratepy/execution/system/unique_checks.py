@@ -21,6 +21,7 @@ def list_scattered_keys(state: ClusterState) -> list[str]:
         f"{table.name} ({index.name})"
         for table in _list_tables(state)
         for index in list_scattered_indexes(table)
+        # ``lacks_remedy`` means that equal keys may be in different partitions, so that even one shard would not help.
         if lacks_remedy(table, index) or has_several_shards(table)
     )
 

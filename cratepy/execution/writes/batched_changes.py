@@ -12,6 +12,12 @@ that violates a unique index.
 A repeated key gets a version for each item. Each of those may replace only the one before it in the same record, so a
 conflict refuses them all. Sending each primary its items would take only two round trips instead of four, but no
 primary would know where to stop.
+
+An *item* is one execution of the UPDATE, with one row of parameters. Its outcome is a ``BulkItem``: a row count or an
+error. To *decline* is to return ``Declined``, which ``run_path_async`` turns into None, so that the item runs alone on
+the *general path*. A ``BoundChange`` computes the new row from the stored one (:mod:`.rows.key_change`). A row's
+*version* is its sequence number and primary term, and a write is *refused* unless the row still has the ``expected``
+one. ``spend_work`` announces nanoseconds of work, so that long work moves from the event loop to a thread.
 """
 
 from __future__ import annotations
@@ -108,6 +114,7 @@ class BatchedChanges:
             outcomes = await run_path_async(AccessPath.KEY_CHANGES, context, self._write_group, plan, context, rows)
             if outcomes is not None:
                 items += await _repeat_lost_items(run_alone, plan, context, rows, outcomes, stops_at_error)
+                # The next group may be four times as large as this one turned out to be.
                 size, alone = min(4 * len(outcomes), CHANGE_GROUP_ITEMS_MAX), 1
             else:
                 rows = parameter_rows[len(items) : len(items) + alone]
@@ -130,12 +137,13 @@ class BatchedChanges:
         definition = change.layout.definition
         with self._services.reserver.open() as reservation:
             try:
+                # Each await may let the table change, and then `_bind` returns another object.
                 ids, shards = await compute_inline_or_in_thread(context, self._find_keys, plan, context, parameter_rows)
                 shard_of = dict(zip(ids, shards, strict=True))
                 if self._bind(plan) is not change:
                     return NEEDS_GENERAL_PATH  # The shards may be those of a resized table.
                 await reservation.reserve(definition.uuid, list(shard_of), duration_s=limits.RESERVATION_S)
-                # These versions are durable, so an item that changes nothing needs no second look.
+                # The read returns only durable versions, so an item that changes nothing can be answered from it.
                 found = await self._services.reader.read(
                     definition,
                     list(shard_of),
@@ -152,6 +160,7 @@ class BatchedChanges:
                 )
             except (CrateError, StaleRouting):
                 return NEEDS_GENERAL_PATH  # Single statements find the item that the error belongs to.
+            # There is nothing to write: either no item has changed its row, or the very first was declined.
             if group.rows is None:
                 return [_UNCHANGED] * group.count if group.count else NEEDS_GENERAL_PATH
             writes = RowWrites(
@@ -161,6 +170,7 @@ class BatchedChanges:
                 shards=[shards[item] for item in group.items],
                 rows=group.rows,
                 expected=group.expected,
+                # With "rest", a row that violates a unique index also leaves all later rows unwritten.
                 rule=make_update_rule(update_changes(plan), change.layout, "rest"),
             )
             try:
@@ -186,7 +196,8 @@ class BatchedChanges:
         definition = definition_of(self._cluster, plan.table_uuid, plan.table)
         count = min(find_refused_updates(self._cluster.state, definition, dict(enumerate(shards))), default=len(ids))
         if "" in ids[:count]:
-            count = ids.index("")  # The empty id also stands for a key that matches nothing.
+            # "" is ambiguous: it is a valid id, and also marks a key that matches nothing. So that item runs alone.
+            count = ids.index("")
         return ids[:count], shards[:count]
 
 
@@ -204,11 +215,14 @@ def _compute_group(
     changed: dict[str, NewRow] = {}
     for row_id, parameters in zip(ids, parameter_rows, strict=False):
         if row_id not in stored:
-            break  # The earlier rows have filled the read.
+            break  # The read has reached its limit of bytes before this row.
         is_repeated = row_id in changed
+        # A computed row has only the table's columns. If the condition also reads a sub-column or a system column, a
+        # second item for the same row has to read it from storage again.
         if size_bytes > CHANGE_GROUP_BYTES_MAX or (is_repeated and not change.needs_only_columns):
             break
         values = change.list_values(changed[row_id]) if is_repeated else stored[row_id]
+        # ``values`` is None if the row does not exist, and ``row`` is None if it fails the condition.
         if values is not None:
             row = change.apply(values, (), engine, context.with_parameters(parameters))
             if isinstance(row, Declined):
@@ -217,7 +231,7 @@ def _compute_group(
                 row_bytes = sum(map(value_bytes, values if row is None else row.values))
             else:
                 row_bytes = row.get_total_buffer_size()
-            spend_work(row_bytes)
+            spend_work(row_bytes)  # This assumes a nanosecond for each byte.
             size_bytes += row_bytes
             if row is not None:
                 rows.append(row)
@@ -234,7 +248,11 @@ def _compute_group(
 
 
 def _list_outcomes(group: _Group, ids: Sequence[str], report: WriteReport) -> list[BulkItem | None]:
-    """Return the outcome of each item. One that has changed nothing shares the fate of the version that it has seen."""
+    """Return the outcome of each item, or None for one that has to run again.
+
+    Once the write of a row has failed or was refused, its later items that changed nothing get the same outcome,
+    because they were computed from a version that was never written.
+    """
     outcomes: list[BulkItem | None] = []
     row_of = {item: row for row, item in enumerate(group.items)}
     unwritten: dict[str, BulkItem | None] = {}
@@ -271,7 +289,11 @@ async def _repeat_lost_items(
 
 
 def explain_later_writes(error: CrateError, later: Iterable[BulkItem]) -> BulkItem:
-    """Return the item that stops a batch. The client would take the later ones for skipped, and send them again."""
+    """Return the outcome of the item that stops a batch with this error, given the outcomes of the later items.
+
+    A client assumes that the later items were skipped, and would send them again. If some may have been written, and no
+    transaction undoes them, the error therefore becomes OutcomeUnknown.
+    """
     has_written = any(item.rowcount or isinstance(item.error, OutcomeUnknown) for item in later)
     if has_written and get_transaction() is None:
         return BulkItem(0, OutcomeUnknown(f"{error.message} (later statements of the batch may have been applied)"))

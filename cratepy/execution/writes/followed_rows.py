@@ -2,6 +2,10 @@
 
 Suppose that ``UPDATE t SET n = n + 1 WHERE name = 'a'`` waits for row 1, whose holder changes its key to 2. The row
 then seems to be deleted. As in PostgreSQL, the statement has to test its WHERE on row 2, and change that.
+
+The statement calls ``record`` for each batch of rows that its search has found, and afterwards ``list_new_ids`` for the
+rows that it has to search again. A found row that it has not written is *missed*. ``RecentMoves.collect`` asks all
+nodes for the (old id, new id) pairs of the moves since the statement began, and returns None if a node cannot tell.
 """
 
 from __future__ import annotations
@@ -30,7 +34,7 @@ class FollowedRows:
         self._state = cluster.state
         self._table_uuid = table_uuid
         self._context = context
-        #: Only a transaction keeps these, since its size is limited.
+        #: The ids that the statement has written. They are kept only in a transaction, whose limited size bounds them.
         self._written: list[Sequence[str]] = []
         self._missed: set[str] = set()
         self._has_new_misses = False
@@ -65,6 +69,7 @@ class FollowedRows:
     async def check_unmoved(self, ids: Collection[str]) -> None:
         """Raise RowMoved if one of these rows has moved since the statement began."""
         pairs = await self._collect()
+        # If the moves are unknown, a transaction fails, and any other statement assumes that there were none.
         if pairs is None and self._context.transaction_id:
             raise make_moved_error()
         if not {old for old, _ in pairs or ()}.isdisjoint(ids):
@@ -73,16 +78,19 @@ class FollowedRows:
     async def _collect(self) -> list[tuple[str, str]] | None:
         state = self._cluster.state
         if not self._context.transaction_id:
-            # A move commits two records, so its table is marked. The statements on other tables ask nobody.
+            # Only a transaction can move a row, and its commit enters the table in ``transactional_tables``. For any
+            # other table, the nodes need not be asked.
             if set(state.transactional_tables).isdisjoint(tables_with_shards(state, self._table_uuid)):
                 return []
         return await self._moves.collect(self._table_uuid, since_ms=self._context.now_ms, before=self._state)
 
     def _follow(self, pairs: Iterable[tuple[str, str]]) -> set[str]:
+        """Return the unwritten ids to which the found rows have moved. From 1, the moves 1 → 2 → 3 give 2 and 3."""
         successors: dict[str, list[str]] = {}
         for old, new in pairs:
             successors.setdefault(old, []).append(new)
-        # A written id counts too. After 1 → 2 and 2 → 3, the statement has changed the first row under the id 2.
+        # Written ids are followed too. If others have moved two found rows, 1 → 2 and 2 → 3, the statement has written
+        # the first of them under the id 2, and still has to change the second under the id 3.
         written = set(chain.from_iterable(self._written))
         pending, reached = [old for old in successors if old in self._missed or old in written], set[str]()
         while pending:

@@ -7,6 +7,11 @@ written.
 Suppose that one session has run ``BEGIN; CREATE TABLE t``, and another inserts into ``t``. That INSERT *announces* its
 write to the master, so that a ROLLBACK of the first session keeps the table. The functions at the end record what a
 transaction has written itself.
+
+The DDL of an open transaction has an *undo log*, and ``state.undo_steps`` has the steps of all such logs.
+``index_guards`` turns them into ``{table oid: {(log id, column oid)}}``, where the column ``WHOLE`` stands for the
+table itself. A *subject* is a pair of a table's oid and such a column. A *path* names a column or a key within one,
+such as ``o['a']``. ``state.current(uuid)`` returns the entry of a table or partition, or None if it is gone.
 """
 
 from __future__ import annotations
@@ -86,13 +91,15 @@ async def _announce(cluster: ClusterService, writes: Iterable[WrittenColumns]) -
 
 
 def _plan_announcement(state: ClusterState, write: WrittenColumns) -> AnnounceWrite | None:
+    """Return the command that announces a write, or None if it touches nothing that another transaction guards."""
     if (entry := state.current(write.table_uuid)) is None:
         return None
     table, transaction = _get_table(state, entry.definition), get_transaction()
     own_id = "" if transaction is None or transaction.undo_log is None else transaction.undo_log.id
     guards = index_guards(state.undo_steps).get(table.oid, ())
     guarded = {column for log_id, column in guards if log_id != own_id}
-    if not guarded or table.materialized is not None:  # A view's refreshes write nothing that its sources lack.
+    # A materialized view needs no announcement, because its rows can be computed again from its sources.
+    if not guarded or table.materialized is not None:
         return None
     columns = guarded.intersection((WHOLE, *_find_oids(table, write.paths)))
     subjects = tuple((table.oid, column) for column in sorted(columns))
@@ -100,6 +107,7 @@ def _plan_announcement(state: ClusterState, write: WrittenColumns) -> AnnounceWr
 
 
 def _get_table(state: ClusterState, entry: TableDefinition) -> TableDefinition:
+    """Return the table that a partition belongs to, or the table itself."""
     return entry if entry.partition is None else state.tables[entry.partition.table_uuid].definition
 
 
@@ -137,7 +145,11 @@ class OwnWrite(NamedTuple):
 
 
 def list_own_writes(transaction: Transaction, state: ClusterState) -> list[OwnWrite]:
-    """Return what a transaction may have written. A statement that has found no rows has left no draft."""
+    """Return what a transaction may have written.
+
+    ``transaction.written`` also has the statements that found no rows. So a table counts only if one of its primaries
+    has confirmed a write or a lock, and may therefore hold uncommitted rows.
+    """
     held = list_held_tables(transaction, state)
     drafted = {held[uuid].oid for uuid, _ in transaction.primaries if uuid in held}
     return [

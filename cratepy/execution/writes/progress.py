@@ -2,6 +2,10 @@
 
 A statement that has written nothing may start again, as it does if its table was replaced (``replaced_tables``). One
 that has written rows must not, and neither must its client, because those rows would be changed twice.
+
+The *handler node* is the one that the client is connected to. Other nodes may write the rows that their part of the
+query produces. The ``restart_if_`` functions raise StaleRouting, which makes the session compile and run the statement
+again, if the error came from a replaced table or from a column whose type was widened meanwhile.
 """
 
 from __future__ import annotations
@@ -74,12 +78,12 @@ class WriteProgress:
     #: On the handler node, the other nodes that are writing now, and whether any was ever allowed to.
     writers: set[str] = field(default_factory=set)
     has_other_writers: bool = False
-    #: On those nodes, passes the rows with these ids on to the handler node, which can search for them again.
+    #: On one of the other nodes, this passes the ids of rows to the handler node, which can search for them again.
     hand_over: Callable[[Sequence[str]], Awaitable[None]] | None = None
     #: The rows that an UPDATE moves, and the found rows that other statements may have moved.
     moves: PendingMoves | None = None
     followed: FollowedRows | None = None
-    #: Set for an upsert with ``refuses_repeats``.
+    #: Set for an upsert that must fail if it meets the same row twice, as in PostgreSQL.
     met: MetRows | None = None
 
     @property
@@ -88,6 +92,7 @@ class WriteProgress:
         return bool(self.written or self.unfinished or self.has_other_writers or is_in_doubt)
 
     def add_batch(self, *, read: int, written: int, pieces: list[WrittenRows], errors: dict[int, CrateError]) -> None:
+        """Add the outcome of one batch. Its ``pieces`` and ``errors`` number the rows from the start of the batch."""
         self.pieces += [piece.shift_positions(self.read) for piece in pieces if piece.ids]
         self.read += read
         self.written += written
@@ -103,7 +108,8 @@ class WriteProgress:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        # An INSERT writes its batches in a nursery. A MERGE or a WITH query has to recognize the error of this step.
+        # An INSERT writes its batches in a nursery, which wraps errors in a group. They are unwrapped, because an
+        # enclosing MERGE or WITH query has to recognize them.
         cause = error.exceptions[0] if isinstance(error, ExceptionGroup) else error
         if not isinstance(cause, CrateError | StaleRouting):
             return

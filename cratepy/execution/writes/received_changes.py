@@ -3,8 +3,13 @@
 A *change* is an UPDATE by key or an upsert, such as ``SET n = n + 1 WHERE id = 7``. Its expressions are sent to the
 primary (:mod:`cratepy.execution.writes.single_changes`), which saves the round trip for reading the row.
 
-The row is read, changed and written in its turn (:mod:`cratepy.shards.primary.reservations`). What reaches the translog
-and the replicas is an ordinary row with the change's request id, so a resent change is recognized like any other write.
+The change waits for earlier writers of the row (:mod:`cratepy.shards.primary.reservations`), and then reads, changes
+and writes it. What reaches the translog and the replicas is an ordinary row with the change's request id, so a resent
+change is recognized like any other write.
+
+If the primary cannot decide, it answers with a refusal, and the sender runs the statement on the *general path*: it
+reads the row, and computes the new one itself. A *copy* is this node's instance of a shard, and its *drafts* are the
+uncommitted writes and the locks of open transactions.
 """
 
 from __future__ import annotations
@@ -77,7 +82,8 @@ class ChangeReceiver:
         reply = await self._remote.decide_and_write(request.write, decide)
         if not request.wants_row or reply.status != "done" or reply.failures:
             return reply
-        # The row of an earlier attempt may have been changed again since, but the translog still has it.
+        # For a resent change that was applied before, ``decide`` is not called. The stored row may have changed again
+        # since, so the row for RETURNING is taken from the translog.
         if row is None and (copy := self._store.shard(request.write.table_uuid, request.write.shard)) is not None:
             row = await run_in_thread(copy.replication.read_logged_rows, reply.first_seq_no, request.write.op_id)
         return reply if row is None else msgspec.structs.replace(reply, row=encode_rows(as_batch(row)))
@@ -88,7 +94,9 @@ class ChangeReceiver:
         if (change := self._bind(request, copy)) is None:
             return _UNDECIDED
         if write.transaction is not None or copy.drafts.is_active:
+            # Wait for commits of the row that are under way, and see the transaction's own uncommitted writes.
             copy = await self._services.reader.open_view(copy, write.ids, write.transaction, for_change=True)
+        # This is None if the read needs a thread. ``stored`` is None if the row does not exist.
         found = copy.get_nowait(write.ids, change.sources)
         (stored,) = found or await run_in_thread(copy.get, write.ids, change.sources, None)
         if copy.definition.version != write.definition_version:
@@ -96,10 +104,12 @@ class ChangeReceiver:
         proposed: NewRow | None = None
         if write.rows is not None:
             schema = change.layout.schema
+            # The row to insert comes as an Arrow batch, or as a tuple if the request has a ``schema``.
             proposed = decode_rows(write.rows) if write.schema is None else decode_tuple_row(write.rows, schema)
         row = change.apply_inline(stored, proposed, self._services.engine, request.context)
         if row is None and proposed is not None and (write.transaction is not None or copy.drafts.is_active):
-            return _UNDECIDED  # An upsert waits for the conflicting row and locks it, even if its condition fails.
+            # Even if its condition fails, an upsert has to wait for the row and lock it. Only the general path does so.
+            return _UNDECIDED
         if row is None:
             return NO_MATCH
         if isinstance(row, Declined):
@@ -109,6 +119,7 @@ class ChangeReceiver:
             ids=write.ids,
             rows=row,
             primary_term=write.primary_term,
+            # The last two values are the `_seq_no` and the `_primary_term` of the version that was read.
             expected=None if stored is None else [(stored[-2], stored[-1])],
             operation=write.op_id,
             transaction=write.transaction,

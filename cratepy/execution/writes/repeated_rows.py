@@ -47,6 +47,8 @@ class MetRows:
     def check(self) -> None:
         """Raise CardinalityViolation if a row was met after it had been written."""
         spend_work(_CHECKED_ROW_NS * sum(map(len, self._ids)))
+        # Give equal ids equal numbers, and sort stably, so that the uses of one id are neighbours in their order. The
+        # ids a, b, a give the order 0, 2, 1. It is an error if a use that wrote the row is followed by another.
         codes = pc.dictionary_encode(pa.concat_arrays(self._ids)).indices.to_numpy()
         order = np.argsort(codes, kind="stable")
         is_met_again = codes[order[:-1]] == codes[order[1:]]

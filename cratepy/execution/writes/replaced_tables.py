@@ -3,6 +3,9 @@
 A rewrite waits for the running writes of the cluster's members, but not for those of a node that was paused or cut off.
 When that node is back, the shards that its statements know are gone, although the table exists. A statement that has
 written nothing is compiled again. Any other fails, because its rows may not fit the new table.
+
+A *rewrite* is an ALTER TABLE that copies the rows into a new table with another uuid. ``state.current(uuid)`` is None
+once a table is gone. Raising StaleRouting makes the session compile and run the statement again.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ if TYPE_CHECKING:
 def restart_if_replaced(error: CrateError, state: ClusterState, plan: RowWrite) -> None:
     """Raise StaleRouting if a write has failed because one of its tables was replaced. It must have written nothing."""
     read = (uuid for query in list_queries(plan) for uuid in query.tables if uuid != plan.table_uuid)
+    # A table that the statement only reads, as in INSERT … SELECT, may be the one that is gone.
     has_lost_source = isinstance(error, RelationUnknown) and not all(map(state.current, read))
     if has_lost_source or explain_for_plan(error, state, plan).fault is Fault.REPLACED_TABLE:
         raise StaleRouting(error.message) from error
@@ -35,7 +39,7 @@ def restart_if_replaced(error: CrateError, state: ClusterState, plan: RowWrite) 
 
 def restart_unwritten_bulk(plan: Plan, items: Sequence[BulkItem]) -> None:
     """Raise StaleRouting if a bulk INSERT has found its table replaced, and has certainly written no row."""
-    # An item of several rows has only the first of their errors.
+    # An item of several rows reports only its first error, so some of its rows may have been written.
     is_by_row = isinstance(plan, InsertPlan) and len(plan.rows or ()) == 1
     if is_by_row and items and all(item.error and item.error.fault is Fault.REPLACED_TABLE for item in items):
         raise StaleRouting("The table has been replaced since the statement was compiled")

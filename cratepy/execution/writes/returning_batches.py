@@ -2,6 +2,8 @@
 
 The batch has to do what its items would do in turn. Its rows are completed together, then written, and RETURNING is
 computed last, so nothing in these steps may depend on the order of the items or outlast the failure of an earlier one.
+
+An *item* is one execution, with one row of parameters.
 """
 
 from __future__ import annotations
@@ -25,16 +27,21 @@ _TIME_KINDS: Final = frozenset({TypeKind.TIMESTAMP, TypeKind.TIMESTAMPTZ, TypeKi
 
 def can_return_together(plan: InsertPlan) -> bool:
     """Return True if the executions of an INSERT … VALUES with RETURNING may share one write."""
+    # Each item has to be one row. DO UPDATE could change the row of an earlier item.
     if plan.rows is None or len(plan.rows) != 1 or (plan.conflict is not None and plan.conflict.assignments):
         return False
+    # An error in RETURNING would come after the later items were written. The lambda makes `may_fail` assume that any
+    # computed constant may fail too.
     if any(not is_immutable(item.expression) or may_fail(item.expression, lambda _: True) for item in plan.returning):
         return False
-    # An item that is skipped must not add a column or a key.
+    # Objects and untyped values may add columns or object keys to the table. An item that is skipped after an earlier
+    # failure must not do that.
     if plan.new_columns or any(holds_objects(value.type) or is_undetermined(value.type) for value in plan.rows[0]):
         return False
     values = dict(zip(plan.targets, plan.rows[0], strict=True))
     values |= {item.name: item.expression for item in (*plan.defaults, *plan.generated)}
-    # The numbers of all items are drawn first, one column after the other.
+    # ``numbered`` pairs columns with their sequences. A batch draws all numbers for one column and then for the next,
+    # so two columns that share a sequence would get other numbers than in turn.
     if len({sequence.key for _, sequence in plan.numbered}) < len(plan.numbered):
         return False
     if any(call.function in _SESSION_FUNCTIONS for value in values.values() for call in _list_calls(value)):
@@ -45,6 +52,7 @@ def can_return_together(plan: InsertPlan) -> bool:
 def _may_take_key_from_clock(plan: InsertPlan, values: dict[str, Expression]) -> bool:
     """Return True if the items could get the same key, because they share the time of their statement."""
     key = {split_path(name)[0] for name in plan.primary_key}
+    # If a key column is generated, the value of any column may go into it.
     is_derived = any(split_path(item.name)[0] in key for item in plan.generated)
     deciding = (value for name, value in values.items() if is_derived or split_path(name)[0] in key)
     calls = (call for value in deciding for call in _list_calls(value))

@@ -3,6 +3,11 @@
 A move is a delete and an insert. The old row is deleted at once, under the same condition on its version as any update.
 The new rows are inserted only at the end of the statement, which therefore cannot meet one of them and change it again,
 and in which ``SET id = id + 1`` does not depend on the order of the rows.
+
+``RowMover.write`` handles each batch of the UPDATE, and collects the new rows in ``PendingMoves``. ``finish`` inserts
+them. A ``RowBlock`` has the columns of some rows by oid, and ``set_ids`` computes its ids and shards. A ``WriteReport``
+has the refusals, errors and new versions of a write by the positions of its rows. Work on more than a few rows runs on
+a thread.
 """
 
 from __future__ import annotations
@@ -43,7 +48,8 @@ from cratepy.types import lazy_compute as pc
 class PendingMoves:
     """The rows that a statement has deleted and still has to insert: their old ids, and the new rows."""
 
-    #: True for a branch of a MERGE, which learns from RETURNING which of the rows that it has seen are done.
+    #: True for a branch of a MERGE. It learns from RETURNING which of the rows that it has found are done, and knows
+    #: them by their old ids.
     returns_old_ids: bool = False
     parts: list[tuple[Sequence[str], RowBlock]] = field(default_factory=list)
     size_bytes: int = 0
@@ -78,6 +84,7 @@ class RowMover:
         report = WriteReport(versions=[None] * count)
         deletes = take_rows(replace(writes, kind="delete", rows=None, rule=None), moving)
         _add_report(report, await self._router.write(deletes, wants_versions=True), moving.tolist())
+        # Only a row that was really deleted has a version in the report, and only such a row is inserted again.
         deleted = [row for row in moving.tolist() if report.versions[row] is not None]
         if len(staying):
             updates = await self._router.write(take_rows(writes, staying), wants_versions=True)
@@ -88,10 +95,12 @@ class RowMover:
         moves.size_bytes += rows.nbytes
         check_transaction_size(moves.size_bytes)
         block = RowBlock(layout, len(deleted), dict(zip(layout.by_oid, rows.columns, strict=True)))
-        # A row without a key gets a new id too. A mirror could otherwise apply the delete after the insert.
+        # A row without a primary key gets a new id too. With the old id, a mirror, which is the copy that a table's
+        # rewrite keeps up to date, could apply the delete after the insert.
         if is_small:
             set_ids(block, self._ids.take)
         else:
+            # Generated ids are drawn here on the event loop. Those of a primary key are computed on the thread.
             block.ids = () if layout.key else self._ids.take(block.count)
             await run_in_thread(set_ids, block, self._ids.take)
         moves.parts.append((list(ids_at(writes.ids, deleted)), block))
@@ -113,6 +122,7 @@ class RowMover:
         for old_ids, block in moves.parts:
             await self._insert(block, context)
             table_uuid = block.layout.definition.uuid
+            # Statements that wait for the old rows, and the checks of foreign keys, need to know where they went.
             transaction.moves.append(MovedIds(step=transaction.step, table_uuid=table_uuid, old=old_ids, new=block.ids))
             transaction.keys.note_moves(table_uuid, old_ids, block.ids)
 
@@ -151,7 +161,10 @@ def _add_report(report: WriteReport, part: WriteReport, rows: list[int]) -> None
 
 
 def _find_cycle(moves: PendingMoves) -> tuple[RowBlock, int] | None:
-    """Return one of some rows that exchange their keys, which PostgreSQL refuses in every order of the rows."""
+    """Return one of some rows that exchange their keys, which PostgreSQL refuses in every order of the rows.
+
+    The moves 1 → 2 and 2 → 1 are a cycle, and 1 → 2 and 2 → 3 are not. The result is a block and a position in it.
+    """
     successors = {old: new for old_ids, block in moves.parts for old, new in zip(old_ids, block.ids, strict=True)}
     for old_ids, block in moves.parts:
         for row, start in enumerate(old_ids):

@@ -19,6 +19,13 @@ from cratepy.support.records import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriteServices:
+    """What a write needs to find rows (``run_query``, ``reader``, ``key_reads``) and to store them.
+
+    ``router`` sends rows to their primaries, and ``primary`` writes to those on this node. ``reserver`` makes other
+    writers of a row wait. ``layouts`` caches the description of each table's columns, and ``growth`` adds the columns
+    that new values need.
+    """
+
     cluster: ClusterService
     engine: Engine
     run_query: RunQuery

@@ -3,6 +3,11 @@
 A :class:`ConflictRule` goes with each write. Its *arbiters* are the unique indexes whose conflicts ON CONFLICT handles,
 such as that of ``email`` in ``ON CONFLICT (email) DO NOTHING``. Its *scope* says which other rows of the write stay
 unwritten if one violates a key.
+
+An index is identified by its ``number``, and the primary key by ``PRIMARY_KEY``. A key's ``sources`` are the stored
+columns that it reads: ``c7`` is the column with the oid 7, and a sub-column adds brackets to that. ``program.conflict``
+has the changes of DO UPDATE, in which the column id -7 means that column of ``excluded``. A *layout* describes the
+columns and unique keys of a table.
 """
 
 from __future__ import annotations
@@ -37,6 +42,7 @@ _COMPARED_ROW_NS: Final = 10_000
 
 def make_insert_rule(program: WriteProgram, layout: TableLayout) -> ConflictRule:
     """Return the rule for the rows of an insert."""
+    # If the statement brings its own ids (``program.ids``) and has no DO UPDATE, an existing id is no violation.
     arbiters = (PRIMARY_KEY,) if program.ids is not None and program.conflict is None else program.arbiters
     keys = () if program.conflict is None else list_changed_keys(program.conflict, layout)
     return ConflictRule(arbiters=arbiters, scope=program.failure_scope, updated=tuple(key.index.number for key in keys))
@@ -47,6 +53,7 @@ def make_update_rule(changes: Changes, layout: TableLayout, scope: FailureScope)
     if not layout.unique_keys:
         return None
     changed = list_changed_keys(changes, layout)
+    # The primary need not check the keys that the update leaves alone.
     kept = tuple(key.signature for key in layout.unique_keys if key not in changed)
     return ConflictRule(scope=scope if changed else "row", unchanged=kept)
 
@@ -64,6 +71,7 @@ def may_upsert_change_keys(program: WriteProgram, layout: TableLayout) -> bool:
     changes = program.conflict
     if changes is None or not (changed := list_changed_keys(changes, layout)):
         return False
+    # The only harmless case is that the one changed key is the arbiter, and gets all its columns from ``excluded``.
     (key, *others) = changed
     if others or changes.generated or program.arbiters != (key.index.number,):
         return True
@@ -98,6 +106,7 @@ def make_duplicate_error(block: RowBlock, row: int, state: ClusterState, user: s
 def describe_primary_key(block: RowBlock, row: int, state: ClusterState, user: str) -> str | None:
     """Return the detail of the error for a row whose primary key exists, if that consists of whole columns."""
     layout = block.layout
+    # ``key_leaves`` marks the parts of the primary key that are inside an object.
     if not layout.key or any(layout.key_leaves) or not _may_read(layout, state, user):
         return None
     arrays = zip((block.columns[oid].slice(row, 1) for oid in layout.key), layout.key_types, strict=True)
@@ -114,7 +123,12 @@ def _may_read(layout: TableLayout, state: ClusterState, user: str) -> bool:
 def list_still_conflicting(
     arbiters: Sequence[int], proposed: Mapping[int, pa.Array], stored: Mapping[int, pa.Array], table: TableLayout
 ) -> list[int]:
-    """Return the indexes of the stored rows that still have the key of their proposed row, each in its arbiter."""
+    """Return the indexes of the stored rows that still have the key of their proposed row, each in its arbiter.
+
+    ``proposed`` and ``stored`` have columns by oid. Their rows correspond, and ``arbiters`` has for each pair the
+    number of the index in which it collided. The stored row may have changed since then, or the index may have been
+    dropped.
+    """
     spend_work(_COMPARED_ROW_NS * len(arbiters))
     layout, keys = Layout(table.definition), {key.index.number: key for key in table.unique_keys}
     blocks = [Block(pa.record_batch({f"c{oid}": array for oid, array in rows.items()})) for rows in (proposed, stored)]

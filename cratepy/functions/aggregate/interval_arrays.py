@@ -5,6 +5,10 @@ has at most 32 bits, so the sums of two billion of them fit in a bigint.
 
 The engine adds up the parts of ``split_intervals`` like any integers, and ``join_interval_sums`` makes intervals of the
 totals. For example, "1 month 2 days 1 minute" has the parts (1, 1, 2, 3, 9668352), of which the first counts the value.
+
+``sum`` moves each 24 hours of the result into its days, whereas ``_postgres_sum`` keeps them as hours.
+``interpolate_intervals`` serves percentiles, and ``to_interval_order`` sorting. ``build_intervals`` returns an array of
+``values``, and marks in ``needs_fallback`` the rows that did not fit, which are then computed in Python.
 """
 
 from __future__ import annotations
@@ -45,7 +49,7 @@ def join_interval_sums(function: str, *sums: pa.Array) -> pa.Array:
     # The size of each field in days, in doubles because those cannot overflow.
     field_days = [months * float(DAYS_PER_MONTH), days, high * (2**_LOW_BITS / MICROS_PER_DAY)]
     is_long = np.abs(field_days).max(0) > _DAYS_MAX
-    fields = [months, days, (high << _LOW_BITS) + low]
+    fields = [months, days, (high << _LOW_BITS) + low]  # The third is the microseconds.
     if function == "avg":
         # The average is the total in microseconds divided by the count, rounded towards zero.
         lengths = (months * DAYS_PER_MONTH + days) * MICROS_PER_DAY + fields[2]
@@ -63,13 +67,18 @@ def join_interval_sums(function: str, *sums: pa.Array) -> pa.Array:
 
 
 def interpolate_intervals(low: pa.Array, high: pa.Array, shares: np.ndarray) -> pa.Array:
-    """Return the intervals at these shares of the way from ``low`` to ``high``, as ``collectors.interpolate`` does."""
+    """Return the intervals at these shares of the way from ``low`` to ``high``, as ``collectors.interpolate`` does.
+
+    A share of 0.25 between "1 day" and "3 days" gives "1 day 12 hours".
+    """
     if not shares.any():
         return low
     months, days, micros = interval_fields(low)
     ends = zip(to_interval_order(low), to_interval_order(high), strict=True)
     # The distance between the two intervals, in whole days and further microseconds.
     whole, rest = (to_numbers(upper) - to_numbers(lower) for lower, upper in ends)
+    # Add the share of that distance to ``low``: first its whole days, and then the rest. A share of 0 keeps ``low`` as
+    # it is, without carrying its own hours into days.
     days, added = _carry_days(days, np.rint(shares * (whole * MICROS_PER_DAY + rest)).astype(np.int64))
     days, micros = np.where(shares == 0, (days, micros), _carry_days(days, micros + added))
     found = build_intervals(months, days, micros, null_mask(low))
@@ -86,9 +95,10 @@ def _carry_days(days: np.ndarray, micros: np.ndarray) -> tuple[np.ndarray, np.nd
 
 def _replace_intervals(array: pa.Array, rows: np.ndarray, values: list[list[int]]) -> pa.Array:
     """Return the array with these SQL values in the given rows."""
-    places = np.arange(len(array))
-    places[rows] = len(array) + np.arange(len(rows))
-    return pa.concat_arrays([array, to_arrow(values, INTERVAL)]).take(places)
+    # Append the new values to the array, and let the given rows take theirs from there.
+    indexes = np.arange(len(array))
+    indexes[rows] = len(array) + np.arange(len(rows))
+    return pa.concat_arrays([array, to_arrow(values, INTERVAL)]).take(indexes)
 
 
 def to_interval_order(values: pa.Array) -> list[pa.Array]:

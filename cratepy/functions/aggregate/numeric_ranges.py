@@ -6,6 +6,12 @@ ranges that contain a number which is too long for :mod:`cratepy.types.decimal_a
 For example, 1.5, 2 and 4 have the running totals 0, 1.5, 3.5 and 7.5, so the last two rows add up to 7.5 - 1.5. A
 variance also needs the running totals of the squares. The numbers that the arrays can hold are called *short*, and the
 others *long*.
+
+A ``DecimalArray`` stores each number as a sign and a column of *limbs* of eight digits, the least significant first.
+``point`` limbs are after the decimal point, and ``whole_limbs`` before it. NULL and long numbers are not ``is_known``,
+and neither is anything computed from them. The *row function* is the aggregate's plain Python form. The work is done in
+slices, between which ``end_if_abandoned`` stops a cancelled statement. ``reserve`` raises CircuitBreaking if the node
+lacks the memory.
 """
 
 from __future__ import annotations
@@ -55,7 +61,7 @@ class _RunningTotals:
     """The sums of the numbers before each of some positions. ``read`` gives the terms of a slice of the values."""
 
     def __init__(self, values: pa.Array, positions: Any, read: Callable[[pa.Array], DecimalArray]) -> None:
-        """The positions ascend from 0."""
+        """The positions ascend from 0. For the values 1, 2, 4 and the positions 0, 2, 3, the totals are 0, 3, 7."""
         parts: list[tuple[slice, DecimalArray]] = []
         is_known: Any = np.ones(len(values), bool)
         for start in range(0, len(values), SLICE_ROWS):
@@ -64,7 +70,9 @@ class _RunningTotals:
             is_known[start : start + SLICE_ROWS] = terms.is_known
             # Keep the slice's totals at the positions that lie within it, and then its grand total.
             rows = slice(*positions.searchsorted([start, start + SLICE_ROWS], "right"))
+            # Each limb is summed separately, with its number's sign and without a carry. Unknown numbers add 0.
             totals = (terms.limbs * (terms.signs * terms.is_known)).cumsum(axis=1)
+            # The total before position p is the running total at p - 1. The last column, -1, is the grand total.
             parts.append((rows, terms._replace(limbs=totals[:, np.append(positions[rows] - start - 1, -1)])))
         self._point = max((part.point for _, part in parts), default=0)
         whole_limbs = max((part.whole_limbs for _, part in parts), default=1)
@@ -85,6 +93,7 @@ class _RunningTotals:
         spare: Any = np.zeros((2, len(starts)), np.int64)
         limbs = carry(np.vstack([self._totals.take(ends, axis=1) - self._totals.take(starts, axis=1), spare]))
         sums = DecimalArray(limbs, self._point, limbs[-1] < 0, self.counts[ends] > self.counts[starts])
+        # The factor is -1 for a negative sum and 1 for any other, which gives the magnitudes.
         return sums.with_limbs(carry(limbs * (1 - 2 * sums.is_negative)), self._point)
 
 
@@ -101,6 +110,8 @@ def sum_numeric_ranges(values: pa.Array, starts: Any, ends: Any, *, is_average: 
         sums, counts = totals.sum_between(low, high), totals.counts[high] - totals.counts[low]
         numbers = divide_to_digits(sums, from_integers(counts, counts > 0), QUOTIENT_DIGITS) if is_average else sums
         results = write_numerics(numbers, NUMERIC)
+        # The long numbers of a range are those from ``first_long`` up to ``end_long`` in ``long_rows``. Their sum is
+        # added in Python to that of the short ones.
         first_long = totals.long_rows.searchsorted(low)
         end_long = totals.long_rows.searchsorted(high)
         has_long = first_long < end_long
@@ -124,6 +135,7 @@ def _accumulate_long_numbers(numerics: pa.Array, rows: Any, result_count: int) -
     for row in rows:
         end_if_abandoned()
         value = numerics[row].as_py()
+        # A numeric of unknown size is stored as a string in an encoding that sorts like the number.
         text = decode_sortable(value) if isinstance(value, str) else str(value)
         if len(text) > longest:
             longest = len(text)
@@ -151,11 +163,13 @@ def find_range_dispersions(
     for first in range(0, len(starts), SLICE_ROWS):
         end_if_abandoned()
         rows = np.stack([starts[first : first + SLICE_ROWS], ends[first : first + SLICE_ROWS]])
+        # ``rows`` has the starts and the ends as row numbers, and these are their indexes among the bounds.
         low, high = bounds.searchsorted(rows)
         counts, sums = totals.counts[high] - totals.counts[low], totals.sum_between(low, high)
         # The variance of n numbers is (n * sum of squares - sum²) / n², or for a sample that over n * (n - 1).
         divisors = counts * (counts - name.endswith("_samp"))
         long_before_start, long_before_end = totals.long_rows.searchsorted(rows)
+        # A range without long numbers has as many of them before its end as before its start.
         is_short = np.equal(long_before_start, long_before_end)
         scaled = multiply(squares.sum_between(low, high), from_integers(counts, is_short))
         deviations = subtract(scaled, multiply(sums, sums))
@@ -174,6 +188,7 @@ def find_range_dispersions(
 
 
 def _read_short(values: pa.Array) -> DecimalArray:
+    """Return the numbers, of which those with too many digits for a variance are unknown."""
     numbers = read_numerics(values)
     is_small = find_exponents(numbers) < _VARIANCE_WHOLE_DIGITS_MAX
     return numbers.only_where(is_small & (count_places(numbers) <= _VARIANCE_PLACES_MAX))

@@ -6,6 +6,9 @@ longer have neither, and the engine collects them in a list. A sum therefore nee
 and works in groups and in windows alike.
 
 For example, 1.00000000000000002 has the head 1, and its tail is a 2 followed by 63 zeros.
+
+``read_numerics`` gives an array of *limbs*, which are groups of eight digits (:mod:`cratepy.types.decimal_arrays`).
+``align`` cuts out the limbs from ``whole_limbs`` before the decimal point to ``point`` after it.
 """
 
 from __future__ import annotations
@@ -58,6 +61,7 @@ def split_numerics(numerics: pa.Array) -> pa.Array:
 def _split_slice(numerics: pa.Array) -> pa.Array:
     numbers, point = read_numerics(numerics), count_limbs(_HEAD_PLACES)
     heads = numbers.with_limbs(align(numbers, point=point, whole_limbs=numbers.whole_limbs), point)
+    # A negative ``whole_limbs`` also skips the head's places. The point 0 makes an integer of the remaining limbs.
     tails = numbers.with_limbs(align(numbers, point=count_limbs(ARRAY_PLACES_MAX), whole_limbs=-point), 0)
     return pa.StructArray.from_arrays([write_numerics(heads, _HEAD), write_numerics(tails, _TAIL)], fields=list(PARTS))
 
@@ -77,10 +81,12 @@ def join_sums(
         short_sums = sums.filter(has_long)
         long_sums = add_lists(long_numbers.filter(has_long))
         pairs = zip(from_arrow(short_sums, NUMERIC), from_arrow(long_sums, NUMERIC), strict=True)
+        # The short sum is NULL if a group has only long numbers.
         totals = [numeric_text(exact_sum([short or 0, long])) for short, long in pairs]
         sums = pc.replace_with_mask(sums, has_long, to_arrow(totals, NUMERIC, for_storage=True))
     return sums.cast(arrow_type(NUMERIC))
 
 
 def _add_tails(heads: pa.Array, tails: pa.Array) -> pa.Array:
+    """Return head + tail / 10**80 for each pair, which moves the tail back to its places."""
     return write_numerics(add(read_numerics(heads), shift(read_numerics(tails), -ARRAY_PLACES_MAX)), NUMERIC)

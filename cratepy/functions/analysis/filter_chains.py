@@ -7,6 +7,11 @@ The input of each step is a *reading*, which has a tuple of terms for each posit
 synonym, the words "The TV" become ``[(), ("tv", "television")]``. A ``RewritingFilter`` may make several readings of
 different lengths. :mod:`cratepy.functions.analysis.readings` explains those, and the *passages* of an index and the
 *stretches* of a query that hold them.
+
+A *term* is what the filters make of a word. The kinds of filters are in :mod:`.filter_kinds`. A *native* one is
+tantivy's, a ``PerTokenFilter`` changes or removes one term, and a ``StackingFilter`` or ``VariantsFilter`` puts several
+terms at a word's position. Any other ``TokenFilter`` needs the whole list of tokens. To *charge* terms is to count them
+against the limit for analyzing one text, beyond which AnalysisTooCostly is raised.
 """
 
 from __future__ import annotations
@@ -63,7 +68,8 @@ class FilterChain:
         self.may_stack = self.has_rewrites or any(cache.expand for cache in self._caches)
         #: True if the terms at a position depend only on the word there.
         self.is_word_by_word = len(self._caches) == len(self._steps)
-        #: Makes the first reading of the words. A leading cache does that itself, which saves a pass over them.
+        #: Makes the first reading of the words, in which ``zip`` puts each into a tuple of its own. If the first step
+        #: is a cache, it takes the words directly, which saves a pass over them.
         self._start: Callable[[Sequence[str]], Reading] = lambda words: list(zip(words))
         if self._steps and isinstance(self._steps[0], _WordCache):
             self._start = self._steps[0]
@@ -88,6 +94,7 @@ class FilterChain:
             if isinstance(step, _WordCache):
                 reading = step(reading)
             elif isinstance(step, RewritingFilter):
+                # The order does not matter for a sample, so the replacements are simply appended.
                 made = (other for rewrite in step.find(reading) for other in rewrite.readings)
                 reading = list(itertools.chain(reading, *made))
         return zip(reading, reading, strict=True)
@@ -103,7 +110,10 @@ class FilterChain:
         return passages
 
     def trace_words(self, words: Sequence[str]) -> tuple[list[Token], dict[int, tuple[int, int]]]:
-        """Return the tokens of the passages, and the numbers of the first and last word behind each position."""
+        """Return the tokens of the passages, and the numbers of the first and last word behind each position.
+
+        If ``ny`` in ``cheap ny`` becomes ``new york``, both of its positions have the *origin* (1, 1).
+        """
         passages = [self._start(words)]
         origins: list[Sequence[tuple[int, int]]] = [[(at, at) for at in range(len(words))]]
         for step in self._steps:
@@ -112,11 +122,13 @@ class FilterChain:
                 if isinstance(step, RewritingFilter):
                     rewrites = step.find(passage)
                     passages += list_passages(passage, rewrites)
+                    # The same splicing is repeated on the origins, which must not count as more tokens.
                     with without_charges():
                         origins += list_passages(sources, [_trace_rewrite(rewrite, sources) for rewrite in rewrites])
                 else:
                     passages.append(step(passage))
                     origins.append(sources)
+        # Number the origins as `to_tokens` numbers the positions, with a gap after each passage.
         first_positions = itertools.accumulate((len(sources) + POSITION_GAP for sources in origins), initial=0)
         numbered_origins = map(enumerate, origins, first_positions)
         return to_tokens(*passages), dict(itertools.chain.from_iterable(numbered_origins))
@@ -146,6 +158,7 @@ def _trace_rewrite(rewrite: Rewrite, origins: Sequence[tuple[int, int]]) -> Rewr
     """Return a rewrite of the same shape that holds the origins of its positions instead of their terms."""
     replaced = origins[rewrite.start : rewrite.end]
     whole = replaced[0][0], replaced[-1][1]
+    # A reading of the same length keeps the origins one by one. In any other, each position stems from all words.
     readings = [replaced if len(reading) == len(replaced) else [whole] * len(reading) for reading in rewrite.readings]
     return rewrite._replace(readings=readings)
 
@@ -153,7 +166,9 @@ def _trace_rewrite(rewrite: Rewrite, origins: Sequence[tuple[int, int]]) -> Rewr
 class _WordCache(dict[str | Terms, Terms]):
     """Applies filters to a word, or to the terms of one position, and remembers the result until it is full.
 
-    A change returns "" to remove a term. ``last`` comes last, so that the result tells what to charge to the budget.
+    Each of ``changes`` turns a term into another, or into "" to remove it. ``last`` may then make several terms of it.
+    Such a filter always ends a cache, so that the cached result shows how many terms it has made, which have to be
+    charged on every use.
     """
 
     def __init__(self, changes: Sequence[Callable[[str], str]], last: StackingFilter | VariantsFilter | None) -> None:
@@ -184,6 +199,7 @@ class _WordCache(dict[str | Terms, Terms]):
                 if self.expand is not None and (made := self.expand(word)) != terms:
                     terms = tuple(collect_within_budget(made, len) if self._is_charged else made)
         else:
+            # The key is the terms of a position, each of which is looked up like a word.
             terms = tuple(itertools.chain.from_iterable(self(key)))
             if self.expand is not None and not self._is_charged:
                 terms = tuple(dict.fromkeys(terms))  # Each further filter would otherwise multiply equal variants.
@@ -231,6 +247,7 @@ def _call_native(filters: Sequence[NativeFilter]) -> Callable[[str], str]:
     analyze = build_native_analyzer(tantivy.Tokenizer.raw(), filters).analyze
     if {token_filter.kind for token_filter in filters} - {"ascii_fold"} == {"lowercase"}:
         return lambda word: word.lower() if word.isascii() else "".join(analyze(word))
+    # The raw tokenizer makes one token, so the result is one term, or "" if a filter has removed it.
     return lambda word: "".join(analyze(word))
 
 

@@ -18,6 +18,7 @@ def first_synonym_filter(settings: Settings) -> StackingFilter:
     ignore_case = boolean_setting(settings, "ignore_case", False)
     # The replacements of each word, as an ordered set. ``count`` is their total.
     table: dict[str, dict[str, None]] = {}
+    # A rule ends at a semicolon, at a line break, or at the `", "` between two elements of a JSON array.
     rules = [
         rule.strip()
         for rule in re.split(r"[;\n]|\",\s*\"", settings.get("synonyms", "").strip("[]\"'"))

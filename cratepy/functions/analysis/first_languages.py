@@ -125,7 +125,7 @@ def _stop_filter(settings: Settings, default: str = "_english_") -> NativeFilter
         else:
             words.append(item)
     if language == ["none"]:
-        return NativeFilter("stop")
+        return NativeFilter("stop")  # Without words, it removes nothing.
     for name in language:
         if name in STOP_WORDS:
             words.extend(STOP_WORDS[name])
@@ -135,6 +135,7 @@ def _stop_filter(settings: Settings, default: str = "_english_") -> NativeFilter
         words.extend([word.lower() for word in words])
     if len(words) > WORDS_MAX:
         raise BadRequest(f"{len(words)} stop words are more than {WORDS_MAX}")
+    # These are the languages whose stop words tantivy supplies, because `STOP_WORDS` has no list for them.
     native = [name for name in language if name in STOP_LANGUAGES and name not in STOP_WORDS]
     if len(native) > 1 or (native and words):
         raise BadRequest("stopwords may name one language, or words")
@@ -153,6 +154,7 @@ def _stemmer_filter(settings: Settings) -> NativeFilter:
 def _normalize_german(text: str) -> str:
     """Replace ß with ss, and reduce umlauts and their spellings ae, oe and ue to a, o and u."""
     text = text.replace("ß", "ss")
+    # The "ue" of "aue", "eue" and "que" is no umlaut.
     text = re.sub("ae|oe|(?<![aeq])ue", lambda found: found.group()[0], text)
     return text.translate(str.maketrans("äöü", "aou"))
 

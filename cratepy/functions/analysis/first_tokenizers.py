@@ -1,6 +1,10 @@
 """Keeps the tokenizers of version 1 that differ from today's. Indexes depend on them, so even their faults stay.
 
 They list characters by hand, and take the letters of seven Indian scripts for marks. ASCII is split as it is today.
+
+The patterns approximate Unicode's word boundaries. ``(?>…)``, ``++`` and ``*+`` never give back what they have matched,
+which keeps the time linear. The ``logs`` tokenizer is ``standard`` without terminal colour codes (``blank_colors``),
+and also splits at the punctuation within a word, as in ``10.0.0.1``.
 """
 
 from __future__ import annotations
@@ -26,6 +30,7 @@ _IDEOGRAPHS: Final = (
     "\u3400-\u4dbf\u4e00-\u9fff\uf900-\ufaff\U00020000-\U0003ffff"
 )
 _KATAKANA: Final = "\u30a1-\u30fa\u30fc-\u30ff\u31f0-\u31ff\uff66-\uff9f"
+#: Thai, Lao, Burmese and Khmer, which put no blanks between words.
 _SOUTH_EAST: Final = "\u0e01-\u0e4e\u0e80-\u0ecf\u0edc-\u0eff\u1000-\u103f\u1050-\u109f\u1780-\u17dd"
 #: Characters that extend the preceding one: combining marks, variation selectors and joiners.
 _EXTEND: Final = (
@@ -35,8 +40,10 @@ _EXTEND: Final = (
     "\u200c\u200d\u200e\u200f\ufe00-\ufe0f"
 )
 _SPECIAL: Final = f"{_IDEOGRAPHS}{_KATAKANA}{_SOUTH_EAST}{_EXTEND}"
+#: Letters of the remaining scripts with their marks. ``[^\W\d_]`` is any letter.
 _LETTERS_RUN: Final = f"(?>[^\\W\\d_{_SPECIAL}]++[{_EXTEND}]*+)++"
 _DIGITS_RUN: Final = f"(?>\\d++[{_EXTEND}]*+)++"
+#: The underscore and its relatives, and the punctuation that stays in a word between two letters or two digits.
 _JOINER: Final = "[_\u203f\u2040\u2054\ufe33\ufe34\ufe4d-\ufe4f\uff3f]"
 _MID_LETTER: Final = "['.:\u00b7\u0387\u05f4\u2018\u2019\u2024\u2027\ufe13\ufe52\ufe55\uff07\uff0e\uff1a]"
 _MID_NUMBER: Final = (
@@ -45,12 +52,15 @@ _MID_NUMBER: Final = (
 #: The punctuation that ``standard`` may keep in a token, and at which ``logs`` splits.
 _INNER_MARKS: Final = "".join(sorted(set(_JOINER + _MID_LETTER + _MID_NUMBER) - set("[]")))
 _BLANKED_MARKS: Final = dict.fromkeys(map(ord, _INNER_MARKS), " ")
+#: Emoji, and the keycap, variation selector and skin tones that may follow one.
 _PICTURE: Final = (
     "[\u00a9\u00ae\u203c\u2049\u2122\u2139\u2194-\u21aa\u231a-\u23ff\u24c2\u25aa-\u25fe\u2600-\u27bf\u2934\u2935\u2b05-\u2b55"
     "\u3030\u303d\u3297\u3299\U0001f004\U0001f0cf\U0001f170-\U0001f19a\U0001f201-\U0001f251\U0001f300-\U0001faff]"
 )
 _MODIFIER: Final = "[\u20e3\ufe0f\U0001f3fb-\U0001f3ff]"
-#: No word starts after a joiner. Trying that would take quadratic time in a long run of them.
+#: The alternatives are, in order: a word of letters and digits such as ``it's``, ``3.14`` or ``a_1``, a run of a
+#: South-East Asian script, a run of Katakana, one ideograph, a flag, and a sequence of emoji. No word starts after a
+#: joiner, because trying that would take quadratic time in a long run of them.
 _STANDARD: Final = (
     f"(?<!{_JOINER})(?>{_JOINER}*+(?:{_LETTERS_RUN}(?>{_MID_LETTER}{_LETTERS_RUN})*+|"
     f"{_DIGITS_RUN}(?>{_MID_NUMBER}{_DIGITS_RUN})*+))++{_JOINER}*+"

@@ -7,6 +7,16 @@ the filler, "the TV stand" may become ``| tv|television stand``. A row that cann
 
 That string is the row's *spelling*. Terms that the filler joins are a *compound*, and each of them is one of its
 *parts*. tantivy must know all parts before the first row, so they are learned from a sample of the field.
+
+``FieldEncoder`` takes one of three ways, depending on the analyzer. If all its filters are *native*, which means that
+tantivy has them (``native_filters`` is not None), Python only splits the text, and tantivy filters the words. If the
+tokenizer is also ``keyword`` (``is_whole``), tantivy gets the whole text as one token. Otherwise Python applies the
+filters (``chain``), and ``_Spellings`` spells their results.
+
+A text is *prepared* once it has passed the analyzer's ``prepare_column`` or ``prepare_rows``. With a
+``column_tokenizer``, which splits many texts at once, only blanks then separate its words. A *passage* has a tuple of
+terms for each position. A text has one, and further ones if synonyms of several words give it other readings
+(:mod:`.readings`).
 """
 
 from __future__ import annotations
@@ -29,13 +39,16 @@ from cratepy.runtime.loop_priority import give_way
 
 #: The characters at the start of a field in which the terms that share positions are looked for.
 SAMPLE_CHARS_MAX: Final = 4 * MIB
-#: The states of the automaton of those terms. tantivy holds the interpreter's lock for a microsecond for each.
+#: tantivy finds the parts of compounds with an automaton, which may have this many states. Building it holds the
+#: interpreter's lock for a microsecond for each state.
 COMPOUND_STATES_MAX: Final = 100_000
 
-#: Our tokenizers of words take these control characters for blanks, and tantivy takes them for letters.
+#: The filler and the next constant are control characters. Our tokenizers of words take them for blanks, so that no
+#: word contains one, but tantivy takes them for letters.
 _FILLER: Final = "\x1f"
 #: Stands for a position that has no spelling. A row in which it occurs is passed as tokens.
 _UNSPELLABLE: Final = "\x1e"
+#: The empty positions between two texts or passages of a row, which keep a phrase from matching across them.
 _GAP: Final = f" {_FILLER}" * POSITION_GAP + " "
 #: The memory of a remembered spelling and its word, without their characters.
 _SPELLING_BYTES: Final = 140
@@ -61,6 +74,7 @@ class FieldEncoder:
             self._spellings = _Spellings(analyzer.chain, self._list_new_words(samples))
             self.native = self._spellings.native
         elif not analyzer.is_whole:
+            # The fillers of the gaps are dropped as stop words, which leaves their positions empty.
             filters = [NativeFilter("stop", words=(_FILLER,)), *analyzer.native_filters]
             self.native = build_native_analyzer(tantivy.Tokenizer.whitespace(), filters)
         #: True if a prepared text is already its value.
@@ -93,18 +107,21 @@ class FieldEncoder:
             terms = list(map(analyzer.make_whole_term, texts))
             if len(terms) == 1:
                 return terms[0]
+            # A string would be one token, so several texts are passed as tokens, each as a passage of one position.
             return _encode_tokens([[chain.filter_word(term)] for term in terms if term])
-        lines = list(map(analyzer.split_prepared, texts))
+        split_texts = list(map(analyzer.split_prepared, texts))
         if analyzer.native_filters is not None:
-            return _GAP.join(map(" ".join, lines))
+            return _GAP.join(map(" ".join, split_texts))
+        # The spelling of each word can be looked up directly, unless the filters have to count their tokens against the
+        # limits. Otherwise the filters run first, and their terms are spelled.
         if chain.is_word_by_word and not counts_tokens:
-            spelled = self._spellings.spell(lines)
-            return _encode_tokens(self._list_passages(lines)) if spelled is None else spelled
-        passages = self._list_passages(lines)
+            spelled = self._spellings.spell(split_texts)
+            return _encode_tokens(self._list_passages(split_texts)) if spelled is None else spelled
+        passages = self._list_passages(split_texts)
         return self._spellings.spell(passages) or _encode_tokens(passages)
 
-    def _list_passages(self, lines: Iterable[Sequence[str]]) -> list[Reading]:
-        return [passage for words in lines for passage in self._analyzer.chain.list_passages(words)]
+    def _list_passages(self, split_texts: Iterable[Sequence[str]]) -> list[Reading]:
+        return [passage for words in split_texts for passage in self._analyzer.chain.list_passages(words)]
 
     def _list_new_words(self, samples: Iterable[Rows]) -> Iterator[list[str]]:
         """Yield the words of each text at the start of the field that no text before it has."""
@@ -115,7 +132,7 @@ class FieldEncoder:
                 chars += len(text)
                 if chars > SAMPLE_CHARS_MAX or len(seen) > COMPOUND_STATES_MAX:
                     return
-                give_way()
+                give_way()  # Pause this thread while the event loop has work.
                 words = list(itertools.filterfalse(seen.__contains__, self._analyzer.split_prepared(text)))
                 seen.update(words)
                 yield words
@@ -129,13 +146,15 @@ class _Spellings(dict[str | Terms, str]):
         self._bytes = 0
         #: The terms that tantivy can take out of a compound. It has to know them before it indexes the first row.
         self._parts: set[str] = set()
-        if chain.may_stack:
+        if chain.may_stack:  # Only then can a position have several terms.
             with contextlib.suppress(AnalysisTooCostly), bounded_analysis():
                 self._learn_parts(samples)
+        #: The first characters of the parts. A term that starts with another one cannot be taken for a compound.
         self._initials = {part[0] for part in self._parts}
         builder = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.whitespace())
         if self._parts:
-            # Building the automaton takes quadratic time if nearly all its states end a term, as with edge n-grams.
+            # Building the automaton takes quadratic time if nearly all its states end a term, as with edge n-grams. So
+            # we add one long part that no text has, for the sake of its states, which end no term.
             padding = _UNSPELLABLE * (len(self._parts) // 4 + 1)
             builder = builder.filter(tantivy.Filter.split_compound([padding, _FILLER, *self._parts]))
         self.native = builder.filter(tantivy.Filter.custom_stopword([_FILLER])).build()
@@ -148,6 +167,7 @@ class _Spellings(dict[str | Terms, str]):
         """Collect the terms that share positions, and remember the spellings that turn up on the way."""
         parts, states = self._parts, 0
         for words in samples:
+            # The key is the word of the tokenizer if that alone decides the terms, and otherwise the terms themselves.
             for key, terms in self._chain.sample_positions(words):
                 if len(terms) == 1 and terms[0].isalnum():
                     self._remember(key, terms[0])
@@ -168,8 +188,10 @@ class _Spellings(dict[str | Terms, str]):
     def __missing__(self, key: str | Terms) -> str:
         terms = self._chain.filter_word(key) if isinstance(key, str) else key
         if self._parts.issuperset(terms):
+            # This includes a position without terms, which is spelled as a single filler.
             spelling = _FILLER.join(terms) or _FILLER
         elif len(terms) > 1 or not _is_plain(terms) or self._looks_compound(terms[0]):
+            # tantivy would not split a compound with an unknown part, or would wrongly split a single term.
             spelling = _UNSPELLABLE
         else:
             spelling = terms[0]

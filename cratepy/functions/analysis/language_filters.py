@@ -1,4 +1,9 @@
-"""Implements the token filters that know a script or a language: case, normalization, stop words and stemming."""
+"""Implements the token filters that know a script or a language: case, normalization, stop words and stemming.
+
+A ``NativeFilter`` runs in tantivy. A ``PerTokenFilter`` calls a Python function for each token, and drops the token if
+that returns "". A ``VariantsFilter`` puts the results of several filters at one position. Indexes that were built with
+version 1 of the analyzers keep that version's filters (``first_languages``).
+"""
 
 from __future__ import annotations
 
@@ -46,6 +51,7 @@ def _stop_filter(settings: Settings) -> NativeFilter | TokenFilter:
             if language not in read_stop_words():
                 raise BadRequest(f"no stop words for '{language}'")
             words.update(read_stop_words()[language].split())
+    # Add the forms that the words have after Unicode normalization, and with a straight apostrophe.
     words = add_spellings(words)
     if not boolean_setting(settings, "ignore_case", False):
         return NativeFilter("stop", words=tuple(sorted(words)))
@@ -100,6 +106,7 @@ def _classic(text: str) -> str:
     """Remove a trailing possessive ``'s``, or the dots of an acronym."""
     if text.endswith(("'s", "'S")):
         return text[:-2]
+    # An acronym is single letters with dots between them, such as "U.S.A." or "U.S.A".
     return text.replace(".", "") if re.fullmatch(r"(?:[^\W\d_]\.)+[^\W\d_]?", text) else text
 
 

@@ -2,6 +2,9 @@
 
 A shard knows only the analyzers that its table has copied. The node that compiles the statement therefore puts any
 other definition into an option of the MATCH, and so all shards use the same one even while it is being replaced.
+
+An analyzer is built in the *version* of the index that it searches, because versions split and stem differently. A
+*source* is the name of an indexed column in storage.
 """
 
 from __future__ import annotations
@@ -69,6 +72,7 @@ def _fit_to_older_index(older: AnalyzerDefinition, *, is_sent: bool) -> Analyzer
     if not is_sent and is_valid(older):
         return older
     newest = (VERSION, str(NEWEST_ANALYZER_VERSION))
+    # A filter's own ``VERSION`` setting overrides that of its analyzer. All but the language filters get the newest.
     filters = ((kind, given if kind in LANGUAGE_FILTERS else (*given, newest)) for kind, given in older.token_filters)
     mixed = replace(older, token_filters=tuple(filters))
     return mixed if is_valid(mixed) else replace(older, version=NEWEST_ANALYZER_VERSION)

@@ -11,6 +11,10 @@ For ``cheap ny pizza``, a filter finds one *rewrite*, which gives position 1 the
 rewrite with several readings is a *fork*. The index gets the *passages* ``cheap ny pizza`` and ``cheap new york
 pizza``. A query that is no phrase is cut into *stretches*, which are searched separately: ``cheap``, then ``ny`` or
 ``new york``, and then ``pizza``.
+
+As data, the reading ``new york`` is ``[("new",), ("york",)]``. A stretch is a list of readings, so the middle one above
+is ``[[("ny",)], [("new",), ("york",)]]``. ``charge_tokens`` counts tokens against the limit for analyzing one text, and
+raises AnalysisTooCostly beyond it.
 """
 
 from __future__ import annotations
@@ -55,7 +59,10 @@ FindRewrites = Callable[[Reading], list[Rewrite]]
 
 
 def merge_readings(readings: Iterable[Reading]) -> list[Reading]:
-    """Drop repeated readings, and merge those of one position into one. The first reading stays first."""
+    """Drop repeated readings, and merge those of one position into one. The first reading stays first.
+
+    ``tv``, ``television set`` and ``telly`` become ``[("tv", "telly")]`` and ``[("television",), ("set",)]``.
+    """
     distinct = dict.fromkeys(map(tuple, readings))
     terms = tuple(dict.fromkeys(term for reading in distinct if len(reading) == 1 for term in reading[0]))
     return list(dict.fromkeys((terms,) if len(reading) == 1 else reading for reading in distinct))
@@ -99,12 +106,14 @@ def rewrite_stretches(
     """
     result: list[Sequence[Reading]] = []
     for readings in _join_stretches(stretches, find):
+        # A stretch that already has several readings stays whole, and is rewritten like a phrase.
         if len(readings) > 1 or not may_split:
             result.append(rewrite_phrases(readings, find))
             continue
         rewrites, done = find(readings[0]), 0
         first = _splice(readings[0], rewrites, [rewrite.readings[0] for rewrite in rewrites], 0, len(readings[0]))
         for fork in _list_forks(rewrites):
+            # Add the words before the fork as a stretch with one reading, and then the fork with all of its readings.
             result += [[first[done : fork.start]], fork.readings]
             done = fork.end
         result.append([first[done:]])
@@ -131,6 +140,7 @@ def to_reading(tokens: Sequence[Token], length: int) -> Reading:
 
 def _list_forks(rewrites: Sequence[Rewrite]) -> Iterator[Rewrite]:
     """Yield the rewrites that have several readings, with the positions that they have in the first reading."""
+    # How far the earlier rewrites have moved the positions, by being longer or shorter than what they replace.
     shift = 0
     for start, end, readings in rewrites:
         if len(readings) > 1:
@@ -141,8 +151,11 @@ def _list_forks(rewrites: Sequence[Rewrite]) -> Iterator[Rewrite]:
 def _combine(rewrites: Sequence[Rewrite], count_max: int) -> Iterable[Sequence[Sequence[Any]]]:
     """Return the ways to choose a reading of each rewrite, starting with the first of each.
 
-    If there are more than ``count_max``, return those in which every second rewrite makes the same choice, which
-    still has all pairs of neighbours. If even they are too many, return only enough for every reading to occur.
+    If there are more than ``count_max``, return those in which every second rewrite makes the same choice, which still
+    has all pairs of neighbours. If even they are too many, return only enough for every reading to occur.
+
+    Four rewrites with the readings 0 and 1 have 16 ways. The second kind is 0000, 0101, 1010 and 1111, and the third is
+    0000 and 1111.
     """
     choices = [rewrite.readings for rewrite in rewrites]
     if math.prod(float(len(readings)) for readings in choices) <= max(count_max, 1):

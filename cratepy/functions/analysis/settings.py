@@ -22,7 +22,8 @@ Settings = Mapping[str, str]
 VERSION: Final = "Version"
 _ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|[\\ntrbf])")
 _ESCAPED: Final = {"\\": "\\", "n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
-#: An element of an array that is itself a list, as in ``['the, a']``. Neither ``,`` nor ``1,000`` is one.
+#: Finds a comma that makes an element of an array a list itself, as in ``['the, a']``. It needs a character on each
+#: side, and at most one of them may be a digit, so neither ``,`` nor ``1,000`` is split.
 _INNER_LIST: Final = re.compile(r"[^\d,],[^,]|[^,],[^\d,]")
 
 
@@ -67,7 +68,11 @@ def recent_flag(settings: Settings, name: str, default: bool) -> bool:
 
 
 def rules_setting(settings: Settings, name: str) -> dict[str, str]:
-    """Return a list of rules such as ``ph=>f`` as a dictionary. Raise BadRequest for a rule of another form."""
+    """Return a list of rules such as ``ph=>f`` as a dictionary. Raise BadRequest for a rule of another form.
+
+    The setting may be a JSON array or one string, and either may have several rules with commas between them. A comma
+    can also belong to a rule, as in ``,=>.``, so a text is split only if each piece has an arrow.
+    """
     text = settings.get(name, "")
     if is_first_version(settings):
         return dict(_split_rule(rule, is_strict=True) for rule in split_list(text))
@@ -91,9 +96,11 @@ def _is_rule_list(text: str) -> bool:
 
 def _split_rule(rule: str, *, is_strict: bool = False) -> tuple[str, str]:
     """Split a rule at its arrow. Unless ``is_strict``, what it replaces may be a blank or an arrow."""
+    # The search starts at 1, since a rule needs at least one character on its left.
     at = rule.find("=>", 1)
     if at < 0 or (is_strict and rule.lstrip().startswith("=>")):
         raise BadRequest(f"Invalid Mapping Rule : [{rule}]")
+    # If stripping leaves nothing on the left, the rule replaces that blank.
     return rule[:at].strip() or rule[0], rule[at + 2 :].strip()
 
 
@@ -103,6 +110,7 @@ def list_setting(settings: Settings, name: str, default: str) -> list[str]:
     if is_first_version(settings):
         return split_list(text)
     if (elements := parse_array(text)) is None:
+        # A single character stands for itself, even if it is a comma or a blank.
         items = [text] if len(text) == 1 else split_list(text)
     else:
         items = []

@@ -2,6 +2,9 @@
 
 For example, the ``standard`` analyzer first *respells* a text, so that a curly apostrophe becomes a straight one (see
 ``words.spelling``), and then splits it. The choice depends on the token filters too, which run later.
+
+Indexes that were built with version 1 of the analyzers keep that version's tokenizers, and respell nothing. Where a
+function for respelling is needed, ``str`` leaves the text unchanged.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from cratepy.functions.analysis.words.unspaced import PAIRED_SCRIPTS, PairTokeni
 from cratepy.model.catalog.full_text import FIRST_ANALYZER_VERSION, AnalyzerDefinition
 
 STANDARD_TOKENIZERS: Final = frozenset({"standard", "classic", "thai", "uax_url_email"})
+#: The tokenizers for prose, which ignore typography such as the kind of apostrophe, and those for identifiers.
 _LANGUAGE_TOKENIZERS: Final = STANDARD_TOKENIZERS | {"logs", "letter", "lowercase"}
 _EXACT_TOKENIZERS: Final = frozenset(
     {"keyword", "whitespace", "path_hierarchy", "simple_pattern", "simple_pattern_split"}
@@ -50,11 +54,13 @@ def build_tokenizer(definition: AnalyzerDefinition) -> Splitter:
     settings = with_version(definition.tokenizer_settings, definition.version)
     if definition.version == FIRST_ANALYZER_VERSION:
         return Splitter(str, first_tokenizers.TOKENIZERS.get(kind, TOKENIZERS[kind])(settings), is_first_version=True)
+    # The settings of each token filter by its kind. A custom filter names its kind as its ``type``.
     filters = {
         dict(given).get("type", name): with_version(given, definition.version)
         for name, given in definition.token_filters
     }
     tokenize = TOKENIZERS[kind](settings)
+    # The overlapping pairs of Chinese, Japanese and Korean characters are made by the tokenizer, not by their filter.
     if kind in STANDARD_TOKENIZERS and (pairs := filters.get("cjk_bigram")):
         ignored = list_setting(pairs, "ignored_scripts", "")
         scripts = "".join(members for name, members in PAIRED_SCRIPTS.items() if name not in ignored)
@@ -72,7 +78,9 @@ def _choose_spelling(kind: str, filters: dict[str, Settings]) -> Callable[[str],
     if kind in _EXACT_TOKENIZERS and filters.keys().isdisjoint(("lowercase", "asciifolding", "stemmer", "snowball")):
         return str  # The tokens are identifiers, which are compared exactly.
     language = filters.get("lowercase", {}).get("language", "").lower()
+    # The languages in `LOWER_CASES`, such as Turkish, have their own rules for case, which respelling must not preempt.
     ignores_case = (kind == "lowercase" or "lowercase" in filters) and language not in LOWER_CASES
+    # "dotted" only turns İ into I. "all" also unites small letters that share a capital, such as the two Greek sigmas.
     cases: Literal["none", "dotted", "all"]
     if not ignores_case:
         cases = "none"
@@ -84,6 +92,7 @@ def _choose_spelling(kind: str, filters: dict[str, Settings]) -> Callable[[str],
     return Spelling(
         cases=cases,
         ignores_typography=kind in _LANGUAGE_TOKENIZERS,
+        # Blocks of logs list their runs of ASCII letters and digits, so respelling must not create new ones.
         keeps_ascii_words=kind == "logs",
         replacements=tuple(pair for name, pair in _NON_JOINERS.items() if name in filters),
     )

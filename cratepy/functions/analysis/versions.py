@@ -49,7 +49,11 @@ def has_first_version(name: str | None, custom: Iterable[AnalyzerDefinition]) ->
 
 
 def may_have_lost_language(custom: AnalyzerDefinition) -> bool:
-    """Return True if an earlier release has stored the analyzer as it would for ``standard`` and for ``thai`` alike."""
+    """Return True if a custom analyzer may have extended a language, but now counts as extending ``standard``.
+
+    Earlier releases did not record the ``base`` that an analyzer extends. With only stop words as settings, one that
+    extended ``thai`` was stored just like one that extended ``standard``. REINDEX warns of those.
+    """
     if custom.base is not None or dict(custom.settings).keys() != {"stopwords"}:
         return False
     newest = find_analyzer(custom.name, [custom])

@@ -5,6 +5,9 @@ original are readings of the word, so a phrase may use any of them.
 
 For example, ``Wi-Fi6`` has the parts ``Wi``, ``Fi`` and ``6``. With ``catenate_words`` it is also read as ``WiFi 6``,
 and with ``catenate_all`` as ``WiFi6``.
+
+A *reading* (:mod:`.readings`) has a tuple of terms for each position, so ``WiFi 6`` is ``[("WiFi",), ("6",)]``. A
+``Rewrite`` gives the readings that replace one word.
 """
 
 from __future__ import annotations
@@ -28,8 +31,9 @@ _SYMBOLS: Final = {"LOWER": "a", "UPPER": "A", "ALPHA": "x", "DIGIT": "0", "ALPH
 _SYMBOLS_BY_CATEGORY: Final = {"Ll": "a", "Lu": "A", "L": "x", "M": "x", "N": "0"}
 #: The neighbours in an outline that each option separates.
 _CUTS: Final = {"split_on_case_change": "aA", "split_on_numerics": "[aAx]0|0[aAx]"}
+#: An ``'s`` after any character, with either kind of apostrophe.
 _POSSESSIVE: Final = re.compile("(?<=.)['\u2019][sS]")
-#: The outline of a possessive, with the character before it.
+#: The outline of a true possessive: a letter, the apostrophe as a delimiter, the s, and then a delimiter or the end.
 _POSSESSIVE_OUTLINE: Final = re.compile(r"[aAx*]-.(?![^-])")
 #: The kinds of parts.
 _WORD, _NUMBER = range(2)
@@ -51,6 +55,7 @@ class _WordDelimiter:
         self._keeps_original = flag("preserve_original", False)
         # A part ends with the character before a delimiter, with the first of a separated pair, or with the word.
         cuts = "|".join([".-", *(pair for option, pair in _CUTS.items() if flag(option, True))])
+        # The pattern starts at a symbol that is no delimiter, and extends up to the first such last character.
         self._find_parts = re.compile(f"(?=[^-]).*?(?={cuts}|.$).").finditer
         self._drops_possessive = flag("stem_english_possessive", True)
         self._protected = add_spellings(set(list_setting(settings, "protected_words", "")))
@@ -61,6 +66,7 @@ class _WordDelimiter:
                     f"Invalid Mapping Rule : [{character} => {name}]. It needs one character, and one of {[*_SYMBOLS]}"
                 )
             self._symbols[character] = _SYMBOLS[name]
+        #: True if ``type_table`` gives some letter another type, so that even a plain lower-case word may be split.
         self._retypes_letters = any(map(str.isalpha, self._symbols))
 
     def find_rewrites(self, reading: Reading) -> list[Rewrite]:
@@ -68,6 +74,8 @@ class _WordDelimiter:
         for at, terms in enumerate(reading):
             if not all(map(self._stays_whole, terms)):
                 readings = merge_readings(found for term in terms for found in self._list_readings(term) if found)
+                # A word of only delimiters has no reading, and becomes one empty position. The new terms are counted
+                # against the limit for analyzing a text.
                 rewrites.append(charge_rewrite(Rewrite(at, at + 1, readings or [()])))
         return rewrites
 
@@ -79,6 +87,7 @@ class _WordDelimiter:
         """Yield the readings of a word, starting with its parts. Some may be empty or repeated."""
         parts = [(word, _WORD)] if word in self._protected else list(self._split(word))
         if len(parts) > 1:
+            # Try each set of kinds whose neighbouring parts the options allow to be joined, beginning with none.
             for joined in ((), (_WORD,), (_NUMBER,), (_WORD, _NUMBER)):
                 if all(self._catenates[kind] for kind in joined):
                     yield list(self._join_runs(parts, joined))
@@ -92,6 +101,7 @@ class _WordDelimiter:
         for kind, run in itertools.groupby(parts, key=lambda part: part[1]):
             if self._generates[kind] and kind not in joined:
                 yield from ((text,) for text, _ in run)
+            # A kind that is not generated appears only in joined form, or not at all.
             elif self._catenates[kind]:
                 yield ("".join(text for text, _ in run),)
 

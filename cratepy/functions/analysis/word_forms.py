@@ -3,6 +3,11 @@
 An index with a stemmer holds only stems, and a stemmer does not recognize a damaged ending. ``documentaiton`` is then
 far from ``document``. So we correct the word as it was typed, and ask the stemmer about each result. The stems depend
 only on the query, and not on what a shard holds.
+
+``correct_words`` serves a MATCH with ``fuzziness``. A *slip* is one letter that is added, missing, wrong or swapped
+with its neighbour. ``options.edits(word)`` is the number of edits that the search allows for a word, and
+``options.select_similar`` keeps the candidates within that distance. ``add_typed_prefix`` serves a phrase whose last
+word is unfinished. An analyzer has ``native_filters`` if tantivy runs them, which is much faster than Python.
 """
 
 from __future__ import annotations
@@ -23,7 +28,8 @@ from cratepy.model.catalog.full_text import AnalyzerDefinition
 
 #: The letters that a correction adds or puts in the place of another, in the Latin and in the Cyrillic script.
 _ALPHABETS: Final = ("abcdefghijklmnopqrstuvwxyz", "абвгдежзийклмнопрстуфхцчшщыьэюя")
-#: For a stemmer that runs in Python, that is done only this near to the end, where most errors that matter are.
+#: If the stemmer runs in Python, letters are added or replaced only in so many characters at the end of a word. That is
+#: where most errors are that mislead a stemmer.
 _ENDING_CHARS: Final = 4
 #: Snowball's English stemmer cuts less off a word that begins so. ``community`` has the stem ``communiti``, but
 #: ``comunity`` has ``comun``. Such a beginning is therefore restored even if that takes two edits.
@@ -72,6 +78,7 @@ def add_typed_prefix(definition: AnalyzerDefinition, text: str, tokens: Sequence
     word, position = typed[-1].text, tokens[-1].position
     prefixes = tuple(token.text for token in tokens if token.position == position)
     ends_with_synonym = steps.find_stems([word]).isdisjoint(prefixes)
+    # The typed word is not added if a synonym has replaced it, or if one of its stems is a prefix of it anyway.
     return list(tokens) if ends_with_synonym or word.startswith(prefixes) else [*tokens, Token(word, position)]
 
 
@@ -79,11 +86,13 @@ def add_typed_prefix(definition: AnalyzerDefinition, text: str, tokens: Sequence
 def _split_at_stemmer(definition: AnalyzerDefinition) -> _Stemming | None:
     """Return the two halves of an analyzer, or None if it has no stemmer."""
     kinds = {step: filter_kind(step[0], dict(step[1])) for step in definition.token_filters}
+    # A step is a filter's name and settings. Synonyms and the other filters that know no language are left out.
     filters = tuple(step for step in definition.token_filters if kinds[step] in (*LANGUAGE_FILTERS, "asciifolding"))
     for at, step in enumerate(filters):
         if kinds[step].endswith(("stem", "stemmer", "snowball")):
             halves = (replace(definition, token_filters=half) for half in (filters[:at], filters[at:]))
             steps = _Stemming(*map(get_analyzer, halves))
+            # With the `keyword` tokenizer (``is_whole``), a text has no separate words to correct.
             return None if steps.stemming.is_whole else steps
     return None
 
@@ -98,6 +107,7 @@ def _correct(steps: _Stemming, word: str, stem: str, options: MatchOptions) -> s
 
 def _list_corrections(word: str, options: MatchOptions, changed_chars: int) -> list[str]:
     """Return the words that one slip turns into this one. Letters are added or replaced in the last characters."""
+    # Each cut splits the word in two, as ("ca", "t"). The first ``prefix_length`` letters count as correct.
     cuts = [(word[:at], word[at:]) for at in range(options.prefix_length, len(word) + 1)]
     words = [start + rest[1:] for start, rest in cuts]  # One letter is removed.
     if options.has_transpositions or options.edits(word) > 1:

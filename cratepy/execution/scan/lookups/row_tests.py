@@ -3,6 +3,11 @@
 Suppose that an index has answered ``customer = 7``. ``total > 100`` is then a *comparison*: its column is fetched and
 tested against a *domain*, which is a list or a range of values. ``total > paid`` has to be evaluated row by row. A set
 of conditions is a mask with the bit ``1 << index`` for each. :mod:`.few_rows` calls this.
+
+A condition is *decided* once all remaining rows are known to pass it. Its *restriction* is what the planner has derived
+from it about single columns, such as the ``Term`` ``total > $1``. A column's *source* is its name in storage. This code
+may run on the event loop. ``spend_work`` announces nanoseconds of work, and raises NeedsWorkerThread if they are too
+many for the loop. ``leave_event_loop`` always does so there.
 """
 
 from __future__ import annotations
@@ -55,8 +60,10 @@ class RowTests:
     def estimate_row(self) -> int | None:
         """Return the nanoseconds that finding and testing a row may take, or None if :meth:`evaluate` cannot."""
         times = [condition.row_ns for condition in self._others.values()]
+        # The time of a user-defined function is unknown.
         if None in times or (times and self._context.calls_user_functions):
             return None
+        # The 1 stands for finding the row.
         return _COMPARISON_NS * (1 + len(self._comparisons)) + sum(filter(None, times))
 
     def compare(self, rows: list[LocatedRow]) -> list[LocatedRow]:
@@ -73,6 +80,7 @@ class RowTests:
             spend_work((condition.row_ns or 0) * len(rows))
             expression = self._program.conditions[index]
             columns = [(column.id, fetch_column(rows, column.source)) for column in condition.columns]
+            # Each row becomes a dictionary of its values by column id.
             named = ({column_id: values[at] for column_id, values in columns} for at in range(len(rows)))
             rows = list(compress(rows, [evaluate_expression(expression, row, self._context) for row in named]))
         return rows
@@ -82,11 +90,11 @@ def mark_members(values: Sequence[Any], domain: Domain) -> list[bool]:
     """Return for each SQL value whether it is in a domain, whose alternatives are ignored."""
     listed, low, high, allows_null = domain.values, domain.low, domain.high, domain.allows_null
     if listed is not None:
-        # The values of `labels IS NULL` cannot be hashed.
+        # `labels IS NULL` has an empty list, which must not be searched, because an array cannot be hashed.
         return [allows_null if value is None else bool(listed) and value in listed for value in values]
     if prefix := domain.prefix:
         return [allows_null if value is None else value.startswith(prefix) for value in values]
-    # NaN is above all numbers.
+    # In SQL, NaN is above all numbers. It passes `not value < low` and fails `value <= high`, as it should.
     return [
         allows_null if value is None else (low is None or not value < low) and (high is None or value <= high)
         for value in values
@@ -112,6 +120,8 @@ def _find_exact_domain(condition: _Condition, context: StatementContext) -> Doma
     domain = bounds.domains.get(column_id)
     if domain is None or bounds.is_exact:
         return domain
+    # An inexact domain also has values that fail the condition. LIKE gets such a domain from the start of its pattern,
+    # but with 'abc%', unlike 'abc%d', that prefix is the whole condition.
     if not (domain.prefix and isinstance(term, Term) and term.operator == "op_like"):
         return None
     return domain if evaluate_values(term, context) == [domain.prefix + "%"] else None

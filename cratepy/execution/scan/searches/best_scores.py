@@ -8,6 +8,10 @@ is cheaper, that is done instead. The shards take their rounds together, so each
 Suppose that two rows are wanted, and that a round takes the hits with the scores 9, 8, 7 and 6. No untested hit scores
 more than 6, which is the shard's *ceiling*. If the hits with 9 and 7 pass the filter, a row needs 7 to be in the
 result. That *cutoff* is above the ceiling, so the search is over. If only the hit with 9 passes, another round follows.
+
+A *hit* is a row that the text index finds, and a *neighbour* one that ``knn_match`` has found. A shard's ``selection``
+(:mod:`.selection`) has the bitmap ``rows`` of those that may still be in the result, and tests conditions on subsets of
+it. The *comparisons* are the conditions such as ``price < 5``, which are cheap enough to test on all rows.
 """
 
 from __future__ import annotations
@@ -121,6 +125,7 @@ class _ShardSearch:
             return
         hits = selection.add_scores(best)
         new_hits = (hits & selection.rows) - self._tested
+        # ``of_any_text`` are the conditions that every hit passes, such as `MATCH (a, …) OR MATCH (b, …)`.
         self.passed |= selection.filter(new_hits, skipped=selection.plan.of_any_text)
         self._tested |= hits
         self._has_more_hits = len(hits) >= limit
@@ -140,6 +145,7 @@ class _ShardSearch:
             selectivity = _FIRST_SELECTIVITY
         if selection.search is not None:
             expected_hits = wanted / selectivity + _SPARE_HITS
+            # Comparing this many rows costs `_COUNTING_COST_FACTOR` times as much as listing the expected hits.
             affordable_rows = _COUNTING_COST_FACTOR * COMPARED_ROWS_PER_HIT * expected_hits
             if self._compared_count is None and len(selection.rows) <= affordable_rows:
                 self._compared_count = selection.try_comparisons()

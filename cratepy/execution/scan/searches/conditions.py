@@ -6,6 +6,9 @@ are the rows that pass the conditions that are joined to it by AND, at any depth
     a AND ((knn_match(…) AND b) OR c)        the candidates pass a AND b
 
 Another ``knn_match`` and ``_score`` depend on the neighbours themselves, so they rule out no candidate.
+
+A *text* is a MATCH predicate. A text or a ``knn_match`` is *required* if every row of the result has to satisfy it, and
+its ``source`` is the name of its flag. A *mask* of conditions has the bit ``1 << index`` for each.
 """
 
 from __future__ import annotations
@@ -53,9 +56,11 @@ class SearchPlan:
         for index, condition in enumerate(program.conditions):
             ids, terms = column_ids(condition), disjuncts(condition)
             flags = [self.flags[term.id].source for term in terms if isinstance(term, Column) and term.id in self.flags]
+            # Each test gives True or False, which the shift turns into this condition's bit or into 0.
             self.before_nearest |= ids.isdisjoint(late_ids) << index
             self.of_flags |= (ids <= self.flags.keys() and not may_fail(condition)) << index
             self.of_any_text |= all(match.source in flags for match in self.texts) << index
+            # A condition that is only flags joined by OR fails for a row that no search has found.
             self.needs_hit |= len(flags) == len(terms)
 
         #: The operators above the scan, if they keep only its first rows in some order.
@@ -75,6 +80,9 @@ def _relax(condition: Expression, flag_ids: Set[int], late_ids: Set[int], *, is_
     """Return what a condition that has to equal ``is_wanted`` asks of the candidates of the flag in ``flag_ids``.
 
     The result reads none of ``late_ids``. Its parts keep their order, because one may guard the next against an error.
+
+    A part that does read them is replaced by TRUE. With ``knn`` for the flag, ``knn AND b`` asks for b. ``(knn AND b)
+    OR c`` also asks only for b, because the other branch does not use the neighbours.
     """
     if column_ids(condition).isdisjoint(late_ids):
         return condition if is_wanted else Call("op_not", (condition,), BOOLEAN)
@@ -94,12 +102,15 @@ def _relax(condition: Expression, flag_ids: Set[int], late_ids: Set[int], *, is_
                 [relax(part, is_wanted=is_wanted or not has_flag(part)) for part in conjuncts(condition)]
             )
         case Call("op_and"):
+            # Here the AND has to be false, and `NOT (a AND b)` is `NOT a OR NOT b`.
             return disjunction(list(map(relax, conjuncts(condition))))
         case Call("op_or") if is_wanted:
             branches = disjuncts(condition)
             flagged = list(filter(has_flag, branches))
             return disjunction(list(map(relax, flagged or branches)))
         case Call("op_or"):
+            # Likewise, `NOT (a OR b)` is `NOT a AND NOT b`.
             return conjunction(list(map(relax, disjuncts(condition))))
+    # In any other expression, such as CASE, only the operands that contain the flag ask anything of its candidates.
     inner = [relax(part, is_wanted=True) for part in child_expressions(condition) if has_flag(part)]
     return disjunction(inner) if inner else TRUE

@@ -5,6 +5,10 @@ scan stays in the plan, so keeping too many rows is harmless.
 
 For ``ORDER BY price, name LIMIT 2`` and the prices 3, 5, 5, 9, 9 and so on, ``keep_first`` keeps the 3 and drops the
 nines. The rows that tie at 5 are ranked by name if they are many. ``probe_first`` avoids even listing all hits.
+
+A *hit* is a row that the text index finds. Each shard has a *selection* (:mod:`.selection`), which tests conditions on
+bitmaps of row numbers. Its *comparisons* are the cheap conditions such as ``price < 5``. A *probe* is a round that
+takes a certain number of the first rows in the sort order, and asks which of them are hits.
 """
 
 from __future__ import annotations
@@ -35,12 +39,13 @@ def keep_first(
     selections: Sequence[ShardSelection], found: Sequence[BitMap], keys: Sequence[SortKey], count: int
 ) -> list[BitMap]:
     """Return those of each shard's rows that may be among the first ``count`` of all. A later key sees only ties."""
+    # ``kept`` are certainly among the first. ``tied`` compete for the ``count`` places that are still open.
     kept, tied = [BitMap() for _ in found], list(found)
     for key in keys:
         if sum(map(len, tied)) <= count + _SPARE_ROWS or (ranks := _rank(selections, tied, key)) is None:
             break
         if np.isnan(ranks).any():
-            break
+            break  # NaN cannot be compared with a cutoff, so all tied rows are left to the sort.
         cutoff = np.partition(ranks, count - 1)[count - 1]
         start = 0
         count -= int(np.count_nonzero(ranks < cutoff))
@@ -63,6 +68,7 @@ def _rank(selections: Sequence[ShardSelection], found: Sequence[BitMap], key: So
     if not (kind == TEXT or kind.is_integer or kind.is_timestamp or kind.kind in (TypeKind.DATE, *FLOAT_KINDS)):
         return None
     values = pa.concat_arrays([part for selection, rows in pairs for part in selection.evaluate(key.expression, rows)])
+    # Texts are replaced by their places in sorted order, where equal texts share a place.
     sortable = pc.rank(values.cast(pa.large_string()), tiebreaker="dense").cast(pa.int64()) if kind == TEXT else values
     numbers, _ = to_numpy(sortable)
     ranks: np.ndarray = np.multiply(numbers, -1 if key.is_descending else 1, dtype=np.float64)
@@ -82,6 +88,8 @@ def plan_probes(plan: SearchPlan, count: int, *, hits: int, rows: int) -> list[i
     """
     assert plan.order is not None
     key = plan.order[0].keys[0]
+    # Probing needs a stored column with a minimum and a maximum for each block. It does not pay for a few hits, and
+    # it knows nothing of `knn_match` (``plan.nearest``).
     if not (isinstance(key.expression, Column) and can_rank_blocks(key)) or hits <= 4 * FEW_HITS or plan.nearest:
         return []
     if not has_bounds(plan.columns[key.expression.id].source):
@@ -90,6 +98,8 @@ def plan_probes(plan: SearchPlan, count: int, *, hits: int, rows: int) -> list[i
     # that. The next two double it.
     share = hits / max(rows, hits)
     expected = (count + 1.5 * math.sqrt(count)) / share
+    # At worst, each probed row costs a range query, which is as dear as listing ``rows / SCANNED_ROWS_PER_HIT`` hits. A
+    # round is planned only if even that is no more than all hits.
     return [int(expected * factor) for factor in (1, 2, 4) if expected * factor <= SCANNED_ROWS_PER_HIT * share]
 
 
@@ -103,12 +113,14 @@ def probe_first(
     passed, tested = [BitMap() for _ in selections], [BitMap() for _ in selections]
     for taken in probes:
         first = _find_first(selections, key, taken)
+        # Ties can make the first rows far more than were planned.
         if first is None or sum(map(len, first)) > 2 * probes[-1]:
             return None
         for index, selection in enumerate(selections):
             hits = selection.select_required(first[index] - tested[index], with_scores=True)
             passed[index] |= selection.filter(hits, skipped=selection.comparisons.conditions)
         tested = first
+        # Stop if enough rows have passed, or if the shards have no further rows.
         if sum(map(len, passed)) >= count or sum(map(len, first)) < taken:
             return passed
     return None
@@ -123,6 +135,8 @@ def _find_first(selections: Sequence[ShardSelection], key: SortKey, count: int) 
         for index, selection in enumerate(selections)
         for rows in selection.numbering.blocks
     ]
+    # Visit the blocks in the order of their best possible rank, until none can beat the rows that were seen.
+    # ``cutoff.add`` tightens the cutoff and returns the rows before it, and ``trim`` applies its final value.
     ranked: list[tuple[int, RankedRows]] = []
     for bound, index, rows in sorted(blocks, key=lambda block: block[0]):
         if cutoff.excludes_all(bound):

@@ -2,6 +2,10 @@
 
 The *candidates* are the rows that pass the other conditions. So ``knn_match(embedding, $1, 10) AND shop = 3`` finds the
 ten nearest rows of that shop in each shard. :mod:`.reading` calls ``apply_nearest``.
+
+The search vector is the *target*, and a column's *source* is its name in storage. A *selection* holds the rows of a
+shard that may be in the result, and ``RowNumbering`` converts between their numbers and ``BlockRows``, which are some
+rows of one block. A *graph* is the approximate vector index of a segment.
 """
 
 from __future__ import annotations
@@ -28,12 +32,13 @@ from cratepy.types.vector_measures import VECTOR_DIMENSIONS_MAX, Measure, read_m
 class NearestSearch:
     """One ``knn_match`` with the values of an execution.
 
-    Creating it raises BadRequest for invalid ones, even if no row is left. Otherwise the error would tell of rows that
-    a view hides.
+    Invalid arguments raise BadRequest at once, even if no row is left to search. If the error depended on the rows, it
+    would tell a user about rows that a view hides.
     """
 
     def __init__(self, match: TextMatch, definition: TableDefinition, context: StatementContext) -> None:
         self.match, self._context, self._source = match, context, match.columns[0].source
+        # The vector is kept in ``text``, and k is the value of the only option that is computed at run time.
         vector, self._count = compute_constants([match.text, match.late_options[0][1]], context)
         if self._count is None or not 0 < self._count <= limits.NEAREST_ROWS_MAX:
             raise BadRequest(f"knn_match finds 1 to {limits.NEAREST_ROWS_MAX} neighbours, not {self._count}")
@@ -41,6 +46,7 @@ class NearestSearch:
         if column is None:
             raise StaleRouting("This node does not know the column of knn_match yet")
         self._target = target = None if vector is None else np.array(vector, np.float32)
+        #: The number of dimensions, if the column's type fixes it.
         self._length = column.type.length
         self._measure = read_measure(column.index_options)
         if target is not None:
@@ -48,6 +54,7 @@ class NearestSearch:
 
     def _check_target(self, target: np.ndarray) -> None:
         is_usable = 0 < len(target) <= VECTOR_DIMENSIONS_MAX and np.isfinite(target).all()
+        # With ``checks_length_by_rows``, a wrong length is left to `find`, which refuses it only if a row has a vector.
         is_refused_length = len(target) != self._length and not self.match.checks_length_by_rows
         if self._length and (is_refused_length or not is_usable):
             raise self._make_length_error()
@@ -83,12 +90,15 @@ class NearestSearch:
         reason = "" if has_index else "no segment is large enough to have an index"
         if not self._length:  # Release 0.5.0 may have built a graph, as if the vectors had one dimension.
             reason = "the column has no fixed number of dimensions"
+        # This is True if there is no reason against the index and the session has not turned it off. The reason is
+        # noted.
         uses_index = take_path(AccessPath.VECTOR_INDEX, self._context, unless=reason)
         near = find_nearest(
             blocks, masks, self._source, self._target, self._count, measure=self._measure, uses_index=uses_index
         )
         if not near:
             return NO_SCORED_ROWS
+        # Each neighbour is (distance, index of its block, position in that block).
         in_row_order = sorted(near, key=lambda found: found[1:])
         distances, indexes, positions = map(np.array, zip(*in_row_order, strict=True))
         found = (allowed[index].with_positions(positions[indexes == index]) for index in sorted(set(indexes.tolist())))
@@ -108,10 +118,12 @@ def apply_nearest(selection: ShardSelection, searches: list[NearestSearch]) -> N
             required.append(to_bitmap(selection.neighbours[source].numbers))
     if required:
         selection.rows = BitMap.intersection(*required)
+        # All remaining rows were candidates, so they pass the conditions that candidates have to pass.
         selection.decided |= plan.before_nearest
 
 
 def _to_mask(rows: BlockRows) -> np.ndarray | None:
+    """Return a mask over the block's rows, or None if all are selected."""
     if rows.positions is None:
         return None
     mask: np.ndarray = np.zeros(rows.block.row_count, bool)

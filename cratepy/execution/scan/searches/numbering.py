@@ -2,6 +2,10 @@
 
 A row's number is the start of its block plus its *stored position*, which counts deleted rows too. If the first block
 stores 100 rows, the third row of the next one has the number 102.
+
+A ``BlockRows`` is a selection from one block. Its ``positions`` count only the *live* rows, which are not deleted, and
+are None if it has all of those. ``block.stored`` is the block with its deleted rows, and ``block.live`` is its segment
+with the bitmap ``deletes``.
 """
 
 from __future__ import annotations
@@ -40,15 +44,18 @@ class RowNumbering:
             if rows.positions is not None:
                 joined |= to_bitmap(self.number(rows))
             elif block.selection is None or block.live.deletes is None:
+                # The block has no deleted rows.
                 joined.add_range(start, start + block.row_count)
             else:
+                # ``deletes`` numbers the rows from the start of the segment, so subtract it there and shift the rest.
                 first = block.live.segment.starts[block.index]
-                live = _span(first, block.stored.row_count) - block.live.deletes  # Deletes count within the segment.
+                live = _span(first, block.stored.row_count) - block.live.deletes
                 joined |= live.shift(start - first)
         return joined
 
     def split(self, selected: BitMap) -> Iterator[BlockRows]:
         """Yield the rows of each block that has any. They must be among those of ``blocks``."""
+        # An empty bitmap skips the loop.
         for rows in self.blocks if selected else ():
             block, start = rows.block, self._starts[id(rows.block)]
             count = selected.range_cardinality(start, start + block.stored.row_count)

@@ -10,6 +10,11 @@ The first two are for ORDER BY with LIMIT, by ``_score`` (:mod:`best_scores`) or
 
 Each shard has a *selection*, which tests conditions on bitmaps of its rows (:mod:`.selection`). A set of conditions is
 a mask of bits, and ``decided`` has those that the returned rows are known to pass. The engine tests the rest.
+
+A *text* is a MATCH predicate, and is *required* if every row of the result has to satisfy it. Its *hits* are the rows
+that the text index finds. A *flag* is the Boolean column that stands for a MATCH or a ``knn_match``. ``may_try`` tells
+whether the session allows a shortcut, and ``take_path`` notes that it was used. ``read_search`` is the general entry.
+``read_first_matches`` is for a caller that has already counted the hits, and tries only the second way.
 """
 
 from __future__ import annotations
@@ -59,9 +64,11 @@ def read_search(
     # Any number of rows may be left, so the other conditions are for the engine, which uses all threads.
     decided = program.all_conditions
     found = []
+    # Under a LIMIT without ORDER BY, this is the number of rows that are still needed. Otherwise it is None.
     rows_left = request.find_limit(plan.of_flags)
     for selection in selections:
         selection.apply_required_texts(needs_all_scores=True)
+        # Test only the conditions that need no engine: those that read only flags, and comparisons with constants.
         cheap = selection.decided | plan.of_flags | selection.comparisons.conditions
         rows = selection.filter(selection.rows, skipped=~cheap)
         decided &= cheap
@@ -109,6 +116,7 @@ def _open_selections(request: ScanRequest, shards: Sequence[Shard], engine: Engi
     selections = []
     for index, shard in enumerate(shards):
         if required and (not request.program.conditions or _has_few_hits(shard, required, searches[index].row_count)):
+            # The other indexes are not asked, because they have nothing to decide, or the hits are few.
             blocks = _list_whole_blocks(request.program, shard, request.text_matches[index])
         else:
             blocks = scan.list_shard(index)
@@ -125,6 +133,7 @@ def _has_few_hits(shard: Shard, required: Sequence[TextQuery], rows: int) -> boo
 
 
 def _list_whole_blocks(program: ScanProgram, shard: Shard, matches: Matches) -> Sequence[BlockRows]:
+    """Return all rows of the blocks of a search, without asking any index about the other conditions."""
     blocks = shard.blocks_of(matches)
     check_columns(program.plan, blocks)
     return [BlockRows(block, program.plan.columns, program.whole.schema, number) for number, block in enumerate(blocks)]

@@ -7,6 +7,11 @@ A *text* is a MATCH predicate, which is *required* if every row of the result ha
 column that stands for a MATCH or a ``knn_match`` in other conditions (:mod:`.conditions`). For
 ``MATCH(a, 'x') OR n > 5``, the text index is asked first, and ``n`` is read only for the rows that it has not found.
 :mod:`.reading` is the caller.
+
+A condition is *decided* once all of ``rows`` are known to pass it. A set of conditions, such as ``decided`` or
+``skipped``, is a mask with the bit ``1 << index`` for each. The *comparisons* are those such as ``n > 5``, which NumPy
+tests cheaply, and *term tests* look for words in stored values without a text index. ``search`` is the shard's text
+search, if the scan has a MATCH, and ``numbering`` converts between bitmaps and the rows of blocks.
 """
 
 from __future__ import annotations
@@ -45,6 +50,7 @@ from cratepy.types.arrow import arrow_type
 
 #: A comparison tests about this many rows in the time that the text index takes to list one hit.
 COMPARED_ROWS_PER_HIT: Final = 128
+#: The columns that hold a whole row as JSON.
 _DOCUMENTS: Final = ("_doc", "_raw")
 
 
@@ -65,6 +71,7 @@ class ShardSelection:
         #: The rows that have reached the filter.
         self.tested = BitMap()
         self._has_applied_texts = not self.plan.required_texts
+        #: The scores that the text index has given so far, and the rows that have one.
         self._scores = NO_SCORED_ROWS
         self._scored = BitMap()
 
@@ -79,6 +86,7 @@ class ShardSelection:
 
     @property
     def is_filtered(self) -> bool:
+        """Return True if all conditions are decided."""
         return self._request.is_filter_decided(self.decided)
 
     # --- narrowing all rows ------------------------------------------------------------------------------------------
@@ -88,6 +96,7 @@ class ShardSelection:
         if self.is_filtered or not self.comparisons.conditions & ~self.decided:
             return len(self.rows)
         blocks = list(map(self.comparisons.select, self.numbering.split(self.rows)))
+        # A new bitmap pays if at most a third of the rows are left.
         if 3 * row_count(blocks) <= len(self.rows):
             self.rows = self.numbering.join(blocks)
             self.decided |= self.comparisons.conditions
@@ -127,8 +136,13 @@ class ShardSelection:
     def filter_blocks(
         self, blocks: Iterable[BlockRows], conditions: Sequence[Expression], *, skipped: int = 0
     ) -> list[BlockRows]:
-        """Do what :meth:`filter` does without a bitmap, with a stand-in for each of the scan's conditions."""
+        """Return the rows of some blocks that pass ``conditions``, except those that are decided or ``skipped``.
+
+        ``conditions`` has an entry for each of the scan's conditions, so that the same masks apply. It is that
+        condition, or the weaker form that the candidates of a ``knn_match`` have to pass.
+        """
         skipped |= self.decided
+        # The two cheap kinds of tests come first. Each decides the conditions in its own mask.
         for tests in (self.comparisons, self._request.remember(plan_term_tests)):
             if tests is not None and tests.conditions & ~skipped:
                 blocks = map(tests.select, blocks)
@@ -143,6 +157,7 @@ class ShardSelection:
     def _test_blocks(self, condition: Expression, blocks: Sequence[BlockRows]) -> list[BlockRows]:
         ids = column_ids(condition)
         if not ids.isdisjoint([*self.plan.flags, *self.plan.score_ids]):
+            # Flags and scores are not stored in blocks, so such a condition is tested on a bitmap.
             return list(self.numbering.split(self._select(condition, self.numbering.join(blocks))))
         columns, kept = [self.plan.columns[key] for key in sorted(ids)], []
         for group in _group_blocks(blocks):
@@ -174,10 +189,12 @@ class ShardSelection:
                 for operand in disjuncts(condition):
                     undecided = undecided - self._select(operand, undecided)
                 return among - undecided
+        # Any other condition is evaluated for each row, and NULL counts as false.
         masks = [np.asarray(values.fill_null(False)) for values in self.evaluate(condition, among)]
         return to_bitmap(to_numbers(among)[np.concatenate(masks)])
 
     def _select_flagged(self, match: TextMatch, among: BitMap) -> BitMap:
+        """Return the rows whose flag is true. A required predicate has been applied already, so all rows pass it."""
         if match.is_required:
             return among
         if match.kind == NEAREST:
@@ -191,6 +208,7 @@ class ShardSelection:
         """Remember the scores that the text index has given to some rows, and return those rows."""
         rows = to_bitmap(found.numbers)
         if not self._scored.issubset(rows):
+            # Merge the old scores into the new ones, in the order of the rows and with one score for each.
             numbers, firsts = np.unique(np.concatenate([found.numbers, self._scores.numbers]), return_index=True)
             found = ScoredRows(numbers, np.concatenate([found.scores, self._scores.scores])[firsts])
         self._scores = found
@@ -246,6 +264,7 @@ class ShardSelection:
     def _read_column(self, column: ScanColumn, blocks: Sequence[BlockRows]) -> pa.Array:
         if column.source not in _DOCUMENTS or self.search is None:
             return read_column(blocks, column, row_count(blocks))
+        # A block would build the documents of all its rows, so those of selected rows are read through the search.
         source, read = column.source, self.search.read_documents
         return pa.concat_arrays(
             [
@@ -268,7 +287,7 @@ def read_rows(columns: Sequence[ScanColumn], found: Sequence[tuple[ShardSelectio
 
 
 def _group_blocks(blocks: Sequence[BlockRows]) -> list[Sequence[BlockRows]]:
-    """Return the blocks of each batch."""
+    """Return the blocks of each batch: all together if they have few rows, and otherwise each alone."""
     return [blocks] if 0 < row_count(blocks) <= limits.LEADING_ROWS_MAX else [[rows] for rows in blocks]
 
 

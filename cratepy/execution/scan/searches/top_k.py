@@ -8,6 +8,10 @@ scores 9, 5, 4 of one shard and 7, 6, 1 of another give 7 and 6. Equal scores st
 
 :class:`InlineSearches` does this on the event loop, if the words are so rare that it takes less time than waking a
 thread. Their document frequencies tell that in advance. Otherwise :class:`TopKSearch` does it on worker threads.
+
+A column's *source* is its name in storage. A ``ScanReader`` has the request that is sent to each shard
+(``top_k_request``). ``derive(plan, function, …)`` calls a function once and keeps the result with the plan.
+``run_path`` calls a shortcut, and returns None if the session has turned it off or it returns ``Declined``.
 """
 
 from __future__ import annotations
@@ -64,6 +68,7 @@ class TopKPlan:
 
 def as_top_k_plan(relation: Relation) -> TopKPlan | None:
     """Return the relation as a merge of each shard's top-scoring rows, or None if it does more than that."""
+    # ``scan.best`` is set if each shard has to return only its rows with the highest scores.
     match relation.child if isinstance(relation, Project) else relation:
         case Limit(child=Sort(child=Scan() as scan, keys=(key,)), count=count, offset=offset) if (
             scan.best is not None
@@ -77,9 +82,9 @@ def as_top_k_plan(relation: Relation) -> TopKPlan | None:
                 wanted = [item.expression.id for item in relation.items if isinstance(item.expression, Column)]
                 if len(wanted) < len(relation.items):
                     return None
-            places = {column.id: i for i, column in enumerate(scan.columns)}
-            columns = tuple(places[i] for i in wanted)
-            return TopKPlan(scan, columns, places[key.expression.id], count, offset)
+            index_by_id = {column.id: i for i, column in enumerate(scan.columns)}
+            columns = tuple(index_by_id[i] for i in wanted)
+            return TopKPlan(scan, columns, index_by_id[key.expression.id], count, offset)
         case _:
             return None
 
@@ -242,6 +247,7 @@ class InlineSearches:
             if cost > SEARCH_INLINE_ENTRIES:
                 return None
             found.append(short)
+        # This gives None if too much of what it reads is not cached, and so would hold up the event loop.
         rows = run_if_warm(_merge_hits, found, best, reader, wanted)
         context.tally.add_rows(len(rows or ()))
         return rows
@@ -263,6 +269,7 @@ def _plan_inline(plan: QueryPlan, node_id: str) -> _InlinePlan | None:
         return None
     reader = None
     match = best.scan.matches[0]
+    # Options or boosts are parameters, whose values are known only at run time.
     if match.late_options or match.late_boosts:
         return None
     if isinstance(match.text, Literal) and type(match.text.value) is not str:
@@ -281,6 +288,7 @@ def _merge_hits(
     ]
     hits.sort(key=_BY_SCORE, reverse=True)
     chosen = hits[wanted]
+    # Each shard reads its chosen rows in one call. They are then taken from the shards in the merged order.
     rows_by_shard = []
     for shard_index, search in enumerate(searches):
         of_shard = [hit for _, owner, hit in chosen if owner == shard_index]
@@ -288,6 +296,7 @@ def _merge_hits(
     indexes = _locate_columns(reader)
     result = []
     for _, shard_index, _ in chosen:
+        # True is the value of the columns without a source (see `_locate_columns`).
         row = (*next(rows_by_shard[shard_index]), True)
         result.append(tuple([row[indexes[column]] for column in best.columns]))
     return result

@@ -1,4 +1,8 @@
-"""Lets a load that skips invalid rows have each of its writes checked against foreign keys."""
+"""Lets a load that skips invalid rows have each of its writes checked against foreign keys.
+
+The load sets ``CHECKED_WRITE`` to a function. The write router then hands each write to that function, together with
+the function that really writes, so that the router need not know about foreign keys.
+"""
 
 from __future__ import annotations
 

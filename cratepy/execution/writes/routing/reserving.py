@@ -6,6 +6,9 @@ other writers of these rows wait for a short time, which is a *reservation*.
 
 :mod:`cratepy.shards.primary.reservations` is the other side. Two rules prevent deadlocks between nodes: a statement
 waits for them in the order of their ids, and the writes of a statement that holds a reservation never wait.
+
+The *handler node* is the one that the client is connected to. A reservation's *holder* is a random id that its writes
+carry, so that the primary lets them pass.
 """
 
 from __future__ import annotations
@@ -101,7 +104,8 @@ class LostRounds:
     async def record(self, ids: Sequence[str]) -> None:
         """Note the rows that the last round has lost, before the next one reads them. There may be none."""
         if not ids:
-            self._reservation.release()  # Later writes would otherwise pass the reservations of others.
+            # The writes of a holder never wait, so keeping the reservation would let later ones jump the queue.
+            self._reservation.release()
             return
         self._count += 1
         if self._count >= RESERVE_AFTER_LOST_ROUNDS:
@@ -126,7 +130,7 @@ class Reservation:
         Rows are left out if their primary cannot be asked. The read that follows waits for it, or reports the error.
         """
         self.release()
-        # A transaction locks the rows that it has lost.
+        # A transaction needs no reservation, because it locks the rows that it has lost.
         if (table := self._cluster.state.current(table_uuid)) is None or get_transaction() is not None:
             return
         by_node = _group_by_node(self._cluster.state, table.definition, list(ids[:RESERVED_ROWS_MAX]))
@@ -153,6 +157,7 @@ class Reservation:
                     nursery.start_soon(ask, node_id, False)
             if all(answers):
                 return
+            # Some rows are taken. Give up the others, and wait for one node after the other, to avoid a deadlock.
             self.release()
             self._begin(node_ids)
         for node_id in self._node_ids:
@@ -174,11 +179,14 @@ class Reservation:
         self.holder, self._node_ids = self._reserver.clock.new_id(), node_ids
 
     def _takes_reservations(self, node_id: str) -> bool:
+        """Return False for a node of an older release, which does not know these messages."""
         return self._cluster.transport.message_version(node_id) >= Capability.KEY_CHANGES
 
 
 def _group_by_node(state: ClusterState, definition: TableDefinition, ids: list[str]) -> dict[str, list[str]]:
     """Return the ids by the nodes that may have their primaries."""
+    # An id tells the shard if the table is routed by the id. In a partitioned table, it has to hold a primary key,
+    # which includes the partition values. Otherwise all nodes are asked for all rows.
     is_located_by_id = definition.primary_key if definition.partitioned_by else routing_column(definition) is None
     if not is_located_by_id:
         return dict.fromkeys(state.nodes, ids)

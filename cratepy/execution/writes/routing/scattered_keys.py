@@ -6,12 +6,20 @@ take turns (:mod:`.table_turns`).
 
 A row is routed by the text of a value, and equal values can have different texts, as 0.0 and -0.0 do. Unique keys
 with such a routing column are called *scattered*. A check without a write is a *trial*.
+
+The router calls ``find_withheld_rows`` before the real write. A shard answers a trial with a *refusal* for each row
+that it would not write. That is a ``KeyRefusal``, whose ``owner`` is the id of the row that has the unique key, or
+"duplicate" for an existing primary key, or ``_OFFER_AGAIN``. A refusal is a *violation* if it makes the statement fail,
+which it does unless ON CONFLICT handles it. The ``scope`` of the write's rule says what a violation leaves unwritten:
+its "row", the "rest" from that row on, or "all" rows. A *shard key* is an integer that names a partition and one of its
+shards.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import field, replace
+from typing import Final
 
 import msgspec
 import numpy as np
@@ -25,16 +33,20 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.storage.operations import DEFAULT_RULE, KeyRefusal
 from cratepy.support.records import dataclass
 
+#: The refusal of a row that is not at fault itself, and that the statement may send again.
+_OFFER_AGAIN: Final = "conflict"
+
 #: Has the shards check a write, and returns the rows that they refuse and those that fail.
 RunTrial = Callable[[RowWrites], Awaitable[tuple[Mapping[int, str | KeyRefusal], Mapping[int, CrateError]]]]
 
 
 @dataclass(frozen=True, slots=True)
 class WithheldRows:
-    """The rows of a write that must not be written. The fields are as in ``WriteReport``."""
+    """The rows of a write that must not be written. ``refused`` and ``errors`` go by their positions in the write."""
 
     refused: dict[int, str | KeyRefusal] = field(default_factory=dict)
     errors: dict[int, CrateError] = field(default_factory=dict)
+    #: The shard key of each stored row that has one of the refused keys, by that row's id.
     owner_shards: dict[str, int] = field(default_factory=dict)
 
     def list_others(self, count: int) -> np.ndarray:
@@ -46,16 +58,21 @@ def has_scattered_keys(writes: RowWrites, state: ClusterState) -> bool:
     """Return True if another shard than its own may have the key of one of the rows. Raises PartitionUnknown."""
     if writes.rows is None or not list_scattered_indexes(writes.definition):
         return False
+    # If equal partition values share a partition, only the other shards of a row's own partition may have its key.
     return not follows_partitions(writes.definition) or any(
         len(list_partition_shard_keys(state, writes.definition, shard)) > 1 for shard in set(map(int, writes.shards))
     )
 
 
 def follow_resize(writes: RowWrites, resized: TableDefinition, state: ClusterState) -> RowWrites | None:
-    """Return a write for :func:`find_withheld_rows` if its table or partition has scattered keys after a resize."""
+    """Return the write to check after a resize has given its table or partition the new definition ``resized``.
+
+    Return None if no check is needed, because the write is a delete, or equal keys still meet on one shard.
+    """
     table = resized if resized.partition is None else state.tables[resized.partition.table_uuid].definition
     if writes.rows is None or resized.shards == 1 or not list_scattered_indexes(table):
         return None
+    # ``find_withheld_rows`` uses a row's shard key only to find its partition, so shard 0 stands in for all rows.
     first = make_shard_key(0 if resized.partition is None else resized.oid, 0)
     return replace(writes, definition=table, shards=np.full(len(writes.ids), first, np.int64))
 
@@ -63,21 +80,26 @@ def follow_resize(writes: RowWrites, resized: TableDefinition, state: ClusterSta
 async def find_withheld_rows(writes: RowWrites, state: ClusterState, run_trial: RunTrial) -> WithheldRows:
     """Ask each shard about all rows, and return those that have to stay unwritten. Raises PartitionUnknown."""
     table, count, rule = writes.definition, len(writes.ids), writes.rule or DEFAULT_RULE
-    row_shards = {
+    # These are all shards of the partitions to which the rows go.
+    nearby_shards = {
         key for shard in set(map(int, writes.shards)) for key in list_partition_shard_keys(state, table, shard)
     }
-    # No row has its expected version on another shard. A list of None still lets the rows of an UPDATE swap their keys.
+    # An UPDATE expects a stored version of each row, which other shards would report as missing. So the trial expects
+    # none. It still sends a list, because only then does a shard let the rows of an UPDATE swap their keys.
     expected = None if writes.expected is None else [None] * count
     trial = replace(writes, expected=expected, rule=msgspec.structs.replace(rule, is_trial=True))
     withheld, ids = WithheldRows(), set(writes.ids)
-    for shard in sorted(row_shards) if follows_partitions(table) else all_shard_keys(state, table):
+    # If equal values can be in different partitions, all shards of the table have to be asked.
+    for shard in sorted(nearby_shards) if follows_partitions(table) else all_shard_keys(state, table):
         refused, errors = await run_trial(replace(trial, shards=np.full(count, shard, np.int64)))
-        withheld.errors.update(errors if shard in row_shards else {})
+        # An error counts only if it comes from a partition to which the write goes.
+        withheld.errors.update(errors if shard in nearby_shards else {})
         for row, reason in refused.items():
             if isinstance(reason, KeyRefusal) and reason.owner in ids and not _stops_others(writes, reason):
-                # An earlier row of the write has the key, and may yet be refused itself. This one is offered again.
-                withheld.refused.setdefault(row, "conflict")
-            elif reason != "conflict" and _is_decisive(writes, reason, withheld.refused.get(row)):
+                # An earlier row of the write has the key. Another shard may still refuse that row, which would
+                # leave the key free, so this row has to be tried again afterwards.
+                withheld.refused.setdefault(row, _OFFER_AGAIN)
+            elif reason != _OFFER_AGAIN and _is_decisive(writes, reason, withheld.refused.get(row)):
                 withheld.refused[row] = reason
                 if isinstance(reason, KeyRefusal):
                     withheld.owner_shards[reason.owner] = shard
@@ -85,8 +107,10 @@ async def find_withheld_rows(writes: RowWrites, state: ClusterState, run_trial: 
     # A violation also withholds the later rows, or all rows, depending on the rule's scope.
     if failing is not None:
         violation = withheld.refused[failing]
-        withheld.refused.update(dict.fromkeys(range(failing if rule.scope == "rest" else 0, count), "conflict"))
+        first_withheld = failing if rule.scope == "rest" else 0
+        withheld.refused.update(dict.fromkeys(range(first_withheld, count), _OFFER_AGAIN))
         withheld.refused[failing] = violation
+    # A row that has both an error and a refusal is reported only with its error.
     for row in withheld.errors:
         withheld.refused.pop(row, None)
     return withheld
@@ -98,6 +122,9 @@ def _stops_others(writes: RowWrites, reason: str | KeyRefusal) -> bool:
 
 
 def _is_decisive(writes: RowWrites, reason: str | KeyRefusal, known: str | KeyRefusal | None) -> bool:
-    """Return True if a refusal replaces that of another shard. One that ON CONFLICT handles goes before an error."""
+    """Return True if ``reason`` replaces the refusal ``known``, which another shard has given for the same row.
+
+    A refusal that ON CONFLICT handles goes before a violation, and both go before ``_OFFER_AGAIN``.
+    """
     rule = writes.rule or DEFAULT_RULE
-    return known is None or known == "conflict" or (rule.is_violation(known) and not rule.is_violation(reason))
+    return known is None or known == _OFFER_AGAIN or (rule.is_violation(known) and not rule.is_violation(reason))

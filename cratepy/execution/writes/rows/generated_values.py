@@ -30,6 +30,7 @@ def make_rounding_test(item: Item, table: TableDefinition) -> Callable[[Any, Any
     """
     places_rows = item.name in (*table.primary_key, *table.partitioned_by, table.clustered_by)
     if places_rows or innermost(find_type(table, item.name)) != DOUBLE:
+        # Only doubles and arrays of them have a tolerance.
         return lambda _given, _computed: False
     has_distance = any(
         isinstance(part, Call) and part.function == "distance" for part in subexpressions(item.expression)

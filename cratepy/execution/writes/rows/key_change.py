@@ -7,6 +7,12 @@ on the general path.
 For ``UPDATE t SET n = n + 1 WHERE id = 7 AND n < 10``, the change has the assignment and the condition ``n < 10``.
 ``find_key_change`` takes it from the plan, and :meth:`BoundChange.apply` turns the stored row (7, 3) into (7, 4). In an
 upsert, a negative column id stands for that column of ``excluded``.
+
+The *write program* (:mod:`.program`) computes assignments, generated columns and checks. It has a fast form for a row
+that is a Python tuple, and a complete one for Arrow columns. The *general path* is the ordinary execution of the
+statement, and returning ``Declined`` or None asks for it. A *layout* describes the columns of one version of a table,
+and a *source* is a column's name in storage. The columns that *place* a row decide its id, partition and shard.
+``spend_work`` announces nanoseconds of work, and raises NeedsWorkerThread if they are too many for the event loop.
 """
 
 from __future__ import annotations
@@ -82,6 +88,7 @@ def find_key_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> KeyCh
 def find_single_key(plan: UpdatePlan | DeletePlan) -> KeyRead | None:
     """Return the search of a statement if it only reads one row by its primary key, and perhaps tests that."""
     read = key_read(plan.find)
+    # ``plan.find`` is the query for the rows. ``is_by_id`` is a read by `_id`, and 0.0 may also find the key -0.0.
     if read is None or plan.find.subplans or len(read.keys) != 1 or read.may_find_several or read.is_by_id:
         return None
     relation = plan.find.phases[0].relation
@@ -99,19 +106,23 @@ def describe_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> KeyCh
         sources = {} if read is None else {column.id: column.source for column in read.columns}
     else:
         conflict = insert_program(plan).conflict if plan.conflict and plan.conflict.handles_primary_key else None
+        # Only DO UPDATE on the primary key qualifies, without subqueries (``query``) and without new columns.
         if conflict is None or not conflict.assignments or conflict.query is not None or plan.new_columns:
             return None
         changes = conflict
         condition = None if conflict.condition is None else conflict.condition.expression
         sources = dict(zip(layout.by_oid, layout.schema.names, strict=True))
+    # Since the plan was compiled, a column may have been dropped or renamed, or its type widened.
     if changes.find_conflict(layout) is not None or has_widened(changes.table_columns, layout):
         return None
     items = (*changes.assignments, *changes.generated, *changes.checks)
-    # Any other column is a system column or the value of a subquery, which only the statement's query has.
+    # The expressions may read only columns that the table had at compile time and still has. Any other id is a system
+    # column or the value of a subquery, which only the statement's query can supply.
     planned = {column.oid for column in changes.table_columns or layout.columns} & layout.by_oid.keys()
     if any(abs(key) not in planned for item in items for key in column_ids(item.expression)):
         return None
     tested = () if condition is None else sorted(column_ids(condition))
+    # A costly analyzer has to try each new text on a thread, because it may refuse it.
     if any(abs(key) not in sources for key in tested) or layout.has_costly_analyzers:
         return None
     if condition is not None and not _is_repeatable(condition):
@@ -135,6 +146,7 @@ def _list_placing_positions(layout: TableLayout) -> tuple[int, ...]:
 
 
 def _is_repeatable(expression: Expression) -> bool:
+    """Return True if any node computes the same value each time, from the row and the parameters alone."""
     return not is_volatile(expression) and not any(type(part) is SubqueryValue for part in subexpressions(expression))
 
 
@@ -149,6 +161,7 @@ class BoundChange:
         self._condition = change.condition
         self._placing_positions = change.placing_positions
         needed = list(dict.fromkeys((*layout.schema.names, *change.condition_sources.values())))
+        #: The id of each column that the condition reads, and its position among ``sources``.
         self._tested = [(key, needed.index(source)) for key, source in change.condition_sources.items()]
         #: What to read of a row: the table's columns, anything else that the condition needs, and last its version.
         self.sources = (*needed, "_seq_no", "_primary_term")
@@ -170,6 +183,7 @@ class BoundChange:
                 if evaluate_expression(self._condition, tested, context) is not True:
                     return None
             row: NewRow | Declined | None = None
+            # Try the form for tuples unless the session has turned it off. It returns None if it cannot do the row.
             if self._on_tuples is not None and not is_closed(AccessPath.SINGLE_WRITES, context):
                 row = self._on_tuples.apply(context, before, proposed or None)
             if row is None:
@@ -198,6 +212,7 @@ class BoundChange:
     def _apply_to_columns(
         self, before: Sequence[Any], proposed: Sequence[Any], engine: Engine, context: StatementContext
     ) -> pa.RecordBatch | Declined:
+        """Compute the new row as Arrow arrays of one value each."""
         values = (*before, *proposed)
         spend_work(_ARROW_NS + _COLUMN_NS * len(values) + _BYTE_NS * sum(map(value_bytes, values)))
         excluded = {-oid: array for oid, array in self._make_columns(proposed).items()} if proposed else None
@@ -207,6 +222,7 @@ class BoundChange:
         block, grown = apply_changes(
             self.layout, image, 1, self._changes, engine, context, excluded, protocol_level=Capability.KEY_CHANGES
         )
+        # ``grown`` has the columns whose types would have to grow, as by a new key of an object.
         return NEEDS_GENERAL_PATH if grown or block.errors or block.conflicts or context.warnings else block.batch()
 
     def _make_columns(self, values: Sequence[Any]) -> dict[int, pa.Array]:

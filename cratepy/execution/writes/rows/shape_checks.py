@@ -1,4 +1,9 @@
-"""Warns of doubtful shapes in a write, and refuses those on which the functions of older nodes would fail."""
+"""Warns of doubtful shapes in a write, and refuses those on which the functions of older nodes would fail.
+
+A *shape* is a GeoJSON value, and its *heights* are the third coordinates of its points, which older nodes do not know.
+``block.protocol_level`` is the level that all nodes support. The block collects the warnings of a batch, and its errors
+by row.
+"""
 
 from __future__ import annotations
 

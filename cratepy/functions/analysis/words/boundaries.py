@@ -1,10 +1,14 @@
-"""Finds words by Unicode Annex 29, "Word boundaries", with the character properties of the ``regex`` package.
+r"""Finds words by Unicode Annex 29, "Word boundaries", with the character properties of the ``regex`` package.
 
 As in Lucene, each ideograph and Hiragana character is a word, a run of Thai, Lao, Khmer or Burmese stays together, and
 an emoji is a word. Unlike there, a narrow no-break space, which French puts before ``!``, ends a word, an
 underscore does not join Katakana, and a stray mark is no part of the ideograph before it.
 
 The classes below are the contents of ``[…]``. Every way to find words is built from them.
+
+``\p{WB=…}`` is a value of Unicode's property Word_Break: LE is a letter, HL a Hebrew letter, NU a digit, FO a format
+character, and RI half of a flag. ``(?>…)``, ``*+``, ``++`` and ``?+`` never give back what they have matched, which
+keeps the time linear.
 """
 
 from __future__ import annotations
@@ -38,16 +42,21 @@ MID_BOTH: Final = r"\p{WB=MB}'"
 _MARKS: Final = f"[{EXTENDERS}]*+"
 _LETTER_RUN: Final = f"[{LETTERS}][{LETTERS}{EXTENDERS}]*+"
 _DIGIT_RUN: Final = f"[{DIGITS}][{DIGITS}{EXTENDERS}]*+"
+#: A double quote stays in a word only between two Hebrew letters. This looks behind the quote that was just matched.
 _AFTER_HEBREW: Final = f"(?<={HEBREW}[{EXTENDERS}]*.)"
 _INNER_MARK: Final = f'(?>[{MID_LETTER}{MID_BOTH}]{_MARKS}|"{_AFTER_HEBREW}(?={HEBREW}))'
 _CONNECTOR_RUN: Final = f"[{CONNECTORS}][{CONNECTORS}{EXTENDERS}]*+"
+#: The alternatives are a run of a South-East Asian script or one ideograph, a run of Katakana, a flag, and emoji that
+#: zero-width joiners connect.
 _UNSPACED_WORD: Final = (
     f"(?![{EXTENDERS}])(?>[{SOUTH_EAST}][{SOUTH_EAST}{EXTENDERS}]*+|[{IDEOGRAPHS}])"
     f"|[{KATAKANA}][{KATAKANA}{EXTENDERS}]*+"
     r"|\p{WB=RI}{1,2}"
     rf"|[\p{{ExtPict}}{SIGNS}]{_MARKS}(?>(?<=\u200d)\p{{ExtPict}}{_MARKS})*+"
 )
-#: A word of ``standard``. Connectors without a word are skipped at once, since trying each would take quadratic time.
+#: A word of ``standard``: runs of letters (``it's``) and of digits (``3.14``) with connectors around them (``a_1``), or
+#: else an unspaced word. ``(*SKIP)(*FAIL)`` passes over a whole run of connectors without a word, since trying each of
+#: them would take quadratic time.
 STANDARD_WORD: Final = (
     f"(?>(?>{_CONNECTOR_RUN})?+(?>{_LETTER_RUN}(?>{_INNER_MARK}{_LETTER_RUN})*+"
     f"|{_DIGIT_RUN}(?>[{MID_NUMBER}{MID_BOTH}]{_MARKS}{_DIGIT_RUN})*+))++(?>{_CONNECTOR_RUN})?+"

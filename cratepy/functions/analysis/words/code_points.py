@@ -6,6 +6,9 @@ them the few texts with emoji sequences, quotes between letters, isolated unders
 The texts are joined, and each character gets a *kind*, such as letter or separator. A word is a run of one kind.
 Separators become spaces, and a space is inserted where two words touch: ``it's, 東京`` becomes ``it's  東 京``. A
 ``_SINGLE`` character is a word by itself, and a ``_HARD`` one leaves its text to the patterns.
+
+An *extender*, such as a combining accent, belongs to the character before it. The ``_MID_`` kinds are the punctuation
+that stays between two letters or two digits, and a *connector* is an underscore.
 """
 
 from __future__ import annotations
@@ -42,31 +45,39 @@ _kinds: Final[np.ndarray] = np.zeros(0x110000, np.uint8)
 
 
 def separate_texts(texts: Sequence[str], *, has_inner_marks: bool, word_chars_max: int) -> list[str | None]:
-    """Return each text with only spaces between its words, or None if it needs the pattern."""
+    """Return each text with only spaces between its words, or None if it needs the pattern.
+
+    With ``has_inner_marks``, punctuation may stay inside a word, as in ``it's`` and ``3.14``.
+    """
     points = np.frombuffer(f" {' '.join(texts)} ".encode("utf-32-le"), "<u4")
     starts = np.cumsum([1, *(len(text) + 1 for text in texts)])
     kinds = _classify(points)
-    # The rules skip extenders, which share the fate of the character before them.
-    places = np.flatnonzero(kinds != _EXTENDER)
-    kinds = kinds.take(places)
+    # The rules skip extenders. From here on, ``kinds`` has only the other characters, whose indexes are ``offsets``.
+    offsets = np.flatnonzero(kinds != _EXTENDER)
+    kinds = kinds.take(offsets)
     is_hard = kinds == _HARD
-    if len(places) < len(points):  # An emoji keeps its marks, and an ideograph does not.
-        is_hard[:-1] |= (kinds[:-1] == _SINGLE) & (np.diff(places) > 1)
+    if len(offsets) < len(points):
+        # An emoji keeps the extenders after it, and an ideograph does not. Both are `_SINGLE`, so the pattern decides.
+        is_hard[:-1] |= (kinds[:-1] == _SINGLE) & (np.diff(offsets) > 1)
     if has_inner_marks:
         is_hard[_join_at_marks(kinds)] = True
+    # Letters and digits form one word, as in "a1".
     kinds[kinds == _DIGIT] = _LETTER
     is_kept = kinds >= _LETTER
     begins_word = (kinds[1:] != kinds[:-1]) | (kinds[1:] == _SINGLE)
-    # ``gaps`` are the places at which two words touch, and ``edges`` those at which any run begins.
-    gaps = places[1:][begins_word & is_kept[1:] & is_kept[:-1]]
-    edges = places[1:][begins_word]
-    hard = np.concatenate([places[is_hard], edges[:-1][np.diff(edges) > word_chars_max]])
-    if len(places) < len(points):
-        is_kept = is_kept.repeat(np.diff(places, append=len(points)))
+    # ``gaps`` are the offsets in ``points`` at which two words touch, and ``edges`` those at which any run begins.
+    gaps = offsets[1:][begins_word & is_kept[1:] & is_kept[:-1]]
+    edges = offsets[1:][begins_word]
+    # A run that is longer than a word may be also needs the pattern.
+    hard = np.concatenate([offsets[is_hard], edges[:-1][np.diff(edges) > word_chars_max]])
+    if len(offsets) < len(points):
+        # Each extender is kept if the character before it is.
+        is_kept = is_kept.repeat(np.diff(offsets, append=len(points)))
     joined = np.insert(np.where(is_kept, points, _BLANK), gaps, _BLANK).tobytes().decode("utf-32-le")
     # The inserted spaces have moved the start of each text.
     cuts = (starts + gaps.searchsorted(starts)).tolist()
     separated: list[str | None] = [joined[start : end - 1] for start, end in itertools.pairwise(cuts)]
+    # Find the text that each hard character lies in.
     for row in np.unique(starts.searchsorted(hard, side="right") - 1).tolist():
         separated[row] = None
     return separated
@@ -77,6 +88,7 @@ def _classify(points: np.ndarray) -> np.ndarray:
     kinds: np.ndarray = _kinds.take(points)
     if kinds.all():
         return kinds
+    # Each class is a group of the pattern, so the number of the matching group tells the kind.
     match = boundaries.compile_once("|".join(f"([{members}])" for members, _ in _CLASSES)).match
     for point in np.unique(points[kinds == _UNKNOWN]).tolist():
         found = match(chr(point), concurrent=False)
