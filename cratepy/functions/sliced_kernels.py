@@ -57,12 +57,15 @@ def in_slices(kernel: Callable[..., Any]) -> Callable[..., Any]:
 def _compute_slices(kernel: Callable[..., Any], arrays: Sequence[pa.Array]) -> Iterator[PartialResult]:
     count, size, found = len(arrays[0]), sum(array.nbytes for array in arrays), None
     if size <= KERNEL_SLICE_BYTES_MAX:
+        # Announce the work, which raises if it is too much for the event loop and needs a worker thread. Then stop if
+        # the statement was cancelled, and let a waiting event loop run.
         spend_work(_BYTE_NS * size)
         end_if_abandoned()
         give_way()
         found = kernel(*arrays)
     elif count > 1:
         # Slices aim below the limit, so that few have to be divided again.
+        # The inner quotient is the number of slices, and the outer one the rows of each.
         length = math.ceil(count / math.ceil(size / (_SLICE_FILL * KERNEL_SLICE_BYTES_MAX)))
         for start in range(0, count, length):
             yield from _compute_slices(kernel, [array.slice(start, length) for array in arrays])
@@ -70,6 +73,8 @@ def _compute_slices(kernel: Callable[..., Any], arrays: Sequence[pa.Array]) -> I
     if isinstance(found, PartialResult):
         yield found
     else:
+        # "found" is None if the kernel declined, or if a single row is too large. All rows are then left to the row
+        # function. A plain array leaves none.
         yield PartialResult(pa.nulls(count) if found is None else found, np.full(count, found is None))
 
 

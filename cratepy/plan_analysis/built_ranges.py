@@ -3,6 +3,8 @@
 The join then need not construct a range for each pair of rows. ``join_bounds`` calls this for each term of a condition.
 
 ``tstzrange(starts, ends) @> t`` becomes ``starts <= t AND t < ends``, where an end that is NULL is open.
+
+A *term* is one operand of the condition's top-level AND. ``@>`` and ``<@`` test containment, and ``&&`` tests overlap.
 """
 
 from __future__ import annotations
@@ -49,15 +51,21 @@ def spell_out_ranges(term: Expression) -> list[Expression]:
 
 
 def align_ends(*values: Expression) -> list[Expression]:
-    """Cast the ends of a range, and the values after them, to one type. Only a point can have microseconds."""
+    """Cast the ends of a range, and the values that are compared with them, to one type.
+
+    That is the type of the first value, unless a compared timestamp counts microseconds, which the ends of a range
+    never do. Its type is then taken, so that it is not rounded.
+    """
     common = next((value.type for value in values if value.type.has_micros), values[0].type)
     return [value if value.type == common else Cast(value, common) for value in values]
 
 
 def _read_span(value: Expression) -> _Span | None:
     """Return the ends of a call such as ``daterange(a, b, '[]')``, or None for any other value."""
+    # The function that constructs a range has the name of its type.
     if not isinstance(value, Call) or value.type.kind != TypeKind.RANGE or value.function != value.type.name:
         return None
+    # The third argument says which ends are included. A span must include its start.
     match value.arguments[2:]:
         case [] | [Literal("[)")]:
             function = "op_<"
@@ -67,7 +75,8 @@ def _read_span(value: Expression) -> _Span | None:
             return None
     element = value.type.attributes[0].type
     start, end = (given if given.type == element else Cast(given, element) for given in value.arguments[:2])
-    # A range whose ends are in the wrong order is still built, which raises the error.
+    # Ends in the wrong order must still raise the constructor's error. So each end becomes "CASE WHEN start > end THEN
+    # lower(<the range>) ELSE <the end> END", which builds the range only in that case.
     is_reversed = Branch(_test("op_>", start, end), Call("_range_lower", (value,), element))
     return _Span(Case((is_reversed,), start, element), Case((is_reversed,), end, element), function)
 

@@ -6,6 +6,10 @@ one may be NULL where the other is false. Start at ``restate``.
 
 ``join_bounds`` calls it repeatedly, until only comparisons of the two sides are left. An expression is *mixed* if it
 reads columns of both sides. A *band* is a limit on the difference of two values, as in the example above.
+
+A *term* is one operand of the condition's top-level AND. Operators are calls with names such as ``op_<``, so ``"<" in
+function`` is true for both ``<`` and ``<=``. Besides bands, the module restates NOT, ``coalesce``, ``greatest`` and
+``least``, tests of ranges, prefixes and networks, and the alternatives of an OR or a CASE.
 """
 
 from __future__ import annotations
@@ -50,6 +54,7 @@ from cratepy.types.data_types import (
 #: Each inequality, and the one that is true where it is false.
 INEQUALITIES: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
 #: A band that is computed with doubles is widened by this share of its operands, which exceeds all rounding errors.
+#: The second share is for operands of the type real, which have only about seven digits.
 _MARGIN, _MARGIN_OF_REALS = 1e-14, 1e-6
 #: Doubles compute with decimals of so many digits to within a small part of their last digit.
 _DOUBLE_DIGITS_MAX: Final = 14
@@ -58,7 +63,10 @@ _LAST_CHARACTER: Final = Literal("\U0010ffff", TEXT)
 
 
 class Restated(NamedTuple):
-    """A condition that is true wherever the original is. If it ``is_exact``, it is true nowhere else."""
+    """A condition that is true wherever the original is. If it ``is_exact``, it is true nowhere else.
+
+    The second field is ``is_exact``, so ``Restated(condition, False)`` may be true for more pairs than the original.
+    """
 
     condition: Expression
     is_exact: bool
@@ -71,6 +79,7 @@ def restate(term: Expression, left: Set[int]) -> Restated | None:
             return Restated(_test(INEQUALITIES[function], *arguments), True)
         case Call("op_not", (Call("op_or") as either,)):
             return Restated(conjunction([_test("op_not", part) for part in disjuncts(either)]), True)
+        # "coalesce(a < b, ...)" can be true only if "a < b" is true, or is NULL because an operand is.
         case Call("coalesce", (Call(function, arguments) as known, _)) if function in INEQUALITIES:
             return Restated(disjunction([known, *map(_is_null, arguments)]), False)
         case Call(function, (*operands, body)) if function == BIND:
@@ -79,15 +88,19 @@ def restate(term: Expression, left: Set[int]) -> Restated | None:
             return _restate_ranges(first, second)
         case Call("starts_with", (text, prefix)):
             return _restate_prefix(text, prefix)
-        case Call("op_like", (text, Call("op_||" | "concat", (Column() | Cast(), Literal())) as prefix)):
+        # This is a pattern such as "b.prefix || '%'".
+        case Call("op_like", (text, Call("op_||" | "concat", (Column() | Cast(), Literal())) as pattern)):
+            prefix = pattern
             # The fixed prefix of a pattern ends at its first wildcard or escape.
             for special in "%_\\":
                 prefix = _compute("split_part", prefix, Literal(special, TEXT), Literal(1, INTEGER))
             return _restate_prefix(text, prefix)
+        # An IP address within a network lies between the sort keys of the network's first and last address.
         case Call("op_<<", (address, block)):
             first, last = (Call("_network_order", (block, is_last), TEXT) for is_last in (FALSE, TRUE))
             order = to_sort_value(address)
             return Restated(conjunction([_test("op_>=", order, first), _test("op_<=", order, last)]), False)
+        # Either operand may be the mixed one, so "a < b" is also tried as "b > a".
         case Call(function, (first, second)) if function in INEQUALITIES:
             if restated := _restate_inequality(first, function, second, left):
                 return restated
@@ -104,7 +117,10 @@ def is_mixed(expression: Expression, left: Set[int]) -> bool:
 
 
 def orient(term: Expression, left: Set[int]) -> Call | None:
-    """Return a comparison of the two sides with its left operand first, or None for any other term."""
+    """Return a comparison of the two sides with its left operand first, or None for any other term.
+
+    The left operand is the one that reads the join's left side: ``b.y > a.x`` becomes ``a.x < b.y``.
+    """
     match term:
         case Call(function, (first, second)) if function in (*MIRRORED_COMPARISONS, "op_is_not_distinct_from"):
             first_ids, second_ids = column_ids(first), column_ids(second)
@@ -130,6 +146,7 @@ def _inline_operands(body: Expression, operands: Sequence[Expression]) -> Expres
         match node:
             case Call(function, (Literal(int(index)),)) if function == BOUND_OPERAND:
                 return operands[index]
+            # The body of a nested BIND refers to that BIND's own operands, so it stays as it is.
             case Call(function, (*inner, inner_body)) if function == BIND:
                 return Call(BIND, (*(_inline_operands(value, operands) for value in inner), inner_body), node.type)
         return None
@@ -156,6 +173,7 @@ def _restate_ranges(first: Expression, second: Expression) -> Restated:
 def _restate_prefix(text: Expression, prefix: Expression) -> Restated:
     """Say that a text lies between its prefix and that prefix followed by the last character of Unicode."""
     is_before_end = _test("op_<", text, Call("op_||", (prefix, _LAST_CHARACTER), TEXT))
+    # A text that continues with that very character is not before the end, so such texts always pass.
     has_last_character = _test("op_>", Call("strpos", (text, _LAST_CHARACTER), INTEGER), Literal(0, INTEGER))
     ends = [_test("op_>=", text, prefix), disjunction([is_before_end, has_last_character])]
     return Restated(conjunction(ends), False)
@@ -166,28 +184,38 @@ def _restate_inequality(value: Expression, function: str, limit: Expression, lef
     if not is_mixed(value, left):
         return None
     match value:
+        # Unless its first argument is NULL, coalesce has the value of that argument.
         case Call("coalesce", (first, *_)):
             return Restated(disjunction([_test(function, first, limit), _is_null(first)]), False)
         case Call(name, parts) if name == ("greatest" if "<" in function else "least"):
             # "greatest(a, b) < c" needs both "a < c" and "b < c", except for a value that is NULL.
             terms = [disjunction([_test(function, part, limit), _is_null(part)]) for part in parts]
             return Restated(conjunction(terms), False)
+    # A band's limit is moved to one side of the join, so it must not read both.
     return None if is_mixed(limit, left) else _restate_band(value, function, limit, left)
 
 
 def _restate_band(value: Expression, function: str, limit: Expression, left: Set[int]) -> Restated | None:
-    """Restate a limit on a difference or its magnitude, as in ``abs(extract(epoch FROM a.ts - b.ts)) / 60 < 5``."""
+    """Restate a limit on a difference or its magnitude, as in ``abs(extract(epoch FROM a.ts - b.ts)) / 60 < 5``.
+
+    That example becomes about ``a.ts - 300 <= b.ts AND a.ts + 300 >= b.ts``, in seconds and with a small margin. Return
+    None if ``value`` is anything but a difference of the two sides, within ``abs``, divisions by constants,
+    ``extract(epoch ...)`` and harmless casts.
+    """
     # First, remove the calls around the subtraction "first - second", and note what they do to it.
     difference = value
     is_absolute = False
     scale = 1.0  # The product of the divisors, by which the limit has to be multiplied.
     roundings = 0  # The divisions that round, each by less than 1.
-    is_decimal = True
+    is_decimal = True  # Stays true if the subtraction and all calls around it give numerics.
     while True:
         is_decimal = is_decimal and difference.type.kind == TypeKind.NUMERIC
         match difference:
+            # A lower limit on a magnitude would be an OR of two bands, so only an upper limit is taken.
             case Call("abs", (inner,)) if "<" in function:
                 is_absolute = True
+            # The divisor must be a finite constant of at least 1. It then neither reverses the comparison nor magnifies
+            # an earlier rounding.
             case Call("op_/" | "_postgres_divide", (inner, Literal(number) as divisor, *_)) if (
                 _is_number(inner) and _is_number(divisor) and 1 <= float(number or 0) < math.inf and inner.type != REAL
             ):
@@ -197,6 +225,7 @@ def _restate_band(value: Expression, function: str, limit: Expression, left: Set
                 pass
             case Cast(inner) if _is_number(inner) and _keeps_value(difference):
                 pass
+            # The equality is built only to ask whether each operand belongs to another side.
             case Call("op_-", (first, second)) if orient(_test("op_=", first, second), left):
                 break
             case _:
@@ -204,6 +233,7 @@ def _restate_band(value: Expression, function: str, limit: Expression, left: Set
         difference = inner
     are_times = all(part.type.is_timestamp or part.type.kind == TypeKind.DATE for part in (first, second))
     if are_times:
+        # Times are compared in seconds below, which would be wrong for a difference in days, as that of two dates.
         if difference.type != INTERVAL:
             return None
     elif not (_is_number(first) and _is_number(second)):
@@ -213,6 +243,7 @@ def _restate_band(value: Expression, function: str, limit: Expression, left: Set
     is_exact = (value.type.is_integer and not roundings) or _is_whole_ticks(limit, first)
     if is_decimal and not roundings and (halfway := _move_between_decimals(limit, function, first, second)):
         first, second, limit, is_exact = _to_double(first), _to_double(second), halfway, True
+    # Loosen the limit by 1 for each division that rounds: raise an upper limit, and reduce a lower one.
     slack = Literal(float(roundings if "<" in function else -roundings), DOUBLE)
     is_limit_left = column_ids(limit) <= left
     terms: list[Expression] = []
@@ -227,11 +258,13 @@ def _restate_band(value: Expression, function: str, limit: Expression, left: Set
         if is_exact:
             terms.append(_test(comparison, _compute(shift, _widen(moved), _widen(limit)), _widen(other)))
         else:
+            # For integers, "(a - b) / 60 < 5" gives the distance (5 + 1) * 60.
             distance = _compute("op_*", _compute("op_+", _to_double(limit), slack), Literal(scale, DOUBLE))
             within, *not_finite = _compare_with_margin(moved, shift, distance, comparison, other)
-            # The distance from NaN or an infinity is never below a finite limit.
-            needs_finite = is_absolute and first.type.kind in FLOAT_KINDS and _is_finite_constant(limit)
-            terms.append(within if needs_finite else disjunction([within, *not_finite]))
+            # Pairs with NaN or an infinity usually have to pass, because the comparison says nothing about them. They
+            # can be left out of "abs(a - b) < 5", which such a value never satisfies.
+            matches_only_finite = is_absolute and first.type.kind in FLOAT_KINDS and _is_finite_constant(limit)
+            terms.append(within if matches_only_finite else disjunction([within, *not_finite]))
     return Restated(conjunction(terms), is_exact)
 
 
@@ -240,12 +273,15 @@ def _move_between_decimals(limit: Expression, function: str, first: Expression, 
 
     Prices in cents differ by less than 1 exactly if they differ by less than 0.995.
     """
+    # A size is the digits and the places of a type, such as (10, 2) for numeric(10, 2).
     sizes = [size for value in (first, second) if (size := decimal_digits(value.type))]
     if len(sizes) < 2 or not isinstance(limit, Literal) or limit.value is None or not decimal_digits(limit.type):
         return None
     scale = max(0, *(places for _, places in sizes))
     if max(digits - places for digits, places in sizes) + scale > _DOUBLE_DIGITS_MAX or not _is_finite_constant(limit):
         return None
+    # Count the limit in units of the last place. With cents, "< 1" is 100 steps and moves to 99.5, whereas "<= 1" moves
+    # to 100.5.
     steps = Fraction(Decimal(limit.value)) * 10**scale
     halfway = math.ceil(steps) - 0.5 if function in ("op_<", "op_>=") else math.floor(steps) + 0.5
     return Literal(halfway / 10**scale, DOUBLE)
@@ -261,6 +297,7 @@ def _compare_with_margin(
     share = Literal(_MARGIN_OF_REALS if moved.type == REAL else _MARGIN, DOUBLE)
     moved, other = _to_double(moved), _to_double(other)
     margin = _compute("op_*", _compute("op_+", _compute("abs", moved), _compute("abs", distance)), share)
+    # The margin moves the end in the direction that lets more pairs pass.
     end = _compute("op_-" if "<" in comparison else "op_+", _compute(shift, moved, distance), margin)
     are_not_finite = [_test("op_>=", _compute("abs", value), Literal(math.inf, DOUBLE)) for value in (end, other)]
     return [_test(_or_equal(comparison), end, other), *are_not_finite]
@@ -271,7 +308,10 @@ def _is_finite_constant(number: Expression) -> bool:
 
 
 def _is_whole_ticks(limit: Expression, time: Expression) -> bool:
-    """Return True if the limit is an interval that moves a timestamp by exactly its length."""
+    """Return True if the limit is an interval that moves a timestamp by exactly its length.
+
+    A *tick* is the unit of the timestamp's type. Months have no fixed length, and a part of a tick would be rounded.
+    """
     if not (isinstance(limit, Literal) and limit.type == INTERVAL and limit.value and time.type.is_timestamp):
         return False
     months = limit.value[0]
@@ -291,6 +331,7 @@ def _keeps_value(cast: Cast) -> bool:
 
 
 def _widen(value: Expression) -> Expression:
+    """Cast a smaller integer to bigint, so that adding a limit to it does not overflow its own type."""
     return Cast(value, BIGINT) if value.type.is_integer and value.type != BIGINT else value
 
 
@@ -312,8 +353,11 @@ def _enclose_alternatives(term: Expression, left: Set[int]) -> Restated | None:
     for sign, extremes in (("<", ("least", "greatest")), (">", ("greatest", "least"))):
         found = _list_alternatives(term, sign, left) or []
         types = {value.type for comparison in found for value in comparison.arguments}
+        # "least" and "greatest" need operands of one type.
         if len(types) == 1 and any(comparison.function != "op_=" for comparison in found):
             ends = []
+            # Each comparison has its left operand first. Collect the distinct operands of one side, and then of the
+            # other.
             for side, extreme in enumerate(extremes):
                 values = [comparison.arguments[side] for comparison in found]
                 values = [value for index, value in enumerate(values) if value not in values[:index]]
@@ -323,7 +367,11 @@ def _enclose_alternatives(term: Expression, left: Set[int]) -> Restated | None:
 
 
 def _list_alternatives(term: Expression, sign: str, left: Set[int]) -> list[Call] | None:
-    """Return comparisons with ``sign`` or ``=``, of which one holds if the term does. Return None if none need to."""
+    """Return comparisons with ``sign`` or ``=``, of which at least one holds if the term does.
+
+    With the sign ``<``, ``(a.x < b.x AND a.n > 0) OR a.y = b.y`` gives ``a.x < b.x`` and ``a.y = b.y``. The list is
+    empty for a term that is never true. The result is None if the term can be true without any such comparison.
+    """
     match term:
         case Literal(None | False):
             return []
@@ -331,6 +379,7 @@ def _list_alternatives(term: Expression, sign: str, left: Set[int]) -> list[Call
             # All parts are true, so the comparisons of any one of them will do.
             choices = [found for part in parts if (found := _list_alternatives(part, sign, left)) is not None]
             return choices[0] if choices else None
+        # A CASE is true only if the condition and the value of some branch are, or if its default is.
         case Case(branches, default):
             alternatives = [*(_test("op_and", branch.condition, branch.value) for branch in branches), default]
             return _list_alternatives(disjunction(alternatives), sign, left)
@@ -344,6 +393,7 @@ def _list_alternatives(term: Expression, sign: str, left: Set[int]) -> list[Call
 
 
 def _or_equal(function: str) -> str:
+    """Turn ``op_<`` into ``op_<=``, and ``op_>`` into ``op_>=``. ``op_<=`` and ``op_>=`` stay as they are."""
     return function.removesuffix("=") + "="
 
 
@@ -352,8 +402,10 @@ def _is_null(value: Expression) -> Call:
 
 
 def _test(function: str, *arguments: Expression) -> Call:
+    """Build a call whose result is a boolean."""
     return Call(function, arguments, BOOLEAN)
 
 
 def _compute(function: str, *arguments: Expression) -> Call:
+    """Build a call whose result has the type of its first argument."""
     return Call(function, arguments, arguments[0].type)

@@ -10,10 +10,15 @@
     (email) and (phone)    email = $1 OR phone = $2
 
 Nothing is evaluated here, so one match serves all executions of a plan, and EXPLAIN too. A set of conditions is a mask
-with one bit for each conjunct.
+with one bit for each conjunct (an operand of the filter's top-level AND), so 0b101 is the first and the third.
 
 A *part* is one of the values by which an index sorts, such as ``shop`` and ``created`` above. A *restriction* is an
 analyzed condition (``restrictions``). Start at ``IndexMatcher``, which scans, EXPLAIN and the planner of lookups use.
+
+A restriction is a tree of ``AllOf`` (AND) and ``AnyOf`` (OR), whose children are also called ``parts``. Its leaves are
+``Term`` objects of the form ``operand <operator> constants``, which have a ``column`` if the operand is one. A part
+*has elements* if it is an array that is indexed by each element, and *has lexemes* if it is a ``tsvector`` that is
+indexed by each of its words. A column's *source* is its name in storage.
 """
 
 from __future__ import annotations
@@ -40,9 +45,10 @@ from cratepy.plan_analysis.restrictions import (
 from cratepy.plan_analysis.volatility import is_constant
 from cratepy.types.data_types import BOOLEAN, DataType, TypeKind
 
-#: The branches of an OR that are looked up one by one.
+#: The most branches of an OR that are looked up one by one.
 INDEX_BRANCHES_MAX: Final = 256
-#: The id of the column that stands for a part of a key in the restrictions of that part.
+#: The id of a made-up column that stands for a part of a key. For an index of ``lower(email)``, the condition
+#: ``lower(email) = $1`` becomes ``<that column> = $1``, which is then handled like a condition on any plain column.
 PART_ID: Final = -(2**40)
 
 
@@ -55,13 +61,15 @@ class IndexPart(Protocol):
     def has_elements(self) -> bool: ...
     @property
     def has_lexemes(self) -> bool: ...
-    def computes(self, expression: Expression, source_of: Callable[[int], str]) -> bool: ...
+    def computes(self, expression: Expression, source_of: Callable[[int], str]) -> bool:
+        """Return True if an expression of a scan is this part. ``source_of`` gives the source of a column's id."""
 
 
 class PartCondition(msgspec.Struct, frozen=True):
     """What a condition says about one part of a key, which is the column ``PART_ID`` in it."""
 
     restriction: Restriction
+    #: The mask that has only this condition.
     bit: int
     #: True if an array must have all of the restriction's values, as for ``@>``.
     needs_all: bool = False
@@ -74,6 +82,7 @@ class KeyMatch(msgspec.Struct, frozen=True):
 
     #: The index's place among those that were offered.
     number: int
+    #: For ``shop = 1 AND created > $1 AND created < $2``, this has one condition for ``shop`` and two for ``created``.
     parts: tuple[tuple[PartCondition, ...], ...]
 
 
@@ -88,6 +97,7 @@ class Choices(msgspec.Struct, frozen=True):
     """The ways to find all rows that satisfy some conditions. Those that are likely to find fewest come first."""
 
     matches: tuple[KeyMatch | UnionMatch, ...]
+    #: The mask that has all of these conditions.
     all_conditions: int
 
 
@@ -99,9 +109,9 @@ class OrderMatch(msgspec.Struct, frozen=True):
     #: The number of further parts that agree with the sort keys.
     ordered: int
     first_key: SortKey
-    #: The operator that says how many rows are needed, or None if one is.
+    #: The operator that says how many rows are needed. It is None for ``min`` and ``max``, which need one row.
     limit: Limit | None
-    #: The conditions that narrow the range in which the index is read.
+    #: The mask of the conditions that narrow the range in which the index is read.
     conditions: int
 
 
@@ -124,6 +134,7 @@ class IndexMatcher:
         for number, parts in enumerate(self._indexes if keys else ()):
             # The parts before that of the first sort key each need an equality, as "shop = 1" in the example above.
             fixed = next((at for at, part in enumerate(parts) if self._computes(part, keys[0].expression)), None)
+            # An index of an array has a row once for each element, and so gives no order of rows.
             if fixed is None or any(part.has_elements for part in parts):
                 continue
             key = self._match_key(number, self._conditions)
@@ -131,10 +142,13 @@ class IndexMatcher:
                 continue
             ordered = 1
             for part, later in zip(parts[fixed + 1 :], keys[1:], strict=False):
+                # The index is read in one direction, so a later key needs that of the first key. It also needs the
+                # default place of NULLs, which is first only in descending order.
                 is_alike = later.is_descending == later.nulls_first == keys[0].is_descending
                 if not (is_alike and self._computes(part, later.expression)):
                     break
                 ordered += 1
+            # The sum of distinct bits is their union.
             conditions = sum({condition.bit for part in key.parts[: fixed + 1] for condition in part})
             found.append(OrderMatch(key, fixed, ordered, keys[0], limit, conditions))
         return sorted(found, key=lambda match: (-match.fixed, -match.ordered))
@@ -165,7 +179,8 @@ class IndexMatcher:
                     found.append(PartCondition(restriction, 1 << index))
             if not found:
                 break
-            # Two conditions on an array may be satisfied by different elements.
+            # Two conditions on an array may be satisfied by different elements, so only the first can narrow the
+            # search.
             matched.append(tuple(found[:1] if part.has_elements and not part.has_lexemes else found))
         return KeyMatch(number, tuple(matched))
 
@@ -195,19 +210,25 @@ class IndexMatcher:
         call = condition.condition if isinstance(condition, Term) else None
         if not isinstance(call, Call) or call.function != VECTOR_MATCH:
             return None
+        # "a || b @@ query" has the arguments a, query, b. Rebuild "a || b", which is what an index would have.
         vector, query, *appended = call.arguments
         for other in appended:
             vector = Call(VECTOR_CONCAT, (vector, other), vector.type)
         return query if self._computes(part, vector) and is_constant(query) else None
 
     def _match_elements(self, part: IndexPart, term: Term, bit: int) -> PartCondition | None:
-        """Restate a test of an array's elements as an equality that one of them has to satisfy."""
+        """Restate a test of an array's elements as an equality that one of them has to satisfy.
+
+        ``'red' = ANY (tags)`` becomes ``element = 'red'``. Both ``tags && $1`` and ``tags @> $1`` become ``element =
+        ANY ($1)``, and the latter also gets ``needs_all``.
+        """
         call = term.condition
         if not isinstance(call, Call):
             return None
         for place in _ARRAY_ARGUMENTS.get(call.function, ()):
             array, other = call.arguments[place], call.arguments[1 - place]
             compared = array.type.element
+            # Look through a cast of the whole array. It is applied to the element below instead.
             if isinstance(array, Cast) and not self._computes(part, array):
                 array = array.argument
             if compared is None or array.type.element != part.type or not self._computes(part, array):
@@ -222,6 +243,7 @@ class IndexMatcher:
         return None
 
     def _computes(self, part: IndexPart, expression: Expression) -> bool:
+        # A column that is not the scan's gets the placeholder "_" as its source.
         return part.computes(expression, lambda column_id: self._sources.get(column_id, "_"))
 
 
@@ -235,7 +257,10 @@ _ARRAY_ARGUMENTS: Final[Mapping[str, tuple[int, ...]]] = {
 
 
 def find_order(parents: Sequence[Relation]) -> tuple[Sequence[SortKey], Limit | None]:
-    """Return the keys by which the operators above a scan need only its first rows, if any, and their LIMIT."""
+    """Return the keys by which the operators above a scan need only its first rows, if any, and their LIMIT.
+
+    ``parents`` begins with the operator directly above the scan. The keys are restated in terms of the scan's columns.
+    """
     computed: dict[int, Expression] = {}
     keys: Sequence[SortKey] = ()
 
@@ -250,6 +275,7 @@ def find_order(parents: Sequence[Relation]) -> tuple[Sequence[SortKey], Limit | 
                 keys = [replace(key, expression=resolve(key.expression)) for key in parent.keys]
             case Limit():
                 return keys, parent
+            # A single min or max without GROUP BY and FILTER needs only the first row that is not NULL.
             case Aggregation(keys=(), aggregates=(Item(expression=Aggregate(filter=None) as only),)) if (
                 only.function in ("min", "max")
             ):
@@ -274,10 +300,13 @@ def _is_restricting(restriction: Restriction, *, to_values: bool = False) -> boo
     if isinstance(restriction, Term):
         if restriction.column is None or restriction.column.id != PART_ID or restriction.is_negated:
             return False
+        # ILIKE ignores case, so its matches do not form one range of the index.
         return restriction.operator in ("op_=", "op_isnull") if to_values else restriction.operator != "op_ilike"
-    # The first branch of `$1 IS NULL OR a = $1` may turn out to be false.
+    # Terms that read no column are ignored. In `$1 IS NULL OR a = $1`, the first branch may turn out to be false when
+    # the plan runs, and the second one then restricts the column.
     parts = [part for part in restriction.parts if not (isinstance(part, Term) and part.is_constant)]
     answers = [_is_restricting(part, to_values=to_values) for part in parts]
+    # An AND needs one child that restricts, and an OR needs all of them to.
     return any(answers) and (isinstance(restriction, AllOf) or all(answers))
 
 

@@ -1,4 +1,8 @@
-"""Prepares the elements of an array for a cast with PostgreSQL's meaning, so that ``{2.7}`` becomes ``{3}``."""
+"""Prepares the elements of an array for a cast with PostgreSQL's meaning, so that ``{2.7}`` becomes ``{3}``.
+
+The function ``_postgres_elements`` changes each element of a possibly nested array, and the cast itself follows. As in
+PostgreSQL, a numeric is rounded half away from zero, and a float half to even. A numeric is passed as its text.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +21,7 @@ POSTGRES_ELEMENTS: Final = "_postgres_elements"
 
 
 def _elements_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
+    """Return the function that changes one array, given the types of the call."""
     source, target = innermost(arguments[0]), innermost(result)
     change = _choose_change(source, target)
 

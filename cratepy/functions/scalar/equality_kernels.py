@@ -2,6 +2,9 @@
 
 Two arrays are equal if they have the same length, and all pairs of their elements are equal. Two documents with the
 same text are equal. Cheap tests show that most others differ, and the *undecided* rest goes to the row function.
+
+A *kernel* computes a function for whole columns. Its ``PartialResult`` marks the rows that it leaves to the *row
+function*, which computes one row in Python. ``Elements`` flattens the lists of all rows into one array.
 """
 
 from __future__ import annotations
@@ -54,6 +57,7 @@ def equality_kernel(*, is_negated: bool, compares_nulls: bool) -> ArrowMaker:
 def _compare_lists(left: pa.Array, right: pa.Array) -> tuple[np.ndarray, np.ndarray]:
     """Return the masks of the equal pairs and of the undecided ones. Within a list, NULL equals NULL."""
     is_equal = to_mask(pc.equal(left.value_lengths(), right.value_lengths()))
+    # Only pairs of the same length remain, so their flat elements line up.
     first, second = (Elements(side.filter(is_equal)) for side in (left, right))
     are_null = to_mask(pc.and_(first.values.is_null(), second.values.is_null()))
     matches = first.count_per_row(to_mask(pc.equal(first.values, second.values)) | are_null)
@@ -67,11 +71,15 @@ def _compare_documents(left: pa.Array, right: pa.Array) -> tuple[np.ndarray, np.
     Equal documents can differ only in how they spell their numbers, as ``[1.0]`` and ``[1]`` do.
     """
     is_equal, kinds = to_mask(pc.equal(left, right)), kinds_of(left)
+    # Different texts can be equal only if they have the same kind of value. The kinds from NUMBER on are numbers,
+    # booleans, arrays and objects. Nulls and strings have only one spelling.
     may_be_equal = ~is_equal & (kinds == kinds_of(right)) & (kinds >= NUMBER)
+    # Two bare numbers differ if their doubles do.
     numbers = np.flatnonzero(may_be_equal & (kinds == NUMBER))
     may_be_equal[numbers] = to_mask(pc.equal(*(side.take(numbers).cast(pa.float64()) for side in (left, right))))
     rows = np.flatnonzero(may_be_equal)
     rows = rows[_count_spaces_and_quotes(left.take(rows)) == _count_spaces_and_quotes(right.take(rows))]
+    # A remaining pair is undecided if a side has a number with other spellings, such as 1.0, -0 or 1e3.
     is_unsure: np.ndarray = np.zeros(len(left), bool)
     for side in (left, right):
         is_unsure[rows] |= to_mask(pc.match_substring_regex(side.take(rows), JSONB_MAY_DIFFER_FROM_KEY))
@@ -81,4 +89,5 @@ def _compare_documents(left: pa.Array, right: pa.Array) -> tuple[np.ndarray, np.
 def _count_spaces_and_quotes(texts: pa.Array) -> np.ndarray:
     """Count the spaces and quotes of each document, which no other spelling of its numbers changes."""
     data, offsets = string_bytes(texts)
+    # The search gives the number of such bytes before each row, and the differences those within each row.
     return np.diff(np.searchsorted(np.flatnonzero((data == ord(" ")) | (data == ord('"'))), offsets))

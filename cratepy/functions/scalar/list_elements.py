@@ -29,6 +29,7 @@ class Elements:
 
     def count_per_row(self, marks: np.ndarray) -> np.ndarray:
         """Return, for each row, how many of its elements are true in the mask ``marks``."""
+        # before[i] is the number of marks before element i.
         before = np.concatenate([[0], marks.cumsum()])
         found: np.ndarray = before[self.ends] - before[self.starts]
         return found
@@ -42,6 +43,7 @@ class Elements:
         if len(plain) == 1:
             return plain[0]
         if plain.type == pa.large_string():
+            # The product adds up the bytes of each row's operand times the number of its elements.
             if to_numbers(pc.binary_length(plain)) @ self.lengths > batch_bytes_max():
                 return None
         return plain.take(np.repeat(np.arange(len(plain)), self.lengths))
@@ -63,6 +65,7 @@ def build_lists(lengths: np.ndarray, values: pa.Array, is_null: pa.Array | None 
 
 def expand_ranges(starts: np.ndarray, lengths: np.ndarray) -> np.ndarray:
     """Return all indexes of some ranges. The starts 5 and 1 with the lengths 2 and 3 give 5, 6, 1, 2, 3."""
+    # Count 0, 1, 2, ... through the result, and shift each range from its place in the result to its start.
     indexes: np.ndarray = np.repeat(starts - (lengths.cumsum() - lengths), lengths) + np.arange(lengths.sum())
     return indexes
 
@@ -79,6 +82,9 @@ def encode_with_rows(
     """Return a number for each value and for each of the others. They are equal for equal values of the same row.
 
     NULL equals NULL here. All values that none of the others equals share one number in each row.
+
+    The number is ``row * (count + 1) + code``, where the code is the value's index among the ``count`` distinct others,
+    or ``count`` if it is none of them. With the others "a" and "b", the value "b" in row 2 gets 2 * 3 + 1.
     """
     distinct = _normalize_floats(others).dictionary_encode("encode")
     count = len(distinct.dictionary)
@@ -95,4 +101,5 @@ def _normalize_floats(values: pa.Array) -> pa.Array:
     """Give equal floats the same bits, by which Arrow hashes them."""
     if not pa.types.is_floating(values.type):
         return values
+    # NaN has many bit patterns, and adding 0.0 turns -0.0 into 0.0.
     return pc.if_else(pc.is_nan(values), np.nan, pc.add(values, 0.0))

@@ -3,6 +3,10 @@
 They compute indexes into the flattened elements (:mod:`cratepy.functions.scalar.list_elements`). To join two columns
 of lists, for example, the elements of both are sorted by their rows, and a stable sort keeps the left ones first. The
 rows with invalid arguments go to the row function.
+
+A *kernel* computes a function for whole columns. The second field of a ``PartialResult`` marks the rows that it leaves
+to the *row function*, which computes one row in Python and raises the errors. ``Elements`` has the flat ``values``, the
+row of each of them (``rows``), and the ``starts``, ``ends`` and ``lengths`` of the rows.
 """
 
 from __future__ import annotations
@@ -22,7 +26,10 @@ from cratepy.types.data_types import DataType, TypeKind, innermost
 
 
 def for_same_elements(kernel: Callable[..., Any], *, operands: int | None = None) -> ArrowMaker:
-    """Return a factory that offers the kernel if the first arguments hold the result's elements without a cast."""
+    """Return a factory that offers the kernel if the first arguments hold the result's elements without a cast.
+
+    ``operands`` says how many arguments have to do so. By default, all of them do.
+    """
 
     def choose(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
         is_known = result.element is not None and innermost(result).kind != TypeKind.UNDEFINED
@@ -57,6 +64,7 @@ def cut(lists: pa.Array, firsts: pa.Array, lasts: pa.Array) -> PartialResult:
     elements = Elements(lists)
     first: np.ndarray = to_numbers(firsts.fill_null(1)).astype(np.int64)
     last = to_numbers(lasts.fill_null(2**31 - 1))
+    # Both bounds count from 1 and are included. A row with a bound below 1 is left to the row function.
     lengths = np.maximum(np.minimum(last, elements.lengths) - first + 1, 0) * (first >= 1)
     values = elements.values.take(expand_ranges(elements.starts + first - 1, lengths))
     return PartialResult(build_lists(lengths, values, lists.is_null()), (first < 1) | (last < 1))
@@ -77,4 +85,5 @@ def flatten(lists: pa.Array) -> pa.Array:
     """Compute ``array_unnest``, which removes one level of nesting."""
     outer = Elements(lists)
     inner = Elements(outer.values)
+    # Given lengths instead of a mask, count_per_row adds them up for each row.
     return build_lists(outer.count_per_row(inner.lengths), inner.values, lists.is_null())

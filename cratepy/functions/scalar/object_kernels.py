@@ -2,6 +2,11 @@
 
 An object is a text such as ``{"x":1}``, and a record is the array of its fields, such as ``[1,"a"]``. NULL among the
 texts marks a row that the row function has to compute (see :mod:`cratepy.types.json_columns`).
+
+A *kernel* computes a function for whole columns, and the *row function* for one row in Python. ``leave_nulls`` hands it
+the rows whose result is NULL although no argument is. ``kinds_of`` tells the kind of each JSON value. The lowest three
+are UNSURE (NULL in the column), MISSING (an absent key) and NULL (JSON's null). ``rewrite(texts, AS_OBJECT)`` decodes
+texts and writes them again in a normal form, and ``Members`` splits containers.
 """
 
 from __future__ import annotations
@@ -57,6 +62,7 @@ from cratepy.types.string_arrays import find_rows, null_matches, null_rows
 def map_kernel(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
     """Return the kernel that builds an object from alternating constant names and values."""
     types = arguments[1::2]
+    # The row function has to convert times and JSON, whose Python values are not what an object stores.
     if not types or any(
         has_time_form(data_type) or innermost(data_type).kind in JSON_TEXT_KINDS for data_type in types
     ):
@@ -66,7 +72,8 @@ def map_kernel(arguments: tuple[DataType, ...], _result: DataType) -> Callable[.
         texts = write_values(from_arrow(array, source))
         if innermost(source).kind not in (*FLOAT_KINDS, TypeKind.FLOAT_VECTOR):
             return texts
-        return pc.if_else(array.is_null(), texts, null_matches(texts, "null"))  # The encoder writes NaN as null.
+        # The encoder writes NaN as null, so any null within a value that is not NULL goes to the row function.
+        return pc.if_else(array.is_null(), texts, null_matches(texts, "null"))
 
     def kernel(*arrays: pa.Array) -> PartialResult | None:
         names = list(map(constant_value_of, arrays[::2]))
@@ -81,9 +88,11 @@ def map_kernel(arguments: tuple[DataType, ...], _result: DataType) -> Callable[.
 def field_kernel(source: DataType, result: DataType) -> Callable[..., Any] | None:
     """Return the kernel that reads a constant key of an object or a record, where it has the type that is wanted."""
     is_record = source.kind == TypeKind.RECORD
+    # A record holds a json or jsonb field as a string.
     target = TEXT if is_record and result.kind in JSON_TEXT_KINDS else result
     # The kind of JSON value that gives the result without a conversion. Other kinds are left to the row function.
     wanted = {TEXT: STRING, BIGINT: NUMBER, INTEGER: NUMBER, DOUBLE: NUMBER, BOOLEAN: json_columns.BOOLEAN}.get(target)
+    # A key without a declared type can hold any JSON value, whose text is then the result as it is.
     is_untyped = target.kind == TypeKind.OBJECT and target.has_untyped_keys and not target.fields
     cast = find_column_cast(TEXT, target) if wanted not in (None, STRING) else None
     places = {field.name: place for place, field in enumerate(source.fields)}
@@ -120,6 +129,7 @@ def is_null_or_empty(values: pa.Array) -> pa.Array:
     """Compute ``null_or_empty`` of an array or an object."""
     if pa.types.is_list(values.type):
         return pc.equal(pc.list_value_length(values), 0).fill_null(True)
+    # The pattern matches the texts null, [] and {}.
     return pc.match_substring_regex(values, r"^\s*(?:null|[\[{]\s*[\]}])").fill_null(True)
 
 
@@ -136,6 +146,7 @@ def _merge_objects(left: pa.Array, right: pa.Array, *, keeps_null: bool) -> Part
     # Join the texts between the braces of both sides. Decoding the result keeps the last value of a repeated key.
     sides = [pc.ascii_trim_whitespace(_keep_objects(side.fill_null("{}"))) for side in (left, right)]
     inner = interleave([pc.ascii_trim_whitespace(pc.utf8_slice_codeunits(side, 1, -1)) for side in sides])
+    # "inner" has the left and the right side of each row in turn, so an index // 2 is the row. Empty sides are dropped.
     kept = np.flatnonzero(~to_mask(pc.equal(inner, "")))
     merged = rewrite(assemble(np.full(len(left), OBJECT), kept // 2, inner.take(kept)), AS_OBJECT)
     values = null_rows(merged, find_rows(pc.and_(left.is_null(), right.is_null()))) if keeps_null else merged

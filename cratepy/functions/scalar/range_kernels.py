@@ -5,6 +5,10 @@ A boundary is an integer here: twice a value just before that value, and one mor
 
 In Arrow, a range is its text. The kernels cut the bounds out of it, and cast them to the type of the elements. A row is
 *unsure* if that fails, and the row function then computes it.
+
+A *kernel* computes a function for whole columns, and the *row function* for one row in Python. ``leave_nulls(result,
+argument)`` marks the rows whose result is NULL although their argument is not. Ranges of numerics have no integer
+boundaries, so they get no kernels for tests and construction.
 """
 
 from __future__ import annotations
@@ -49,6 +53,7 @@ class Spans(NamedTuple):
 
 
 def contain(whole: Spans, part: Spans) -> Any:
+    """Return the mask of the rows in which ``whole`` contains ``part``. Every range contains the empty one."""
     return part.is_empty | (~whole.is_empty & (whole.start <= part.start) & (part.end <= whole.end))
 
 
@@ -95,9 +100,11 @@ def constructor_kernel(arguments: tuple[DataType, ...], result: DataType) -> Cal
             lower = _find_successors(lower, of) if ends[0] == "(" else lower
             upper = _find_successors(upper, of) if ends[1] == "]" else upper
             ends = "[)"
+        # The halves of the text are "[1," and "5)". A NULL bound makes its half NULL, and that side is then open.
         first = concatenate(ends[0] + before, _cast(lower, of, TEXT).cast(pa.string()), after + ",")
         second = concatenate(before, _cast(upper, of, TEXT).cast(pa.string()), after + ends[1])
         texts = concatenate(first.fill_null("(,"), second.fill_null(")"))
+        # Equal bounds give an empty range unless both are included. For reversed ones, the row function raises.
         is_empty = to_mask(pc.greater_equal(lower, upper)) & (ends != "[]")
         is_unsure = leave_nulls(first, lowers).needs_fallback | leave_nulls(second, uppers).needs_fallback
         return PartialResult(pc.if_else(is_empty, EMPTY, texts) if is_empty.any() else texts, is_unsure | is_reversed)
@@ -116,12 +123,14 @@ def _cast(values: pa.Array, source: DataType, target: DataType) -> pa.Array:
 
 
 def _find_successors(values: pa.Array, of: DataType) -> pa.Array:
+    """Return the next integer or the next day after each value, or NULL if that might overflow."""
     numbers = _cast(values, of, BIGINT)
     numbers = null_rows(numbers, np.flatnonzero(to_numbers(numbers) > _VALUE_MAX))
     return _cast(pc.add(numbers, 1 if of.is_integer else TICKS_PER_DAY), BIGINT, of)
 
 
 def _read_spans(array: pa.Array, kind: DataType) -> Spans:
+    # A constant is parsed only once.
     if len(array) > 1 and is_repeated(array):
         return Spans(*(np.repeat(field, len(array)) for field in _read_spans(array[:1], kind)))
     if kind.kind != TypeKind.RANGE:
@@ -139,14 +148,19 @@ def _read_spans(array: pa.Array, kind: DataType) -> Spans:
 
 def _find_boundaries(values: pa.Array, kind: DataType) -> tuple[Any, Any]:
     """Return the boundary just before each value, and a mask of the values that are too far from zero."""
+    # A time counts ticks, which are the unit of its type. The factor converts those to microseconds.
     factor, ticks = (1, pa.int64()) if kind.is_integer else (kind.unit.micros, kind.unit.arrow)
     numbers = to_numbers(values.cast(ticks))
     return numbers * (2 * factor), (numbers > _VALUE_MAX // factor) | (numbers < -_VALUE_MAX // factor)
 
 
 def _cut_bounds(ranges: pa.Array) -> list[tuple[pa.Array, Any]]:
-    """Return, for each side, the texts of the bounds or NULL, and whether the boundary lies after the bound."""
+    """Return, for each side, the texts of the bounds or NULL, and whether the boundary lies after the bound.
+
+    For ``[1,5]``, the lower side is ``1`` and False, and the upper side is ``5`` and True.
+    """
     has_bounds = pc.not_equal(ranges, EMPTY).fill_null(False)
+    # Empty ranges and NULLs are replaced by "(,)", so that each row has exactly one comma.
     data, offsets = string_bytes(pc.if_else(has_bounds, ranges, "(,)") if has_bounds.false_count else ranges)
     firsts, commas = offsets[:-1], np.flatnonzero(data == ord(","))
     lasts: np.ndarray = offsets[1:] - 1

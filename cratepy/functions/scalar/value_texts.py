@@ -1,6 +1,9 @@
 """Writes arrays of any type as strings, for the kernels that put values into JSON, a template or a joined text.
 
 Each writer returns an array of the type ``string``, with NULL also for the values that it leaves to the row function.
+
+A *kernel* computes a function for whole columns, and the *row function* for one row in Python. A value has two texts:
+that of a cast to text (``cast_to_text``), and the one that PostgreSQL would send to a client (``output_text``).
 """
 
 from __future__ import annotations
@@ -47,6 +50,7 @@ def find_output_writer(source: DataType, zone: TimeZone | None) -> Kernel | None
         return partial(format_intervals, is_postgres=True)
     if source.kind == TypeKind.TIMETZ or (write := find_text_writer(source)) is None:
         return None
+    # A numeric with a display scale is padded with zeros to that many places, as in 1.50.
     if (scale := source.display_scale) is None:
         return write
     return lambda array: pad_numbers(write(array), scale)
@@ -54,5 +58,6 @@ def find_output_writer(source: DataType, zone: TimeZone | None) -> Kernel | None
 
 def _write_timestamps(source: DataType, zone: TimeZone | None, array: pa.Array) -> pa.Array:
     ticks, unit = to_numbers(array), source.unit
+    # A time that a zone's offset could move out of the years 1 to 9999 is left to the row function.
     is_distant = (ticks < unit.year_1 + unit.per_day) | (ticks >= unit.year_10000 - unit.per_day)
     return timestamp_texts(null_rows(array, np.flatnonzero(is_distant)), source, zone, is_trimmed=True)

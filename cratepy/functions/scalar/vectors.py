@@ -4,6 +4,10 @@ All of them are exact, and compute with double precision.
 
 Each function is a *formula* on two matrices, which have one vector in each row. ``_compute_row`` applies it to a single
 pair, and ``_compute_arrays`` to Arrow's lists, in groups of vectors that have the same length.
+
+In a ``Declaration``, ``row`` computes one row, and ``arrow`` returns the function for whole arrays. With
+``takes_constants_once``, that function gets a constant as an array of one row. ``protocol_level`` says from which
+version on the nodes know a signature.
 """
 
 from __future__ import annotations
@@ -30,6 +34,7 @@ _Formula = Callable[[np.ndarray, np.ndarray], np.ndarray]
 
 
 def _multiply(left: np.ndarray, right: np.ndarray) -> np.ndarray:
+    """Return the inner product of each pair of rows."""
     return np.einsum("ij,ij->i", left, right)
 
 
@@ -44,8 +49,11 @@ def _cosine_distance(left: np.ndarray, right: np.ndarray) -> np.ndarray:
 
 
 def _score(measure: Measure, left: np.ndarray, right: np.ndarray) -> np.ndarray:
+    """Return the scores of ``vector_similarity``, which are higher for vectors that are more alike."""
     if measure is Measure.COSINE:
-        scores = np.nan_to_num(measure.score(2 * _cosine_distance(left, right)))  # NaN would be the best score.
+        # The measure expects the squared distance of the unit vectors, which is twice the cosine distance. The NaN of a
+        # vector of zeros becomes 0, because it would sort as the best score.
+        scores = np.nan_to_num(measure.score(2 * _cosine_distance(left, right)))
     else:
         scores = measure.score(_sum_squares(left, right) if measure is Measure.EUCLIDEAN else -_multiply(left, right))
     return scores.astype(np.float32)
@@ -68,6 +76,7 @@ def _compute_arrays(formula: _Formula, left: pa.Array, right: pa.Array) -> pa.Ar
     with np.errstate(all="ignore"):
         for length in np.unique(lengths[is_known]).tolist():
             rows = np.flatnonzero(is_known & (lengths == length))
+            # This many vectors make one slice. The ones avoid a division by zero and a step of zero.
             step = _SLICE_NUMBERS // (length + 1) + 1
             read_left, read_right = _open_rows(left, length), _open_rows(right, length)
             for start in range(0, len(rows), step):
@@ -91,6 +100,7 @@ def _similarity(left: list[float], right: list[float], name: str = Measure.EUCLI
 def _similarities(left: pa.Array, right: pa.Array, names: pa.Array | None = None) -> pa.Array | None:
     """Compute ``vector_similarity``, unless the rows ask for different measures."""
     name, *others = [Measure.EUCLIDEAN] if names is None else names.cast(pa.string()).unique().to_pylist()
+    # The last test finds two constant vectors beside a column of names, for which the result would have too few rows.
     if name is None or others or max(len(left), len(right)) < len(names or ()):
         return None
     return _compute_arrays(partial(_score, parse_measure(name)), left, right)

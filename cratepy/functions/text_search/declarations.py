@@ -2,6 +2,10 @@
 
 A function that analyzes text takes a configuration first. If a call has none, ``sql.analyze.expression.text_search``
 adds ``get_current_ts_config()``.
+
+A *configuration* names the language whose stop words and stemmer apply. In a ``Declaration``, ``row`` computes one row,
+``row_of`` chooses such a function by the types, and ``arrow`` chooses one for whole arrays. Names that begin with an
+underscore are internal, and mostly stand for operators. Vectors and queries are passed as their texts.
 """
 
 from __future__ import annotations
@@ -42,6 +46,7 @@ VECTOR_MATCH: Final = "_tsvector_matches"
 VECTOR_CONCAT: Final = "_tsvector_op_||"
 #: ``text @@ text``.
 TEXT_MATCH: Final = "_text_matches"
+#: The protocol level from which nodes know these functions.
 _LEVEL: Final = 31
 _QUERY_MAKERS: Final[dict[str, queries.MakeQuery]] = {
     "to_tsquery": queries.read_operators,
@@ -81,7 +86,7 @@ def _match_texts(context: Any, text: str, search: str) -> bool | None:
         try:
             return match_silently(parse_jsonb(text), search)
         except ValueError:
-            pass
+            pass  # The text is no JSON, so this is a text search after all.
     configuration = _get_configuration(context)  # Only now, because JSON does not need a valid one.
     return is_match(make_vector(configuration, text), queries.make_query(queries.read_words, configuration, search))
 
@@ -96,6 +101,7 @@ def _negate(text: str) -> str:
 
 
 def _rank(measure: Callable[..., float], first: Any, *others: Any) -> float:
+    """Call a ranking function. The first SQL argument is the vector, unless an array of weights precedes that."""
     if isinstance(first, str):
         return to_real(measure(ranking.DEFAULT_WEIGHTS, first, *others))
     return to_real(measure(ranking.read_weights(first), *others))

@@ -6,6 +6,10 @@ so that it does not end in a short word or a number. All ranges here include the
 A *hit* is a token that the query names. For ``fat & rat`` in "a fat cat ate a rat today", the hits are ``fat`` and
 ``rat``, and the cover is "fat cat ate a rat". By default one *passage* is shown. With MaxFragments, several shorter
 *fragments* are.
+
+A token is a triple of its text, its kind and ``is_split``, which is true if the next tokens repeat it in parts, as for
+``e-mail``. Blanks are tokens too, so the index of a token differs from its *position*, which counts only words. The
+*operands* of a query are its lexemes (stemmed words). ``end_if_abandoned`` raises if the statement was cancelled.
 """
 
 from __future__ import annotations
@@ -49,12 +53,14 @@ class _Options(NamedTuple):
     fragmentdelimiter: str = " ... "
 
 
+#: The indexes of the first and the last token.
 _Range = tuple[int, int]
 
 
 def make_headline(configuration: str, text: str, query: str, options: str = "") -> str:
     """Implement ``ts_headline``."""
     chosen = _read_options(options)
+    # These checks raise if the work, and then the result with its marks, would take too much memory.
     check_result("ts_headline", len(text), largest_argument=len(text), work_bytes=_CHARACTER_BYTES * len(text))
     document = _Document(configuration, text, read_query(query), chosen)
     added = len(document.hits) * len(chosen.startsel + chosen.stopsel + chosen.fragmentdelimiter)
@@ -106,13 +112,16 @@ class _Document:
         operands = set(list_operands(query))
         position = 0
         for index, (token, kind, _) in enumerate(self.tokens):
+            # The lexeme is None for a token without a position, such as a blank, and "" for a stop word.
             if (lexeme := find_lexeme(configuration, token, kind)) is not None:
                 end_if_abandoned()
                 position += 1
                 if lexeme and (named := [operand for operand in operands if operand.names(lexeme)]):
                     self._named[index] = position, named
+        #: The indexes of the hits, in ascending order.
         self.hits = list(self._named)
         self._are_words = [kind not in (Kind.BLANK, Kind.TAG) and not is_split for _, kind, is_split in self.tokens]
+        #: The number of words before each token, and finally that of all words.
         self._words_before = [0, *accumulate(self._are_words)]
 
     def _count_words(self, first: int, last: int) -> int:
@@ -144,7 +153,7 @@ class _Document:
                     break
 
     def _reach(self, first: int, words: int) -> int:
-        """Return the token with which a range from ``first`` has so many words, or the last one of the text."""
+        """Return the index at which a range from ``first`` has so many words, or that of the text's last token."""
         return min(bisect_left(self._words_before, self._words_before[first] + words), len(self.tokens)) - 1
 
     def find_beginning(self) -> _Range:
@@ -191,6 +200,7 @@ class _Document:
         chosen: list[_Range] = []
         for first, last in candidates:
             end_if_abandoned()
+            # Take a piece only if it overlaps no chosen fragment. It may then grow as far as its chosen neighbours.
             if len(chosen) < self._options.maxfragments and all(last < start or end < first for start, end in chosen):
                 lowest = max([end + 1 for _, end in chosen if end < first], default=0)
                 highest = min([start - 1 for start, _ in chosen if start > last], default=len(self.tokens) - 1)
@@ -208,12 +218,15 @@ class _Document:
         number = bisect_left(self.hits, first)
         while number < len(self.hits) and (start := self.hits[number]) <= last:
             end = min(self._reach(start, self._options.maxwords) + 1, last)
+            # Go on to the first hit after this piece. "number" counts hits, and advances by at least one.
             number = max(bisect_right(self.hits, end), number + 1)
             yield start, self.hits[number - 1]
 
     def _extend_fragment(self, first: int, last: int, room: _Range) -> _Range:
         """Add words on both sides of a fragment, up to MaxWords and within ``room``."""
         most = self._options.maxwords
+        # Up to half of the missing words go before the fragment, and the rest after it. Each side is then shortened to
+        # a good end.
         before, start = (most - self._count_words(first, last)) // 2, first
         while start > room[0] and self._count_words(start, first - 1) < before:
             start -= 1

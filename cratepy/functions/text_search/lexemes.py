@@ -2,6 +2,9 @@
 
 A *lexeme* is a word in the form in which it is searched. With ``english``, "The fat rats" has a stop word and the
 lexemes ``fat`` and ``rat``, so its vector is ``'fat':2 'rat':3``.
+
+A *configuration* is the name of a language, or ``simple``, which neither stems nor drops words. A *run* is a stretch of
+text between white space, and is the unit that is cached.
 """
 
 from __future__ import annotations
@@ -57,6 +60,7 @@ _INDEXED_KINDS: Final = (Kind.WORD, Kind.NAME, Kind.NUMBER)
 @functools.cache
 def _build_normalizer(configuration: str) -> Callable[[str], str]:
     """Return the function that gives the stem of a word in lower case, or "" for a stop word."""
+    # "stem" is None for a configuration that is no language of Snowball. "str" then leaves each word as it is.
     stem = build_snowball_stemmer("dutch_porter" if configuration == "dutch" else configuration)
     if stem is None:
         return str
@@ -82,8 +86,8 @@ def find_lexeme(configuration: str, token: str, kind: Kind) -> str | None:
 
 def split_lexemes(configuration: str, text: str) -> Iterable[str]:
     """Return the lexeme at each position of a text, which is "" for a stop word."""
-    # Only a tag can contain a space, so in other texts each run can be looked up by itself. At the very start, a dot
-    # or a tilde can begin a path.
+    # Each run can usually be analyzed by itself. The exceptions are a tag, which is the only token with spaces in it,
+    # and a dot or a tilde at the very start of the text, which can begin a path there but not after a space.
     if "<" in text or text.startswith((".", "~")) or len(text) > SPLIT_TEXT_CHARS_MAX:
         return _analyze(configuration, text)
     end_if_abandoned()
@@ -96,6 +100,7 @@ def split_lexemes(configuration: str, text: str) -> Iterable[str]:
 
 
 def _analyze_run(configuration: str, run: str) -> tuple[str, ...]:
+    # The space keeps the run from being read as the start of a text.
     return tuple(_analyze(configuration, f" {run}"))
 
 
@@ -120,7 +125,10 @@ def make_vector(configuration: str, *texts: str) -> str:
             has_lexemes = True
             if (known := positions.get(lexeme)) is None:
                 positions[lexeme] = [min(position, POSITION_MAX)]
+            # A lexeme has a limited number of positions. All beyond POSITION_MAX count as that one, which is listed
+            # once.
             elif len(known) < LEXEME_POSITIONS_MAX - 1 and known[-1] < POSITION_MAX:
                 known.append(min(position, POSITION_MAX))
+        # Adding True leaves the free position after this text.
         last = position + has_lexemes
     return " ".join([f"{quote_lexeme(key)}:{','.join(map(str, positions[key]))}" for key in sorted(positions)])

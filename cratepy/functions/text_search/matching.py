@@ -6,6 +6,10 @@ position of ``rat``, so the phrase matches.
 
 For an array, a regular expression finds the vectors that contain each lexeme. That decides most rows, and the others go
 to the row function.
+
+A vector is a string of *lexemes* (stemmed words) with their positions. A position may have a *weight* from A to D, and
+a *stripped* lexeme has no positions. A query is a tree of ``Lexeme``, ``Not`` and ``Chain``, which joins several
+operands by AND, OR or PHRASE. The *row function* is ``is_match``, and the *kernel* for arrays is ``match_array``.
 """
 
 from __future__ import annotations
@@ -43,7 +47,7 @@ _LOOKUP_NS: Final = 3_000
 FindPositions = Callable[[Lexeme], Collection[int] | None]
 
 
-class _Places(NamedTuple):
+class _Matches(NamedTuple):
     """The positions at which the matches of a part of a phrase end."""
 
     ends: frozenset[int]
@@ -62,6 +66,7 @@ def is_match(vector: str, query: str, *appended: str) -> bool:
     tree = read_query(query)
     if tree is None:
         return False
+    # A proper concatenation renumbers the positions, which matters only to phrases and weights.
     if appended and _reads_positions(tree):
         vector = reduce(concatenate, appended, vector)
     elif appended:
@@ -92,29 +97,31 @@ def is_satisfied(query: Query, find: FindPositions) -> bool:
     if isinstance(query, Not):
         return not is_satisfied(query.operand, find)
     if query.operator == PHRASE:
-        return (places := _locate(query, find)) is not None and not places.is_empty
+        return (matches := _locate(query, find)) is not None and not matches.is_empty
     return (all if query.operator == AND else any)(is_satisfied(operand, find) for operand in query.operands)
 
 
-def _locate(query: Query, find: FindPositions) -> _Places | None:
+def _locate(query: Query, find: FindPositions) -> _Matches | None:
     """Return where a part of a phrase matches, or None if that depends on a lexeme without positions."""
     if isinstance(query, Lexeme):
-        return None if (positions := find(query)) is None else _Places(frozenset(positions))
+        return None if (positions := find(query)) is None else _Matches(frozenset(positions))
     if isinstance(query, Not):
-        places = _locate(query.operand, find)
-        return None if places is None else _negate(places)
+        matches = _locate(query.operand, find)
+        return None if matches is None else _negate(matches)
     left = _locate(query.operands[0], find)
     for at, operand in enumerate(query.operands[1:]):
         right = _locate(operand, find)
+        # An AND or a phrase with a part that matches nowhere is false, even if its other part is unknown.
         if query.operator != OR and any(side is not None and side.is_empty for side in (left, right)):
-            return _Places(frozenset())
+            return _Matches(frozenset())
         left = None if left is None or right is None else _combine(query, at, left, right)
     return left
 
 
-def _combine(chain: Chain, at: int, left: _Places, right: _Places) -> _Places:
-    """Apply a chain's operator to the places of the operands before and after its occurrence number ``at``."""
+def _combine(chain: Chain, at: int, left: _Matches, right: _Matches) -> _Matches:
+    """Combine ``left``, the matches of a chain's operands up to the index ``at``, with ``right``, those of the next."""
     if chain.operator == PHRASE:
+        # Move the ends of the left matches to where the right ones would have to end.
         width = left.width + chain.distances[at] + right.width
         return _intersect(_widen(left, width), right._replace(width=width))
     # The operands of AND and OR begin at the same position, and the narrower one is taken to be as wide as the other.
@@ -125,24 +132,29 @@ def _combine(chain: Chain, at: int, left: _Places, right: _Places) -> _Places:
     return _negate(_intersect(_negate(left), _negate(right)))  # This is OR, by De Morgan's law.
 
 
-def _negate(places: _Places) -> _Places:
-    return _Places(places.ends, not places.is_negated, places.width)
+def _negate(matches: _Matches) -> _Matches:
+    return _Matches(matches.ends, not matches.is_negated, matches.width)
 
 
-def _widen(places: _Places, width: int) -> _Places:
-    return _Places(frozenset([end + width - places.width for end in places.ends]), places.is_negated, width)
+def _widen(matches: _Matches, width: int) -> _Matches:
+    """Return matches that begin where these do, but have another width, which moves their ends."""
+    return _Matches(frozenset([end + width - matches.width for end in matches.ends]), matches.is_negated, width)
 
 
-def _intersect(left: _Places, right: _Places) -> _Places:
+def _intersect(left: _Matches, right: _Matches) -> _Matches:
+    """Return the matches that both sides have. The sides must have the same width."""
     if left.is_negated and right.is_negated:
-        return _Places(left.ends | right.ends, True, left.width)
+        return _Matches(left.ends | right.ends, True, left.width)
     if left.is_negated:
         left, right = right, left
-    return _Places(left.ends - right.ends if right.is_negated else left.ends & right.ends, False, left.width)
+    return _Matches(left.ends - right.ends if right.is_negated else left.ends & right.ends, False, left.width)
 
 
 def match_array(vectors: pa.Array, queries: pa.Array, *appended: pa.Array) -> PartialResult | None:
-    """Match many vectors with one query. Only the rows that have its lexemes and need their positions are left."""
+    """Match many vectors with one query, or return None to leave all of them to the row function.
+
+    The result marks the rows that the row function still has to decide, such as those with all lexemes of a phrase.
+    """
     if len(vectors) < _KERNEL_ROWS_MIN or (text := constant_value_of(queries)) is None:
         return None
     query = read_query(text)
@@ -150,6 +162,7 @@ def match_array(vectors: pa.Array, queries: pa.Array, *appended: pa.Array) -> Pa
         return None
     vectors = as_large_string(vectors)
     if appended:
+        # An array of one row stands for a constant.
         others = [as_large_string(array) if len(array) > 1 else string_scalar(array[0].as_py()) for array in appended]
         vectors = pc.binary_join_element_wise(vectors, *others, string_scalar(" "))
     spend_work(count * vectors.nbytes)
@@ -168,8 +181,12 @@ def _bound_matches(query: Query, vectors: pa.Array) -> tuple[np.ndarray, np.ndar
     if isinstance(query, Lexeme):
         # Each character is given by its number, so that none has a meaning in the pattern.
         opening = re.sub(r"[^A-Za-z0-9]", lambda found: rf"\x{{{ord(found[0]):x}}}", quote_lexeme(query.text)[:-1])
+        # "opening" is the lexeme without its closing quote, so a prefix can end there. A whole lexeme is followed by
+        # that quote, and then by its positions, the next lexeme or the end.
         pattern = f"(?:^| ){opening}" + ("" if query.is_prefix else "'(?:[: ]|$)")
         is_present = to_mask(pc.match_substring_regex(vectors, pattern))
+        # A find proves nothing if only some weights count, or if the lexeme begins with a space, a colon or a quote,
+        # which the pattern could also find in the middle of an entry.
         is_certain = is_present if can_find_as_text(query.text) and not query.weights else nowhere
         return is_certain, is_present
     if query.operator == PHRASE:
@@ -188,6 +205,7 @@ def find_required(query: Query) -> Query | None:
     if isinstance(query, Not):
         return None
     operands = [required for operand in query.operands if (required := find_required(operand)) is not None]
+    # An OR requires nothing if one of its branches does not.
     if not operands or (query.operator == OR and len(operands) < len(query.operands)):
         return None
     return operands[0] if len(operands) == 1 else Chain(OR if query.operator == OR else AND, tuple(operands))

@@ -2,6 +2,9 @@
 
 With ``english``, the text ``fat rats`` gives ``'fat' & 'rat'`` as words and ``'fat' <-> 'rat'`` as a phrase. The web
 search ``fat or -rats`` gives ``'fat' | !'rat'``, as does ``fat | !rats`` in the syntax of ``to_tsquery``.
+
+A *configuration* names the language whose stop words and stemmer turn words into *lexemes*. A query is None if nothing
+is left of it, as of a stop word. A ``Piece`` wraps such a query, and ``join_pieces`` drops the empty ones.
 """
 
 from __future__ import annotations
@@ -36,8 +39,10 @@ from cratepy.types.text_queries import (
 _CHARACTER_NS: Final = 3_000
 #: A longer row of minus signs loses pairs of them, so that no search is nested too deeply.
 _NEGATIONS_MAX: Final = 16
-#: The minus signs before an operand of a web search, and the operand. The signs of ``to_tsquery`` count as spaces.
+#: Matches an operand of a web search. Group 1 is what precedes it: minus signs, spaces, and the signs of
+#: ``to_tsquery``, which count as spaces. Group 2 is a text in double quotes, and group 3 is a word without them.
 _WEB_OPERAND: Final = re.compile(r'([\s!&|()<-]*+)(?:"([^"]*+)"?|(.[^\s!&|()<":]*+))', re.DOTALL)
+#: Matches the word "or", provided that it is a whole word and that something follows it.
 _WEB_OR: Final = re.compile(r"[\s!&|()<]*+or(?=[^\w-]\s*+\S)", re.IGNORECASE)
 
 MakeQuery = Callable[[str, str], Query | None]
@@ -82,6 +87,7 @@ def read_web_search(configuration: str, text: str) -> Query | None:
     while operand := _WEB_OPERAND.match(text, at):
         query = read_phrase(configuration, operand[3] or operand[2])
         negations = operand[1].count("-")
+        # Beyond the limit, only the parity counts: 19 minus signs give 17 negations, and 20 give 16.
         for _ in range(min(negations, _NEGATIONS_MAX + negations % 2)):
             query = query and Not(query)
         branches[-1].append(Piece(query))
@@ -95,6 +101,7 @@ def read_web_search(configuration: str, text: str) -> Query | None:
 
 def _analyze_operand(configuration: str, operand: Lexeme) -> Query | None:
     """Return the phrase of the lexemes in an operand. Each gets the operand's weights, and is a prefix if that is."""
+    # A stop word is "" but keeps its position, so "fat the rats" gives 'fat' <2> 'rat'.
     found = [(at, lexeme) for at, lexeme in enumerate(split_lexemes(configuration, operand.text)) if lexeme]
     distances = [min(found[at][0] - found[at - 1][0], DISTANCE_MAX) for at in range(1, len(found))]
     return join_queries(PHRASE, [Lexeme(lexeme, operand.weights, operand.is_prefix) for _, lexeme in found], distances)

@@ -5,6 +5,10 @@ They therefore have the values that PostgreSQL gives. We compute in doubles, so 
 Each occurrence of a lexeme has a *weight* from D to A, and each weight has a *worth* from 0 to 1. For ``fat & rat`` in
 ``'fat':1 'rat':3``, both have the worth 0.1. ``ts_rank_cd`` finds one shortest stretch that matches, with one other
 word in it, and so gives 0.1 / (1 + 1).
+
+A *lexeme* is a stemmed word, and the *operands* of a query are the lexemes or prefixes that it asks for. Weights are
+numbered from 0 for D to 3 for A, and the parameter ``weights`` has the worth of each. A *stripped* lexeme has no
+positions. ``find_entries`` returns pairs of a lexeme and a mapping from its positions to their weights.
 """
 
 from __future__ import annotations
@@ -58,7 +62,9 @@ def rank_by_frequency(weights: Sequence[float], vector: str, query: str, normali
     if tree is None or not vector:
         return 0.0
     operands = sorted({operand.text: operand for operand in list_operands(tree)}.items())
-    # For each operand, its entries: the position and the worth of each occurrence of each lexeme that it names.
+    # For each operand, this has an *entry* for each lexeme that it names, which lists pairs of a position and a worth.
+    # The prefix "ca:*" in "'car':1 'cat':2,5A" has the entries [(1, 0.1)] and [(2, 0.1), (5, 1.0)].
+    # A stripped lexeme gets the position 0 and the lowest weight.
     found = [
         [
             [(position, weights[weight]) for position, weight in positions.items()] or [(0, weights[0])]
@@ -94,6 +100,7 @@ def _measure_nearness(found: Sequence[Sequence[Sequence[tuple[int, float]]]]) ->
             end_if_abandoned()
             for other, other_worth in earlier:
                 distance = abs((position or POSITION_MAX) - (other or POSITION_MAX))
+                # Two occurrences at the same real position are no pair. Two stripped lexemes count as a far one.
                 if distance == 0 and position and other:
                     continue
                 is_near = 0 < distance <= _NEAR_DISTANCE_MAX
@@ -109,6 +116,7 @@ def _measure_nearness(found: Sequence[Sequence[Sequence[tuple[int, float]]]]) ->
 def rank_by_covers(weights: Sequence[float], vector: str, query: str, normalization: int = 0) -> float:
     """Implement ``ts_rank_cd``. It adds up the density of the *covers*, the shortest stretches that match."""
     tree = read_query(query)
+    # For each occurrence in the vector, these are the operands of the query that it satisfies.
     operands: dict[_Occurrence, list[Lexeme]] = {}
     for operand in dict.fromkeys(list_operands(tree)):
         for lexeme, positions in find_entries(vector, operand.text, is_prefix=operand.is_prefix):
@@ -123,6 +131,7 @@ def rank_by_covers(weights: Sequence[float], vector: str, query: str, normalizat
         cover = occurrences[first : last + 1]
         worths = [weights[found.weight] for found in cover]
         harmonic_mean = len(cover) / sum(1 / worth for worth in worths) if all(worths) else 0.0
+        # These are the positions within the cover at which no lexeme of the query stands.
         other_words = cover[-1].position - cover[0].position - (last - first)
         if other_words < 0:  # Several lexemes share a position.
             other_words = (last - first) // 2
@@ -135,7 +144,10 @@ def rank_by_covers(weights: Sequence[float], vector: str, query: str, normalizat
 
 
 def _list_covers(query: Query, occurrences: Sequence[tuple[int, Sequence[Lexeme]]]) -> Iterator[tuple[int, int]]:
-    """Yield the indexes of the first and the last occurrence of each cover."""
+    """Yield the indexes of the first and the last occurrence of each cover.
+
+    ``occurrences`` has the position of each occurrence and the operands that it satisfies, in the order of the text.
+    """
 
     def extend_until_match(indexes: range) -> int | None:
         seen: dict[Lexeme, list[int]] = {}
@@ -158,7 +170,7 @@ def _list_covers(query: Query, occurrences: Sequence[tuple[int, Sequence[Lexeme]
 
 
 def _normalize(rank: float, vector: str, normalization: int, *, log_base: float) -> float:
-    """Divide a rank as the bits of ``normalization`` ask. The functions differ in the logarithm of the length."""
+    """Divide a rank as the bits of ``normalization`` ask. The two ranks differ in the ``log_base`` of the length."""
     if normalization & (_BY_LOG_LENGTH | _BY_LENGTH | _BY_LEXEMES | _BY_LOG_LEXEMES):
         lexemes, length = count_entries(vector)
         divisors = {

@@ -36,46 +36,63 @@ class Kind(enum.Enum):
 #: The text and the kind of a token, and whether the next tokens repeat it in parts, as for ``e-mail`` and a URL.
 Token = tuple[str, Kind, bool]
 
-#: The parts of a host name and the attributes of a tag that are looked at. Each failed attempt reads them again.
+#: The most parts of a host name, and the most items within a tag, that a pattern looks at. They bound the time, because
+#: each failed attempt reads them again.
 _LABELS_MAX: Final = 64
 _TAG_ITEMS_MAX: Final = 1_000
 #: After so many characters, the tokenizer asks whether its statement has ended.
 _CHECK_CHARS: Final = 65_536
 
+# The patterns use the syntax of the package regex. ``*+``, ``++`` and ``(?>...)`` never give back what they have
+# matched, which avoids backtracking, and ``[A--B]`` is the characters of A that are not in B.
+
 #: As in the C library, the digits of other scripts count as letters.
 LETTER: Final = r"[[\p{Alphabetic}\p{Nd}]--[0-9]]"
 ALPHANUMERIC: Final = r"[\p{Alphabetic}\p{Nd}]"
+#: After its first letter, a word may also have combining marks.
 _INNER: Final = r"[\p{Alphabetic}\p{Nd}\p{M}]"
 _WORD: Final = rf"[0-9]*+{LETTER}{_INNER}*+"
 _WORD_WITH_DIGITS: Final = rf"(?={LETTER}*+[0-9]){_WORD}"
+#: ``www.my-shop``. A host adds a last label of at least two letters, and perhaps a port: ``www.my-shop.com:80``.
 _LABELS: Final = rf"[A-Za-z0-9]++(?:[._\-][A-Za-z0-9]++){{0,{_LABELS_MAX}}}"
 _HOST: Final = rf"{_LABELS}\.[A-Za-z]{{2,}}+(?![0-9])(?::[0-9]++)?"
 _FILE_NAME: Final = r"[A-Za-z0-9_][A-Za-z0-9_\-]*+"
 _EXTENSIONS: Final = rf"(?>\.{_FILE_NAME})"
+#: One step of a path with its slash, such as ``/notes.txt``, ``/../lib`` or ``/..``.
 _PATH: Final = rf"(?>/(?:\.\.?/|~/){{0,{_LABELS_MAX}}}(?:[.~]?{_FILE_NAME}{_EXTENSIONS}*+|\.\.(?![^/\s])))"
 _EXPONENT: Final = r"[eE][\-+]?[0-9]++"
+#: What follows the name of a tag: plain characters, and strings in double or single quotes.
 _ATTRIBUTES: Final = (
     r"""(?>[A-Za-z0-9=_#/:.&?%~\s\-]++|"(?>[^"\\]++|\\.)*+"|'(?>[^'\\]++|\\.)*+')""" f"{{0,{_TAG_ITEMS_MAX}}}+"
 )
 #: The patterns in the order in which they are tried. One of them matches at any position.
 _PATTERNS: Final = {
+    # An ASCII word before white space or the end. This shortcut spares most words the other patterns.
     "plain": r"[A-Za-z]++(?![\S])",
+    # A comment, then <!DOCTYPE ...> or <?xml ...>, and then an ordinary opening or closing tag.
     "tag": r"<!--(?:(?!<!--).)*?-->"
     rf"|<(?:![dD]|\?x){_ATTRIBUTES}>"
     rf"|<(?:/?[A-Za-z]|[_:])[{ALPHANUMERIC}:_.\-]*+(?:/|\s{_ATTRIBUTES})?>",
+    # &amp; or &#38; or &#x26;
     "entity": rf"&(?:[A-Za-z:_][{ALPHANUMERIC}:_.\-]*+|#[0-9]++|#[xX][0-9a-fA-F]++);",
     "protocol": r"[A-Za-z]++://",
     "scientific": rf"[0-9]++{_EXPONENT}",
     "email": rf"(?:{_LABELS}|{_WORD_WITH_DIGITS})@{_HOST}",
+    # A host, a slash, and the printable ASCII characters that a URL may have.
     "url": rf"(?P<host>{_HOST})/[[!-~]--[\"<>\\^`{{|}}]]++",
+    # A host, then a file that begins with a word (notes.txt, src/main), and then other paths (/usr, ./a, ~ann, ..).
     "name": rf"{_HOST}"
     rf"|(?:[A-Za-z]++|{_WORD_WITH_DIGITS})(?:{_EXTENSIONS}++{_PATH}*+|{_PATH}++)"
     rf"|(?:[0-9]++|\.\.?|~)?{_PATH}++|~{_FILE_NAME}{_EXTENSIONS}*+{_PATH}*+|\.\.(?![^/\s])",
+    # Words with hyphens. A last hyphen is included if a digit follows, as in "e-mail-2".
     "compound": rf"{_WORD}(?>-{_WORD})++(?P<hyphen>-(?=[0-9]))?",
     "word": _WORD,
+    # A version such as 1.2.3, or else a number with an optional sign, fraction and exponent.
     "number": rf"[0-9]++(?>\.[0-9]++){{2,}}+|[\-+]?[0-9]++(?!\.[0-9]++\.[0-9])(?:\.[0-9]++)?(?:{_EXPONENT})?",
+    # Any other character, and all after it up to one that could begin a token.
     "blank": rf".[^{ALPHANUMERIC}<\-+&/]*+",
 }
+#: The kinds of the patterns that give exactly one token of a fixed kind.
 _KINDS: Final = {
     "plain": Kind.WORD,
     "entity": Kind.ENTITY,
@@ -118,6 +135,7 @@ def split_tokens(text: str) -> Iterator[Token]:
             yield token.removeprefix(found["host"]), Kind.NAME, False
         else:
             yield token, Kind.TAG, False
+            # The contents of <script> and <style> are not searched, so they become one blank.
             if code_start.match(token):
                 end = closing.start() if (closing := code_end.search(text, at)) else len(text)
                 yield text[at:end], Kind.BLANK, False

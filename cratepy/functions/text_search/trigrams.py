@@ -2,6 +2,9 @@
 
 The word ``cat`` is padded with spaces, shown as ``_`` here, and has the *trigrams* ``__c``, ``_ca``, ``cat`` and
 ``at_``. ``cap`` shares two of them, and both words together have six, so their similarity is 1/3.
+
+Each measure also has two operators. ``a % b``, for example, calls ``_has_similarity``, which compares the measure with
+a threshold from the session's settings, and ``a <-> b`` calls ``_similarity_distance``.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ from cratepy.types.data_types import DOUBLE, REAL
 #: The texts whose trigrams are kept, because one argument is usually the same for all rows, and their greatest length.
 TRIGRAMS_CACHED_MAX: Final = 16
 CACHED_TEXT_CHARS_MAX: Final = 1_000
+#: The protocol level from which nodes know the functions of the operators.
 _LEVEL: Final = 31
 
 Measure = Callable[[str, str], float]
@@ -48,6 +52,7 @@ def _split_words(text: str) -> Iterator[list[str]]:
 
 
 def _collect(text: str) -> frozenset[str]:
+    """Return the distinct trigrams of a text. A long text bypasses the cache."""
     return (_collect_cached if len(text) <= CACHED_TEXT_CHARS_MAX else _collect_cached.__wrapped__)(text)
 
 
@@ -57,6 +62,7 @@ def _collect_cached(text: str) -> frozenset[str]:
 
 
 def to_real(number: float) -> float:
+    """Round a double to the precision of the type real."""
     rounded: float = convert(number, DOUBLE, REAL)
     return rounded
 
@@ -91,9 +97,12 @@ def _word_similarity(sought: str, text: str, *, is_strict: bool = False) -> floa
             if not may_end_here:
                 continue
             end_if_abandoned()
+            # The stretch now ends here. Its score is the shared trigrams, divided by all that it or "sought" has.
             shared, others = len(wanted.intersection(latest)), len(latest.keys() - wanted)
             score, candidate = -1.0, start
-            # A later start changes the score only where it loses a trigram, so repetitions cost nothing.
+            # Try later starts. The score changes only when the start passes the last occurrence of a trigram, so only
+            # those indexes are visited. Each round scores the start "candidate", and then drops the trigram at "at".
+            # A candidate beyond "at" is not scored yet, because the counts still include trigrams before it.
             for at in sorted(latest.values()):
                 if candidate <= at and shared / (len(wanted) + others) > score:
                     score, start = shared / (len(wanted) + others), candidate
@@ -112,6 +121,7 @@ def _read_limit(context: Any, setting: str) -> float:
 def _set_limit(context: Any, limit: float) -> float:
     if not 0 <= limit <= 1:
         raise BadRequest(f"{SIMILARITY_THRESHOLD} must be between 0 and 1")
+    # The session applies this later. False means that it is not local to the transaction.
     context.written_settings[SIMILARITY_THRESHOLD] = f"{limit:g}", False
     return limit
 

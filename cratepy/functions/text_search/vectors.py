@@ -1,4 +1,9 @@
-"""Implements the functions that join and change values of ``tsvector``."""
+"""Implements the functions that join and change values of ``tsvector``.
+
+A vector is a string such as ``'cat':3 'fat':2A,4``, which lists *lexemes* (stemmed words) with their positions.
+``read_vector`` turns that into ``{"cat": {3: 0}, "fat": {2: 3, 4: 0}}``, in which each position has its *weight*, from
+0 for the default D to 3 for A. ``format_vector`` is the inverse.
+"""
 
 from __future__ import annotations
 

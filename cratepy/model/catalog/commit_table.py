@@ -20,6 +20,7 @@ def define_commit_table(uuid: str) -> TableDefinition:
         columns=(ColumnDefinition(oid=1, name="changes", type=TEXT),),
         shards=1,
         routing_shards=1,
+        # The table gets up to two replicas, as far as there are nodes for them.
         replicas="0-2",
         # Its rows are deleted within a second, so frequent flushes are cheap, and keep its memory and its replay small.
         settings={"translog.flush_threshold_size": 16 * 2**20},

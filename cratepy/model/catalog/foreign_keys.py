@@ -1,6 +1,9 @@
 """Finds, changes and prints the foreign keys of tables, whether they are enforced or only recorded.
 
 A key is stored with its first column, so every way of adding, copying or dropping that column takes the key along.
+
+A key that is *only recorded* is shown in the catalogs, but no write is checked against it. An enforced key is
+*validated* once the rows that are older than the key are known to satisfy it.
 """
 
 from __future__ import annotations
@@ -49,6 +52,7 @@ def resolve_foreign_keys(
     """
     for key in list_foreign_keys(table):
         target = tables.get(key.target)
+        # Both tables must also have all columns that the key names.
         if target is not None and all(map(target.column, key.target_columns)) and all(map(table.column, key.columns)):
             yield key, target
 
@@ -61,6 +65,7 @@ def format_foreign_key(key: ForeignKey, target: str) -> str:
         "MATCH FULL" if key.is_full_match else "",
         f"ON UPDATE {key.on_update}" if key.on_update != NO_ACTION else "",
         f"ON DELETE {key.on_delete}" if key.on_delete != NO_ACTION else "",
+        # These are the columns of "ON DELETE SET NULL (a, b)".
         f"({', '.join(map(format_identifier, key.reset_columns))})" if key.reset_columns else "",
         key.deferral,
     )

@@ -3,6 +3,9 @@
 An index of ``lower(email)`` is printed as ``CREATE INDEX users_idx ON doc.users USING btree (lower(email))``, for
 example. Its keys are stored as SQL, which may have a *mark*: a comment that says whether the SQL has CrateDB's or
 PostgreSQL's meaning. A session with the other compatibility is shown that comment, so that it can run the text again.
+
+``print_bare_expression`` returns a pair: the SQL without outer parentheses, and the name of its column or function.
+That name is empty for any other expression, such as ``a + b``.
 """
 
 from __future__ import annotations
@@ -53,7 +56,8 @@ def list_unique_constraints(table: TableDefinition) -> Iterator[ListedIndex]:
     """Yield the UNIQUE constraints for PostgreSQL's catalogs, where one on a sub-column is only an index."""
     for listed in list_indexes(table):
         index = listed.declared
-        # Only the source of a whole column, such as "c5", is alphanumeric.
+        # A key's source is its name in storage: "c5" for a column, "c5['a']" for a sub-column, and "" for an
+        # expression. Only the first is alphanumeric.
         if index is not None and index.is_constraint and all(key.source.isalnum() for key in index.keys):
             yield listed
 
@@ -98,13 +102,16 @@ class IndexPrinter(NamedTuple):
         return self.format_expression(key) if name else f"({self.format_expression(key)})"
 
     def format_expression(self, key: IndexKey) -> str:
+        """Return a key or a condition as SQL, with its mark if this session would otherwise misread it."""
         text, name = print_bare_expression(without_mark(key.sql))
+        # A neutral key means the same with either compatibility.
         if not key.is_neutral and is_postgres_sql(key.sql) != self.is_postgres:
             return mark_expression(text, is_postgres=not self.is_postgres)
         return text if name or self.is_pretty else f"({text})"
 
     def _format_key(self, key: IndexKey) -> str:
         words = [self.format_column(key), key.modifiers, "DESC" if key.is_descending else ""]
+        # The default is not printed. It is NULLS FIRST for DESC, and NULLS LAST otherwise.
         if key.has_nulls_first != key.is_descending:
             words.append("NULLS FIRST" if key.has_nulls_first else "NULLS LAST")
         return " ".join(filter(None, words))

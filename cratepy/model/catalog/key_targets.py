@@ -17,7 +17,8 @@ from cratepy.model.catalog.unique_placement import list_key_columns
 from cratepy.types.data_types import CHARACTER_KINDS, FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.registry import type_oid
 
-#: The SQL that converts the column of a child, by the kind of its parent. A cast to character(n) would cut long texts.
+#: The SQL that converts the column of a child, by the kind of its parent. For character(n), trailing spaces are trimmed
+#: instead, because a cast would cut a longer text, which could then match by mistake.
 _CASTS: Final = {
     TypeKind.TEXT: "CAST({} AS text)",
     TypeKind.CHARACTER: "rtrim({}, ' ')",
@@ -34,6 +35,7 @@ def is_primary_key(table: TableDefinition, columns: Sequence[str]) -> bool:
 def find_unique_index(table: TableDefinition, columns: Sequence[str]) -> SortedIndexDefinition | None:
     """Return a unique index of exactly these columns, in any order, that is known to hold for all rows."""
     for index in table.unique_indexes:
+        # A partial index covers only some rows, and one that is still being added is not verified for the older rows.
         holds = index.condition is None and table.is_verified(index) and not index.may_have_duplicates
         if holds and len(index.keys) == len(columns) and sorted(list_key_columns(table, index)) == sorted(columns):
             return index
@@ -47,6 +49,8 @@ def is_unique_key(table: TableDefinition, columns: Sequence[str]) -> bool:
 
 def has_child_index(child: TableDefinition, key: ForeignKey) -> bool:
     """Return True if the children of a parent are found without a scan: by their primary key, or by an index."""
+    # An index helps if it begins with one of the key's columns. A first key without a source is an expression, and an
+    # index with a failure is not searched.
     indexes = (index for index in child.sorted_indexes if index.keys[0].source and not index.failure)
     leading = [*child.primary_key[:1], *(list_key_columns(child, index)[0] for index in indexes)]
     return any(name in key.columns for name in leading)
@@ -96,6 +100,7 @@ def check_key_types(child: TableDefinition, key: ForeignKey, parent: TableDefini
 
 def _may_refer(child: DataType, parent: DataType) -> bool:
     """Apply PostgreSQL's rule, except that dates and times need the same kind, so that no time zone matters."""
+    # Arrays, and the named types (enums, composites and ranges), need the very same type on both sides.
     if child.element is not None or parent.element is not None or child.named is not None:
         return type_oid(child) == type_oid(parent)
     if child.kind == parent.kind or (child.kind in CHARACTER_KINDS and parent.kind in CHARACTER_KINDS):

@@ -7,6 +7,8 @@ because that conclusion is wrong in two cases:
 - Equal values can have different texts, as 0.0 and -0.0 do.
 - An UPDATE can change the value. With ``CLUSTERED BY (folded)`` and ``folded AS lower(email)``, a row stays on the
   shard of its first address.
+
+A *path* names a column or a sub-column, such as ``o['a']``.
 """
 
 from __future__ import annotations
@@ -39,6 +41,7 @@ def list_routing_paths(table: TableDefinition) -> tuple[str, ...]:
 
 def list_placing_paths(table: TableDefinition) -> tuple[str, ...]:
     """Return the columns that decide a row's id, partition and shard. A row has to move if one of them changes."""
+    # A routing value that can change in place does not move its row, and so is left out.
     is_fixed = table.clustered_by is not None and not can_routing_value_change(table)
     routing = list_routing_paths(table) if is_fixed else ()
     return tuple(dict.fromkeys((*table.primary_key, *table.partitioned_by, *routing)))
@@ -48,14 +51,17 @@ def can_routing_value_change(table: TableDefinition) -> bool:
     """Return True if an UPDATE can change the CLUSTERED BY value of a row, which may therefore be on any shard.
 
     An update that assigns that value, or changes the primary key or a partition column, fails or moves the row.
-    But a generated column is computed again, and a key gets its default or generated value once its object is not NULL.
+    Two changes happen without an assignment, and leave the row where it is. A generated column is computed again. And a
+    sub-column gets its default or generated value when its object, which was NULL, is set.
     """
     path = table.clustered_by
     if path is None or path in table.primary_key:
         return False
+    # For a sub-column, this is the object column that contains it.
     column = table.column(path) or table.column(split_path(path)[0])
     if column is not None and column.generated_sql is not None:
         return True
+    # "required_parts" lists the NOT NULL sub-columns, and "part_defaults" those that have a default or are generated.
     return path not in table.required_parts and any(part.path == path for part in table.part_defaults)
 
 

@@ -1,4 +1,9 @@
-"""Defines the indexes of CREATE INDEX and of UNIQUE. :mod:`cratepy.storage.index` builds and searches them."""
+"""Defines the indexes of CREATE INDEX and of UNIQUE. :mod:`cratepy.storage.index` builds and searches them.
+
+*Storage* is that package and the layer around it, which keeps a shard's files and cannot analyze SQL. A *compatibility*
+is the choice between CrateDB's and PostgreSQL's meaning of SQL. What is *only shown* or *only recorded* appears in the
+catalogs, and has no other effect.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +13,7 @@ import msgspec
 
 from cratepy.types.data_types import UNDEFINED, DataType
 
-#: The keys of one index, as in PostgreSQL, and the indexes of one table.
+#: The most keys of one index, as in PostgreSQL, and the most indexes of one table.
 INDEX_KEYS_MAX: Final = 32
 TABLE_INDEXES_MAX: Final = 64
 #: PostgreSQL's methods of indexes, with their oids in ``pg_am``.
@@ -50,7 +55,8 @@ class SortedIndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True,
     method: str = "btree"
     #: Tells the index from the others of its table, and gives it an oid that a new name does not change.
     number: int = 0
-    #: The clauses INCLUDE, WHERE and WITH. Storage ignores them: an index has all rows, and the table has the values.
+    #: The clauses INCLUDE, WHERE and WITH. They do not change what is stored: even a partial index has all rows, and
+    #: included values are read from the table.
     included: tuple[IndexKey, ...] = ()
     condition: IndexKey | None = None
     options: tuple[tuple[str, str], ...] = ()
@@ -65,12 +71,13 @@ class SortedIndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True,
     is_constraint: bool = False
     #: ``DEFERRABLE`` or ``DEFERRABLE INITIALLY DEFERRED``. It is only shown, because no check can wait for a COMMIT.
     deferral: str = ""
-    #: Names a unique index to the verification of the rows that were there before it, even if it is renamed meanwhile.
+    #: A new unique index has to be verified for the older rows. That job finds it by this id, even after a rename.
     constraint_id: str = ""
     #: False while the files of a new unique index are built. Writes are not checked yet, so they need not wait.
     is_ready: bool = True
-    #: True from the end of a subscription, or a resize that merges scattered keys, until a search finds no duplicates.
-    #: New ones are refused meanwhile.
+    #: True while older rows may have equal keys, until a search finds none. New duplicates are refused meanwhile. It is
+    #: set when a subscription (logical replication) ends, and by a resize that merges shards over which equal keys
+    #: could be scattered.
     may_have_duplicates: bool = False
     #: Why the index is no longer built or searched, or "". A unique one still refuses duplicates. REINDEX clears this,
     #: unless it is ``ONLY_RECORDED``.
@@ -85,6 +92,7 @@ class SortedIndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True,
         """The expressions that storage computes for each row."""
         if self.is_only_recorded:
             return ()
+        # Only a unique index needs its WHERE condition, to tell which rows must differ.
         keys = (*self.keys, self.condition if self.is_unique else None)
         return tuple(key.expression for key in keys if key is not None and key.expression)
 

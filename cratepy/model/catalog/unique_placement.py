@@ -8,6 +8,11 @@ Take a table that is ``CLUSTERED BY (shop)``. There are three cases:
   ``UNIQUE (shop, code)`` are then *scattered*. One shard is fastest, but writes can also check them on several.
 
 The analyzer, the master and the write path all decide by these functions. The ``describe_`` ones word the messages.
+
+The *routing columns* are those whose hash chooses a new row's shard: that of CLUSTERED BY, or else the primary key.
+``list_routing_paths`` names them, and ``list_shard_columns`` is empty unless their values really decide the shard. A
+column *has one text* if equal values are always written alike, which 0.0 and -0.0 are not. Ids, routing and partitions
+go by that text. To *shrink* a table is to copy it to one shard.
 """
 
 from __future__ import annotations
@@ -54,7 +59,8 @@ def has_routing_columns(table: TableDefinition, index: SortedIndexDefinition) ->
 def list_scattered_indexes(table: TableDefinition) -> list[SortedIndexDefinition]:
     """Return the unique indexes whose equal keys may be on several shards, which every write therefore has to ask.
 
-    The number of shards of a partitioned table says nothing about its older partitions.
+    A partitioned table with one shard is not exempt, because its older partitions may have more. An index that is not
+    ready is still being built, and writes do not check it yet.
     """
     if table.shards == 1 and not table.partitioned_by:
         return []
@@ -88,6 +94,7 @@ def has_only_primary_key(table: TableDefinition, index: SortedIndexDefinition) -
 
 def find_single_shard_index(table: TableDefinition) -> SortedIndexDefinition | None:
     """Return a unique index whose equal keys meet only while the table has one shard, or None."""
+    # An index that even a single shard would not help is no reason to keep one.
     indexes = (index for index in table.unique_indexes if not lacks_remedy(table, index))
     return next((index for index in indexes if not follows_routing(table, index)), None)
 
@@ -108,10 +115,12 @@ def check_enforceable(table: TableDefinition, *, before: TableDefinition | None 
     An index does not prevent a change if its keys could already scatter in the definition ``before``, or if it has the
     primary key. Writes check such an index on all shards if need be.
     """
+    # While a resize runs, the index has to hold with both the present and the future number of shards.
     resized = table if table.running_resize is None else replace(table, shards=table.running_resize.shards)
     scattered_before: list[int] = []
     if before is not None:
         scattered_before = [index.number for index in before.unique_indexes if may_scatter(before, index)]
+    # An index is not verified while it is being added, and older rows may still violate it.
     for index in filter(table.is_verified, table.unique_indexes):
         stays_scattered = index.number in scattered_before and has_routing_columns(table, index)
         if stays_scattered or has_primary_key(table, index):
@@ -146,6 +155,7 @@ def check_shrinkable(table: TableDefinition, index: SortedIndexDefinition, *, ro
 
 def describe_remedies(table: TableDefinition, index: SortedIndexDefinition) -> str:
     """Return the two ways to make equal keys of an index meet, as a sentence of an error."""
+    # The first remedy is to make the keys decide the shard. Adding columns is advised only where that would suffice.
     missing = _list_missing_columns(table, index)
     if missing and list_shard_columns(table) and follows_partitions(table) and not _routes_nulls(table, index):
         routed = f"include ({', '.join(missing)}) in the constraint"
@@ -161,6 +171,7 @@ def describe_remedies(table: TableDefinition, index: SortedIndexDefinition) -> s
     if table.partitioned_by:
         return f"Either {routed}, or use a table with one shard and no partitions"
     name = format_identifier(table.name.schema, table.name.name)
+    # A table without an oid is still being created, so its CREATE TABLE can be changed.
     single = f"ALTER TABLE {name} SET (number_of_shards = 1)" if table.oid else "CLUSTERED INTO 1 SHARDS"
     return f"Either {routed}, or give the table one shard: {single}"
 
@@ -184,6 +195,7 @@ def describe_single_shard(table: TableDefinition, index: SortedIndexDefinition) 
 
 def list_key_columns(table: TableDefinition, index: SortedIndexDefinition) -> list[str]:
     """Return the paths of the columns and sub-columns that are keys of an index. Expressions are left out."""
+    # A key's source is its name in storage: "c5['a']" is the key a of the column with the oid 5.
     names = {f"c{column.oid}": column.name for column in table.columns}
     sources = (split_path(key.source) for key in index.keys if key.source)
     return [subcolumn_path(names[base], *keys) for base, keys in sources]
@@ -196,7 +208,10 @@ def _list_missing_columns(table: TableDefinition, index: SortedIndexDefinition) 
 
 
 def _routes_nulls(table: TableDefinition, index: SortedIndexDefinition) -> bool:
-    """Return True if an index takes NULLs for equal although a row may have one, and be routed by its random id."""
+    """Return True if an index has NULLS NOT DISTINCT, and a routing column may be NULL.
+
+    A row with such a NULL is routed by its random id, so two rows with equal keys can be on different shards.
+    """
     required = {
         *table.primary_key,
         *table.required_parts,

@@ -1,4 +1,7 @@
-"""Finds and names indexes, which share the names of their schema with its tables, views and sequences."""
+"""Finds and names indexes, which share the names of their schema with its tables, views and sequences.
+
+The state also has entries for partitions and for the hidden targets of resizes. ``is_relation`` is false for those.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ def list_taken_names(state: ClusterState, schema: str, *, without_table: Relatio
 
 
 def name_indexes(state: ClusterState, table: TableDefinition) -> TableDefinition:
-    """Give a name such as ``orders_day_idx`` to each index of a table that has none, or that of another relation."""
+    """Give a name such as ``orders_day_idx`` to each index of a table whose name is missing or already taken."""
     if not table.sorted_indexes or not table.is_relation:
         return table
     taken = list_taken_names(state, table.name.schema, without_table=table.name)
@@ -47,7 +50,7 @@ def name_indexes(state: ClusterState, table: TableDefinition) -> TableDefinition
 
 
 def name_primary_key(state: ClusterState, table: TableDefinition) -> TableDefinition:
-    """Call an unnamed primary key ``t_pkey1`` if ``t_pkey`` is taken, as it is by a table that was named ``t``."""
+    """Call an unnamed primary key ``t_pkey1`` if ``t_pkey`` is taken, as after an earlier ``t`` was renamed."""
     if not table.primary_key or table.primary_key_name is not None:
         return table
     taken = list_taken_names(state, table.name.schema, without_table=table.name)
@@ -58,6 +61,7 @@ def name_primary_key(state: ClusterState, table: TableDefinition) -> TableDefini
 
 def choose_name(table: str, columns: str, ending: str, taken: Collection[str]) -> str:
     """Return the name that PostgreSQL would generate for an index or a constraint, such as ``users_email_key1``."""
+    # The endings are "key", "key1", "key2" and so on. With one more than there are taken names, one is free.
     names = (_join_name(table, columns, f"{ending}{number or ''}") for number in range(len(taken) + 1))
     return next(name for name in names if name not in taken)
 

@@ -44,6 +44,7 @@ class _Index(NamedTuple):
     by_uuid: Mapping[str, TableReferences]
 
 
+#: Selects the tables that have enforced keys. It tests only the entries that have changed since its last use.
 _CHILDREN: Final = TableFilter(lambda table: table.definition.is_relation and list_enforced_keys(table.definition))
 #: The indexes of the latest states. Statements use several states at a time, and so does the master.
 _RECENT: Final[list[_Index]] = []
@@ -53,7 +54,7 @@ _RECENT_INDEXES_MAX: Final = 8
 def find_references(state: ClusterState, table_uuid: str) -> TableReferences:
     """Return the enforced keys of a table, given its uuid, one from before a resize, or that of a partition.
 
-    A plan that is compiled with this call depends only on its result.
+    Through ``look_up``, a cached plan depends only on this result, and not on all tables that were read to find it.
     """
     return state.look_up(_find_references, table_uuid)
 
@@ -71,8 +72,8 @@ def list_children(state: ClusterState) -> list[TableDefinition]:
 def is_linked_in_snapshot(state: ClusterState, table_uuids: Iterable[str]) -> bool:
     """Return True if a snapshot is being made, and one of these tables or partitions takes part in an enforced key.
 
-    Their commits then have to pause for its cut, even those on one shard. It could otherwise have a new child and lack
-    the earlier insert of its parent.
+    Their commits, even those on one shard, then have to pause while the snapshot fixes its point in time on all shards.
+    The snapshot could otherwise have a new child row, and lack the earlier insert of its parent.
     """
     if all(snapshot.state != "IN_PROGRESS" for snapshot in state.snapshots.values()):
         return False
@@ -81,6 +82,7 @@ def is_linked_in_snapshot(state: ClusterState, table_uuids: Iterable[str]) -> bo
 
 def _find_references(state: ClusterState, table_uuid: str) -> TableReferences:
     by_uuid = _get_index(state.tables).by_uuid
+    # "current" follows a resize, which gives a table a new uuid.
     if not by_uuid or (entry := state.current(table_uuid)) is None:
         return NO_REFERENCES
     partition = entry.definition.partition
@@ -88,6 +90,7 @@ def _find_references(state: ClusterState, table_uuid: str) -> TableReferences:
 
 
 def _get_index(tables: Mapping[str, TableState]) -> _Index:
+    # Work on a copy, so that it does not matter if another thread replaces the list meanwhile.
     recent = tuple(_RECENT)
     for index in recent:
         if index.tables is tables:

@@ -9,6 +9,10 @@ after it, and lists the new column as created. A ROLLBACK applies the inverses, 
 - A step *stays* if a rollback cannot take it back, as for the DROP TABLE of an older table.
 - A *guard* is a subject whose change can be undone only while no other session has used it. A dropped unique index,
   for example, cannot come back once another session may have written a duplicate.
+
+The master keeps the logs. A *command* is one change of the cluster state, and a statement may send several. The *commit
+table* is the internal table in which one write decides whether a transaction has committed. The functions at the end
+tell snapshots which constraints to doubt, and tell writes which guards they would use.
 """
 
 from __future__ import annotations
@@ -29,7 +33,7 @@ from cratepy.model.catalog.sequences import Counter, SequenceDefinition
 #: The oid of a relation, sequence or type, and the oid of one of its columns or WHOLE.
 Subject = tuple[int, int]
 WHOLE: Final = 0
-#: Stands for whatever has no oid. No transaction has created it, so a change of it always stays.
+#: Stands for whatever has no oid. No step lists it as created, so a step that lists it as destroyed always stays.
 UNKNOWN_SUBJECT: Final[Subject] = (0, WHOLE)
 
 
@@ -114,14 +118,15 @@ class UndoStamp(msgspec.Struct, frozen=True, kw_only=True):
 
     log_id: str
     node_id: str
-    #: The ephemeral id of the session's node.
+    #: The id of the process of the session's node, which changes when that node restarts.
     process_id: str
     user: str
     started_ms: int
-    #: The number of the statement in its transaction, and its beginning.
+    #: The number of the statement in its transaction, and the beginning of its SQL.
     statement: int
     text: str
-    #: True once the master has confirmed the log. If it is missing then, it has been undone, and must not begin again.
+    #: True once the master has confirmed that the log exists. If the master later lacks the log, then it has been
+    #: undone, and this command must not begin a new one.
     is_known: bool
 
 
@@ -135,16 +140,19 @@ class UndoStep(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     inverses: tuple[Inverse, ...] = ()
     created: tuple[Subject, ...] = ()
     renamed: tuple[Subject, ...] = ()
-    #: What has changed beyond repair. The step stays, unless these are removed by the undo of earlier steps.
+    #: The subjects whose change has no inverse. The step then stays, unless the rollback removes these subjects anyway,
+    #: because earlier steps created them.
     destroyed: tuple[Subject, ...] = ()
-    #: The inverses are safe only while no other session has written or altered these. ``used`` has those that one has.
+    #: The inverses are safe only while no other session has written or altered these subjects.
     guarded: tuple[Subject, ...] = ()
+    #: Those of ``guarded`` that another session has written or altered since.
     used: tuple[Subject, ...] = ()
     #: The oids of the views that named the created and renamed objects before those existed.
     earlier_readers: tuple[int, ...] = ()
     #: The first oid that was free after the command.
     next_oid: int = 0
-    #: If the command began a rewrite, the uuid that the table gets from it. The step counts only if that succeeds.
+    #: If the command began a rewrite, which copies the table in the background, this is the uuid of the copy. The step
+    #: counts only if the rewrite succeeds.
     mirror_uuid: str = ""
 
     @property
@@ -156,8 +164,9 @@ class UndoStep(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class UndoLog(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The state of one transaction's log.
 
-    A log is *prepared* once the commit table may decide it, and *closed* while the table is asked whether it has. It
-    is *reported* if its undo is over, and has left something of which no client has been told.
+    A log is *open* while its transaction runs. It is *prepared* once the transaction may commit by a write to the
+    commit table, and *closed* while that table is asked whether it did. It is *reported* if its undo is over, but some
+    statements have stayed, and no client has been told of them.
     """
 
     id: str
@@ -166,11 +175,12 @@ class UndoLog(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     user: str
     started_ms: int
     phase: Literal["open", "prepared", "closed", "reported"] = "open"
-    #: Rises with each step and each prepare, which therefore needs a majority of the nodes.
+    #: Rises with each step and each prepare. Each of them thus changes the cluster state, which succeeds only if a
+    #: majority of the nodes agrees.
     change_count: int = 0
     #: The commands of earlier statements are refused, because they were sent before a ROLLBACK TO.
     first_statement: int = 0
-    #: The statements that the latest undo has left, with the reasons.
+    #: The statements that the latest undo could not take back, with the reasons.
     staying: tuple[str, ...] = ()
 
 
@@ -186,9 +196,10 @@ def is_within(subject: Subject, subjects: Iterable[Subject]) -> bool:
 
 
 def doubt_open_constraints(table: TableDefinition, steps: Iterable[UndoStep]) -> TableDefinition:
-    """Return a definition without the promises of open transactions, which may hold only with their uncommitted rows.
+    """Return a table's definition for a snapshot, without the constraints that open transactions have established.
 
-    Their checks and foreign keys count as not validated, and their columns may be NULL.
+    Such a constraint may hold only because of uncommitted changes of rows, which the snapshot lacks. So these checks
+    and foreign keys count as not validated, and columns that have become NOT NULL may be NULL again.
     """
     inverses = (inverse for step in steps for inverse in step.inverses)
     for change in inverses:
@@ -217,7 +228,8 @@ def _doubt_key(names: set[str], key: ForeignKey) -> ForeignKey:
     return replace(key, is_validated=False) if key.name in names else key
 
 
-#: For each oid, the guards that no other session has used, as the ids of their logs and their columns.
+#: For each oid, the guards that no other session has used. ``{7: {("log1", WHOLE), ("log2", 3)}}`` means that one log
+#: guards all of table 7, and another its column 3.
 Guards = Mapping[int, set[tuple[str, int]]]
 #: A cache with one entry: the steps of the latest call of ``index_guards``, and its result.
 _LAST_GUARDS: Final[list[tuple[Mapping[str, UndoStep], Guards]]] = [({}, {})]

@@ -31,5 +31,6 @@ ADVISORY_CALLS: Final = {
     "pg_advisory_unlock_shared": AdvisoryCall("unlock", is_shared=True),
     "pg_advisory_unlock_all": AdvisoryCall("unlock_all"),
 }
-#: Is among the compiler's settings once a session has used an advisory lock, so that it can unlock after RESET ALL.
+#: The compiler accepts these functions if transactions are on, or if its settings have this key. A session adds the key
+#: once it has used an advisory lock, so that it can still unlock after RESET ALL has turned transactions off.
 USES_ADVISORY_LOCKS: Final = "uses_advisory_locks"

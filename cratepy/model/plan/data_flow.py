@@ -19,17 +19,19 @@ from cratepy.model.plan.walk import column_ids, operators
 
 #: The uuid of a table or partition, and the oid of one of its columns, WHOLE or EVERY_COLUMN.
 Place = tuple[str, int]
+#: WHOLE stands for the rows as such, which ``count(*)`` reads too. This stands for the values of all columns.
 EVERY_COLUMN: Final = -1
 
-#: The physical name of a column, with which those of its sub-columns begin.
+#: Matches the start of a column's name in storage, such as ``c5`` or ``c5['a']``. The number is the column's oid.
 _COLUMN_SOURCE: Final = re.compile(r"c(\d+)")
+#: The system columns that hold all values of a row.
 _WHOLE_ROW_SOURCES: Final = ("_doc", "_raw")
 
 
 class DataFlow(NamedTuple):
     """The places that a statement uses."""
 
-    #: Each table that it reads as WHOLE, and each of the columns.
+    #: ``SELECT a FROM t`` reads two places: WHOLE of ``t``, and its column ``a``.
     read: frozenset[Place]
     #: Where it stores values. WHOLE stands for new rows.
     stored: frozenset[Place]
@@ -49,6 +51,7 @@ def describe_flow(plan: plans.Plan) -> DataFlow:
         match step:
             case plans.InsertPlan():
                 stored.add((step.table_uuid, WHOLE))
+                # ON CONFLICT DO UPDATE counts as reading and replacing any value of an existing row.
                 if step.conflict is not None and step.conflict.assignments:
                     read |= {(step.table_uuid, WHOLE), (step.table_uuid, EVERY_COLUMN)}
                     replaced.add((step.table_uuid, WHOLE))
@@ -64,7 +67,8 @@ def describe_flow(plan: plans.Plan) -> DataFlow:
                 replaced.add((step.table_uuid, WHOLE))
                 returns_rows = bool(step.returning)
             case plans.RewritePlan() if (change := step.conversion.type_change) is not None:
-                # USING may take the values from other columns.
+                # This is ALTER COLUMN ... TYPE, whose USING may take the values from other columns. The ids of the
+                # columns in that expression are their oids.
                 read |= {(step.target.uuid, oid) for oid in column_ids(change.value) - {change.oid}}
                 stored.add((step.target.uuid, change.oid))
             case plans.QueryPlan() | plans.DeclarePlan():
@@ -89,6 +93,7 @@ def _list_read(plan: plans.Plan) -> Iterator[Place]:
 
 
 def _list_assigned(plan: plans.UpdatePlan) -> Iterator[Place]:
+    """Yield the columns that an UPDATE sets. An assignment to ``o['a']`` counts as one to the column ``o``."""
     oids = {column.name: column.oid for column in plan.table_columns}
     for item in plan.assignments:
         yield plan.table_uuid, oids.get(item.name) or oids.get(split_path(item.name)[0], WHOLE)

@@ -4,6 +4,9 @@ If ``orders`` refers to ``customers``, an insert into ``orders`` and a delete fr
 but an insert into ``customers`` could not. The compiler asks this about a whole plan, and a primary about one write.
 
 A shard's write has one of three kinds: ``insert`` adds a row, ``index`` replaces one, and ``delete`` removes one.
+
+The table with the key is the *child*, and the one that it refers to is the *parent*. A write that *moves rows* changes
+their key or partition, and so is a delete and an insert.
 """
 
 from __future__ import annotations
@@ -31,7 +34,11 @@ def may_cascade(plan: plans.InsertPlan, state: ClusterState) -> bool:
 
 
 def with_transactions(settings: Mapping[str, SettingValue]) -> dict[str, SettingValue]:
-    """Return the settings under which a statement is compiled and run in a transaction."""
+    """Return the settings under which a statement is compiled and run in a transaction.
+
+    They turn transactions on, and forbid the access paths (the shortcuts for reading and writing) that do not support
+    them.
+    """
     return close_paths({**settings, TRANSACTIONS: "on"}, *PATHS_WITHOUT_TRANSACTIONS)
 
 
@@ -68,11 +75,13 @@ def _list_writes(plan: plans.Plan) -> Iterator[tuple[str, str]]:
             yield plan.table_uuid, "delete"
         case plans.KeyUpdatePlan():
             yield from ((plan.update.table_uuid, kind) for kind in ("insert", "delete"))
+        # An import may also overwrite existing rows.
         case plans.CopyFromPlan():
             yield from ((plan.table_uuid, kind) for kind in ("insert", "index"))
         case plans.MultiStepPlan():
             for step in plan.steps:
                 yield from _list_writes(step)
+        # EXPLAIN ANALYZE really runs its statement.
         case plans.ExplainPlan(analyze=plans.ExplainedWrite() as write):
             yield from _list_writes(write.plan)
         case _:

@@ -8,6 +8,9 @@ them.
 
 A ``slot`` is the number under which the handler node keeps the rows of a query. A ``value_slot`` is the number of the
 SubqueryValue by which later queries read what the step has computed.
+
+The *handler node* is the one to which the client is connected. A *page* is the rows that a LIMIT asks for. To fill it,
+the join reads only the first rows of an input, and reads more in a further *round* if too few of them find partners.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ class KeyList(msgspec.Struct, frozen=True, tag_field="$", tag="keys", kw_only=Tr
 
     value_slot: int
     slot: int
+    #: The name of the column among the rows in ``slot``.
     source: str
     keys_max: int
     #: True if a NULL has partners too. ``= ANY`` cannot find those, so the lookups are then given up.
@@ -36,10 +40,15 @@ class PageStart(msgspec.Struct, frozen=True, tag_field="$", tag="page", kw_only=
 
 
 class PageEnd(msgspec.Struct, frozen=True, tag_field="$", tag="round", kw_only=True):
-    """Repeats the steps after a PageStart with more rows, until the page is full or its input has no more."""
+    """Repeats the steps after a PageStart with more rows, until the page is full or its input has no more.
+
+    It shares its ``value_slot`` with that PageStart. The slot holds the number of rows to read from the input.
+    """
 
     value_slot: int
+    #: The rows that the input gave in this round. If they are fewer than were asked for, it has no more.
     input_slot: int
+    #: The joined rows of this round, and how many of them make a full page.
     page_slot: int
     count: Expression
 

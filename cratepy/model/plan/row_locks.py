@@ -3,6 +3,11 @@
 Such a query first searches for *candidates*, which are result rows together with the ids and versions of the table rows
 that they come from. It then locks those rows. If one has changed meanwhile, the *recheck* computes the result again
 from its newest version. ``sql.analyze.query.lock_inputs`` builds both queries, and has an example.
+
+An *input* is a leaf of the query's joins. For ``SELECT n FROM a JOIN b USING (k) FOR UPDATE OF a``, a candidate is ``n,
+a._id, a._seq_no, a._primary_term, b._id, b.k``. A *slot* is the number under which a node keeps rows for a later query,
+and a *source* is a column's name in storage. The parameters that the locking adds have negative indexes, which count
+from the end of the statement's parameters.
 """
 
 from __future__ import annotations
@@ -26,7 +31,7 @@ FIRST_INPUT_SLOT: Final = -(2**24)
 
 
 def locate_outer_value(position: int) -> int:
-    """Return the index of the parameter with an outer value of a LATERAL query. These precede CANDIDATE_COUNT."""
+    """Return the index of the parameter by which a LATERAL query gets a value of its outer row: -2, -3 and so on."""
     return CANDIDATE_COUNT.index - 1 - position
 
 
@@ -53,7 +58,9 @@ class LockInput(msgspec.Struct, frozen=True, kw_only=True):
 
     slot: int
     columns: tuple[OutputColumn, ...]
-    #: Where a candidate has its values. Without a ``table``, those are the ``columns``, or NULLs if it has no row.
+    #: ``candidate[start:end]`` belongs to this input. With a ``table``, those values identify the row to lock. Without
+    #: one, they are the ``columns``, or NULLs if the input contributed no row.
     start: int
     end: int
+    #: None if the query does not lock the rows of this input.
     table: LockedTable | None

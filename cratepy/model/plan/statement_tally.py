@@ -1,4 +1,7 @@
-"""Defines what a statement carries for ``pg_stat_statements``: its shape, and the counts of one execution."""
+"""Defines what a statement carries for ``pg_stat_statements``: its shape, and the counts of one execution.
+
+The *handler node* is the one to which the client is connected. Other nodes report their counts to it.
+"""
 
 from __future__ import annotations
 
@@ -42,11 +45,12 @@ class Tally(msgspec.Struct, gc=False, omit_defaults=True):
 
     @contextmanager
     def count_lock_wait(self, event: str) -> Iterator[None]:
-        """Show a wait in ``pg_stat_activity``. The waits that a statement has at one time are all of one kind."""
+        """Show a wait in ``pg_stat_activity`` while the block runs."""
         self.lock_waits += (event,)
         try:
             yield
         finally:
+            # The waits that a statement has at one time are all of one kind, so it does not matter which is removed.
             self.lock_waits = self.lock_waits[1:]
 
     def take_rows(self) -> int:

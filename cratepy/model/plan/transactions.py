@@ -7,8 +7,11 @@ from typing import Final, Literal
 
 import msgspec
 
-#: What a request does about a row that is held. A probe only reports such rows, and locks none. ``existing``
-#: skips them, and also reports the ids that have no row.
+#: What a request for locks does about a row that another transaction holds:
+#:
+#: - ``wait``, ``skip`` and ``nowait`` are SQL's default, SKIP LOCKED and NOWAIT.
+#: - ``probe`` only reports such rows, and locks no row at all.
+#: - ``existing`` is like ``skip``, but also reports the ids that have no row. Foreign keys lock their parents with it.
 WaitPolicy = Literal["wait", "skip", "nowait", "probe", "existing"]
 #: If several clauses name one table, the policy that comes last here applies.
 WAIT_POLICIES: Final[tuple[WaitPolicy, ...]] = ("wait", "skip", "nowait")
@@ -35,11 +38,14 @@ class TransactionStamp(msgspec.Struct, frozen=True, array_like=True):
     """Names the transaction for which a request reads, writes or locks rows."""
 
     id: str
+    #: The id of the node that runs the transaction's session.
     handler_id: str
     session_id: int
-    #: Rises with each savepoint and each rollback to one, which undoes a range of steps.
+    #: Rises with each savepoint and each rollback to one. Writes and locks carry this number, so that ROLLBACK TO can
+    #: undo all those from a certain step on.
     step: int
-    #: The nodes that have confirmed a write or a lock. If one of them does not know the transaction, it has lost those.
+    #: The nodes that have confirmed a write or a lock. If such a node does not know the transaction, then it has lost
+    #: those writes and locks.
     nodes: tuple[str, ...]
     #: The wall time at which it began. Only the order of waiting depends on it.
     began_ms: int = 0

@@ -13,13 +13,15 @@ class Endings:
     """
 
     def __init__(self, rules: Mapping[int, str]) -> None:
+        # "ces>z" under the key 2 becomes (("ces", ">", "z"), 2).
         parsed = [(rule.partition(">"), stem_min) for stem_min, listed in rules.items() for rule in listed.split()]
         self._by_last_letter: dict[str, list[tuple[str, str, int]]] = {}
+        # Longer endings are tried first. Among equal ones, the rule that needs the longer stem is.
         for (ending, _, new), stem_min in sorted(parsed, key=lambda rule: (-len(rule[0][0]), -rule[1])):
             self._by_last_letter.setdefault(ending[-1], []).append((ending, new, stem_min))
 
     def __call__(self, word: str, start: int = 0) -> str:
-        """Return the changed word. The ending may not begin before ``start``."""
+        """Return the changed word. The letters that must remain are counted from the index ``start``."""
         for ending, new, stem_min in self._by_last_letter.get(word[-1:], ()):
             if word.endswith(ending, start + stem_min):
                 return word[: -len(ending)] + new

@@ -6,6 +6,11 @@ credits the lists of endings.
 
 A stemmer is a ``chain`` of steps. ``Endings({3: "aux>al x"})`` turns ``aux`` into ``al`` or removes ``x``, if three
 letters remain before it, so ``chevaux`` becomes ``cheval``. A ``Rewriting`` applies patterns and replaces letters.
+
+Of the rules in one ``Endings``, only that with the longest fitting ending applies. ``combine("a e", "r s")`` is short
+for the rules ``ar as er es``. ``Rewriting((pattern, replacement), old="é", new="e")`` applies the regular expression,
+and then turns each letter of ``old`` into that of ``new``. The lists of endings are data, which the grammar of each
+language dictates.
 """
 
 from __future__ import annotations
@@ -20,6 +25,7 @@ from cratepy.functions.analysis.words.normalization import NORMALIZATIONS, Rewri
 _ACCENTED, _PLAIN = "àáâäòóôöùúûüìíîï", "aaaaoooouuuuiiii"
 _remove_accents: Final = Rewriting(old=_ACCENTED + "èéêë", new=_PLAIN + "eeee")
 _remove_portuguese_accents: Final = Rewriting(old=_ACCENTED + "èéêëãõç", new=_PLAIN + "eeeeaoc")
+#: Matches a letter that is repeated, as in ``ll``.
 _DOUBLE_LETTER: Final = r"([^\W\d_])\1+"
 
 _stem_french: Final = chain(
@@ -90,6 +96,7 @@ _stem_bengali: Final = Endings({
 })  # fmt: skip
 _stem_arabic: Final = chain(
     NORMALIZATIONS["arabic"],
+    # Remove the article, with any prefix that is attached to it, or a leading "and", if enough letters remain.
     Rewriting(("^(?:(?:[وبكف]?ال|لل)(?=..)|و(?=...))", "")),
     *(Endings({2: ending}) for ending in ("ها", "ان", "ات", "ون", "ين", "يه", "ية", "ه", "ة", "ي")),
 )
@@ -114,6 +121,7 @@ _harden_latvian_genitive: Final = Endings({0: "kš>kst ņņ>nn"})
 def _stem_latvian(word: str) -> str:
     """Remove the ending, and restore the consonant that some endings soften."""
     vowels = sum(map(word.count, "aeiouāēīū"))
+    # Of the tables for which the word has enough vowels, the one that removes most wins.
     stem = min((cut(word) for vowels_min, cut in _LATVIAN_ENDINGS if vowels >= vowels_min), key=len, default=word)
     ending = word[len(stem) :]
     if ending in ("u", "us"):
@@ -121,8 +129,11 @@ def _stem_latvian(word: str) -> str:
     return _harden_latvian(stem) if ending in ("a", "i", "u", "os", "us", "iem") else stem
 
 
-#: The parts of a word that precede Snowball's regions R1 and RV, to which endings are confined.
+#: An ending may be removed only from a certain region of a word. These patterns match what precedes the regions that
+#: Snowball calls R1 and RV. R1 begins after the first consonant that follows a vowel, as in "fal|amos".
 _SYLLABLE: Final = re.compile("[^aeiou]*+[aeiou]++[^aeiou]|.*")
+#: RV begins after the next vowel if the second letter is a consonant, after the next consonant if the word starts with
+#: two vowels, and otherwise after three letters.
 _VERB_ROOT: Final = re.compile(".[^aeiou]+[aeiou](?=.)|[aeiou]{2,}[^aeiou](?=.)|.{0,3}")
 _cut_derivation: Final = Endings({
     0: combine("ic os iv", "a as o os") + combine("imento amento adora idade ismo ista eza", "s")
@@ -140,6 +151,7 @@ _cut_vowel: Final = Endings({0: "os a i o e gue>g cie>c"})
 
 
 def _skip(pattern: re.Pattern[str], word: str, start: int = 0) -> int:
+    """Return the index at which a match from ``start`` ends, or ``start`` if there is none."""
     return found.end() if (found := pattern.match(word, start)) else start
 
 
@@ -148,6 +160,7 @@ def _stem_brazilian(word: str) -> str:
     if len(word) <= len("pé") or not (word := _remove_portuguese_accents(word).replace("ñ", "n")).isalpha():
         return word
     syllable, root = _skip(_SYLLABLE, word), _skip(_VERB_ROOT, word)
+    # Each table of endings comes with the start of its region. The first one that changes the word wins.
     for cut, start in (
         (_cut_adverb, syllable),
         (_cut_derivation, _skip(_SYLLABLE, word, syllable)),

@@ -1,6 +1,9 @@
 """Unites the spellings that the writers of one language use for the same word, such as ``Müller`` and ``Mueller``.
 
 Each function takes a word in Unicode's normal form C, and unites what Lucene's filter for that language does.
+
+The module also has the lower cases of Greek, Irish and Turkish. A *virama* is the Indic sign that removes a consonant's
+vowel, and a *nukta* is a dot that changes its sound. Alef, yeh, kaf, heh, reh and teh marbuta are Arabic letters.
 """
 
 from __future__ import annotations
@@ -13,7 +16,8 @@ from typing import Final
 #: The stroke that stretches an Arabic word, and the optional marks for vowels.
 _ARABIC_MARKS: Final = "\u0640" + "".join(map(chr, range(0x64B, 0x653)))
 _GREEK_ACCENTS: Final = str.maketrans("άέήίϊΐόύϋΰώς", "αεηιιιουυυωσ")
-#: Pairs of characters that are drawn like the third, although Unicode does not treat them as equivalent.
+#: In each group of three characters, the first two together are drawn like the third, although Unicode does not treat
+#: them as equivalent.
 _INDIC_LOOKALIKES: Final = """
     अाआ अॅॲ अॆऄ अॉऑ अॊऒ अोओ अौऔ आॅऑ आॆऒ आेओ आैऔ उुऊ एॅऍ एॆऎ एेऐ ाॅॉ ाॆॊ ाेो ाैौ অাআ ਅਾਆ ਅੈਐ ਅੌਔ ੁੁੂ ੲਿਇ
     ੲੀਈ ੲੇਏ ੳੁਉ ੳੂਊ ੳੋਓ અાઆ અૅઍ અેએ અૈઐ અૉઑ અોઓ અૌઔ આૅઑ આેઓ આૈઔ ાૅૉ ાેો ાૈૌ ଅାଆ ଏୗଐ ଓୗଔ உௗஊ ఒౌఔ ఒౕఓ
@@ -22,7 +26,11 @@ _INDIC_LOOKALIKES: Final = """
 
 
 class Rewriting:
-    """Applies regular expressions to a word, one after the other, and then replaces or removes single letters."""
+    """Applies regular expressions to a word, one after the other, and then replaces or removes single letters.
+
+    ``Rewriting(("ß", "ss"), old="äö", new="ao")`` turns ``größe`` into ``grosse``. Each rule is a pattern and its
+    replacement. Each letter of ``old`` becomes the one at the same index of ``new``.
+    """
 
     def __init__(self, *rules: tuple[str, str], old: str = "", new: str = "", removed: str = "") -> None:
         self._rules = rules
@@ -78,18 +86,22 @@ NORMALIZATIONS: Final[Mapping[str, Callable[[str], str]]] = {
     ),
     # Letters that sound alike are united. After a virama (U+09CD), ya and ba only color or double the consonant.
     "bengali": Rewriting(
-        ("\u0981", ""),
+        ("\u0981", ""),  # The sign of a nasal vowel.
+        # With a nukta, dda and ddha become ra, and ya becomes the single letter yya.
         ("[\u09a1\u09a2]\u09bc", "\u09b0"),
         ("\u09af\u09bc", "\u09df"),
+        # A joined ya becomes the vowel e after the first letter, and is dropped elsewhere. A joined ba is dropped after
+        # the first letter or another joined consonant, and otherwise doubles its consonant.
         ("(?<=^.)\u09cd\u09af\u09be?", "\u09c7"),
         ("\u09cd\u09af|(?:(?<=^.)|(?<=..\u09cd.))\u09cd\u09ac", ""),
         ("(.)\u09cd\u09ac", r"\1\1"),
+        # A visarga (U+0983) becomes ha at the end of a short word, and otherwise doubles the next letter.
         ("^(.{0,2})\u0983$", "\\1\u09b9"),
         ("\u0983(.?)", r"\1\1"),
         old="\u09c0\u09c2ঙশষণৎ",
         new="\u09bf\u09c1\u0982সসনত",
     ),
-    # The ue of "Quelle" and "Bauer" is no umlaut.
+    # ae, oe and ue lose their e, except for ue after a vowel or q, which is no umlaut in "Bauer" and "Quelle".
     "german": Rewriting(("([ao]|(?<![aeiouyqäöü])u)e", r"\1"), ("ß", "ss"), old="äöü", new="aou"),
     # Nasals are united, long and foreign vowels become short ones, and the nukta and the virama are dropped.
     "hindi": Rewriting(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-#: The words whose stem would differ from that of their plural.
+#: Fixed stems for the words that would otherwise get another stem than their plural, such as ``kind`` (``kinderen``).
 _EXCEPTIONS: Final = {"dutch_porter": {"fiets": "fiets", "bromfiets": "bromfiets", "ei": "eier", "kind": "kinder"}}
 
 
@@ -15,7 +15,8 @@ def build_snowball_stemmer(language: str) -> Callable[[str], str] | None:
 
     if language not in Stemmer.algorithms():
         return None
-    # Without its cache, a stemmer runs no Python code and keeps the interpreter's lock, so threads can share it.
+    # The 0 turns the stemmer's cache off. It then runs no Python code and keeps the interpreter's lock, so threads can
+    # share it.
     stem, exceptions = Stemmer.Stemmer(language, 0).stemWord, _EXCEPTIONS.get(language, {})
     if language == "indonesian":
         return lambda word: _restore_indonesian_t(word, stem(word))

@@ -3,8 +3,10 @@
 ``é`` may be one character or two, an apostrophe straight or curly, and a word may hide a soft hyphen. A user cannot see
 which, so a search must not depend on it. ASCII never changes.
 
-Unicode's normal form KC would not do, because it turns ``Acme™`` into ``AcmeTM``. For logs, respelling makes no new
-ASCII word, because the word filters of existing segments would rule that word out.
+Unicode's normal form KC would not do, because it turns ``Acme™`` into ``AcmeTM``.
+
+Stored data has *word filters*, which list the runs of ASCII letters and digits in a block of rows, so that a search can
+skip the block. For logs, respelling therefore makes no new ASCII word, which the existing filters would rule out.
 """
 
 from __future__ import annotations
@@ -77,13 +79,16 @@ def _compile(spelling: Spelling) -> Callable[[str], str]:
     table = _list_replacements(spelling)
     if not table:
         return compose
+    # Most entries replace one character. A longer sequence is noticed by its last character.
     sequences = [(old, new) for old, new in table.items() if len(old) > 1]
     last_characters = "".join(old[-1] for old in table)
     ignored_characters = _INVISIBLE if spelling.ignores_typography else ""
     find_unusual = re.compile(f"[{last_characters}{ignored_characters}]").findall
-    # A joiner before a picture makes one emoji of two.
+    # This matches a run of invisible characters. A joiner (U+200D) before a pictograph is spared, because it makes one
+    # emoji of two.
     invisible = rf"(?>(?!\u200d\p{{ExtPict}})[{_INVISIBLE}])++"
-    # Removing what stands between two ASCII words would make a new one.
+    # Removing what stands between two ASCII words would make a new one. "(*SKIP)(*FAIL)" passes over such a run without
+    # a match, so that the alternative after the "|" does not see it.
     between_words = f"(?<=[A-Za-z0-9]){invisible}(?=[A-Za-z0-9])(*SKIP)(*FAIL)|"
     kept = between_words if spelling.keeps_ascii_words else ""
     replace_invisible = regex.compile(f"{kept}{invisible}").sub
@@ -106,11 +111,13 @@ def _compile(spelling: Spelling) -> Callable[[str], str]:
 
 
 def _list_replacements(spelling: Spelling) -> dict[str, str]:
+    """Return the replacement of each character, or short sequence of them, that a spelling changes."""
     table = dict(spelling.replacements)
     if spelling.cases != "none":
         table |= {"\u0130": "I", "i\u0307": "i"}
     if spelling.cases == "all":
         for letter in filter(str.islower, map(chr, _CASED)):
+            # The round trip through the capital gives the usual small letter: ς becomes Σ, and then σ.
             if len(usual := letter.upper().lower()) == 1 and usual != letter:
                 table[letter] = usual
     if spelling.ignores_typography:

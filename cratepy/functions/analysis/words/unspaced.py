@@ -1,7 +1,8 @@
 """Splits the scripts that have no spaces between their words, by a dictionary or into pairs of characters.
 
-Only Thai uses ICU's dictionaries, because its alphabet is so small that pairs would find most rows. For all scripts,
-ICU would cost a Python object for each word, and would split Chinese and Japanese unlike CrateDB.
+Only the analysis of Thai uses the dictionaries of the library ICU, because its alphabet is so small that a search for
+pairs would find most rows. If ICU split all scripts, it would cost a Python object for each word, and would split
+Chinese and Japanese unlike CrateDB.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class PairTokenizer:
     split_others: Callable[[str], list[str]]
     #: Some values of ``PAIRED_SCRIPTS``, joined.
     scripts: str
-    #: True if each character is a word too. One without neighbors always is.
+    #: True if each character is a word too, besides the pairs. A character without neighbors is one in any case.
     has_singles: bool
 
     def __call__(self, text: str) -> list[str]:
@@ -51,6 +52,7 @@ class PairTokenizer:
             elif self.has_singles or len(run) == 1:
                 words += [run[start:end] for start, end in self._locate_in_run(0, len(run))]
             else:
+                # Join each character with the next one.
                 words += map(operator.add, run, run[1:])
         return words
 

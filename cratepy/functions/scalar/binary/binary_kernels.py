@@ -2,6 +2,10 @@ r"""Provides the kernels that hash and encode strings and ``bytea``. They take s
 
 In Arrow, a ``bytea`` is its text in hexadecimal, such as ``\x4869`` for the bytes of "Hi". A kernel returns None, or
 leaves a row through ``leave_nulls``, where the row function has to compute the result or raise the error.
+
+A *kernel* computes a function for a whole column, and the *row function* for one row in Python. ``leave_nulls(result,
+argument)`` hands it the rows whose result is NULL although their argument is not. So a kernel turns invalid input into
+NULL (``_keep_matches``).
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.string_arrays import concatenate, find_rows, from_hex, null_rows, to_hex
 
 _PREFIX: Final = "\\x"
+#: These match valid input of the two encodings: pairs of digits, and groups of four characters with padding.
 _HEX: Final = "^(?:[0-9a-fA-F]{2})*$"
 _BASE64: Final = "^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}[A-Za-z0-9+/=]=)?$"
 _UTF8: Final = ("utf8", "utf-8")
@@ -39,11 +44,13 @@ def encode(texts: pa.Array, forms: pa.Array) -> PartialResult | None:
     """Compute ``encode`` of a text or a ``bytea``, for ``hex`` and ``base64``."""
     if (form := _read_name(forms)) not in ("hex", "base64"):
         return None
+    # A value with the prefix is read as a bytea, and any other as the bytes of its text.
     data, is_hex = texts.view(pa.binary()), pc.starts_with(texts, _PREFIX)
     if is_hex.true_count:
         data = pc.if_else(is_hex, from_hex(_keep_matches(_digits(texts), _HEX)), data)
     if form == "hex":
         return leave_nulls(to_hex(data), texts)
+    # b2a_base64 appends a newline.
     return leave_nulls(pc.ascii_rtrim(_map_bytes(binascii.b2a_base64, data).view(pa.string()), "\n"), texts)
 
 
@@ -65,7 +72,11 @@ def convert_to(texts: pa.Array, encodings: pa.Array) -> pa.Array | None:
 
 
 def convert_from(values: pa.Array, encodings: pa.Array) -> pa.Array | None:
-    """Compute ``convert_from`` for UTF-8. An invalid value ends the statement, so it may take the slice with it."""
+    """Compute ``convert_from`` for UTF-8.
+
+    One invalid value leaves the whole slice to the row function. That costs little, because its error ends the
+    statement.
+    """
     try:
         return from_hex(_digits(values)).cast(pa.string()) if _read_name(encodings) in _UTF8 else None
     except pa.ArrowInvalid:
@@ -87,6 +98,7 @@ def _digits(values: pa.Array) -> pa.Array:
 
 
 def _read_name(names: pa.Array) -> str:
+    """Return the name that all rows have, in lower case. If they differ, the result is "none", which names nothing."""
     return str(constant_value_of(names)).lower()
 
 

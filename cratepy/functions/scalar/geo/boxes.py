@@ -44,16 +44,24 @@ def bound_shape(shape: dict[str, Any], *, is_split: bool = False) -> Box:
         return WORLD  # An empty shape is within every other.
     xs, ys = zip(*vertices, strict=True)
     box = min(xs), min(ys), max(xs), max(ys)
+    # Only a shape that is wider than 180 degrees can have an edge that crosses the date line.
     return bound_shape(split_at_date_line(shape)) if is_split and box[2] - box[0] > 180 else box
 
 
 def bound_circles(centres: Any, metres: Any) -> np.ndarray:
-    """Return the boxes of all points within some metres of the centres. As in SQL, NaN is the largest radius."""
+    """Return the boxes of all points within some metres of the centres. As in SQL, NaN is the largest radius.
+
+    ``centres`` has the longitudes and the latitudes. The result has four rows: west, south, east and north.
+    """
     x, y = centres
+    # This is the radius as an angle at the earth's centre, from 0 to pi. fmin turns NaN into pi.
     angle = np.maximum(np.fmin((metres + _MARGIN_M) / EARTH_RADIUS_M, math.pi), 0)
-    height = np.where(abs(y) > 90, math.inf, np.degrees(angle))  # A parameter of the type point can be anywhere.
+    # The latitude of a parameter may be out of range. Such a centre gets a box without limits.
+    height = np.where(abs(y) > 90, math.inf, np.degrees(angle))
     with np.errstate(invalid="ignore"):
-        # The meridians that touch a circle do so nearer to the pole than its centre is.
+        # This is half of the circle's extent in longitude. It exceeds angle / cos(y), because the circle is widest in
+        # longitude nearer to the pole than its centre.
         width = np.degrees(np.arcsin(np.sin(angle) / np.cos(np.radians(y))))
+    # A circle that reaches a pole or the date line gets all longitudes.
     is_narrow = (abs(y) + height < 90) & (abs(x) + width < 180)
     return np.array([np.where(is_narrow, x - width, -180), y - height, np.where(is_narrow, x + width, 180), y + height])

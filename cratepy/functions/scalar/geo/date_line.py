@@ -6,6 +6,10 @@ world so. As in CrateDB, so does a polygon that has the right orientation on a f
 
 A ring is cut into *arcs*, which begin and end on the date line, and the arcs on each side are joined into new rings.
 The *shell* of a polygon is its outer ring.
+
+Shapes are GeoJSON. A *path* is a list of vertices ``[longitude, latitude]``, a *ring* is a closed path, and a polygon
+is a list of its shell and its holes. An edge is *long* if it spans over 180°. A shape stays *flat* if its long edges
+are taken as they are drawn on a map, the long way round.
 """
 
 from __future__ import annotations
@@ -61,12 +65,17 @@ def _crosses(shell: Path, shape: dict[str, Any]) -> bool:
         return False
     area = signed_area(shell)
     if may_cross_date_line(shell):
-        # Maps for a globe, such as D3's, run clockwise but have a vertex wherever they cross.
+        # The ring could cross the date line and come back. It does so if, on a flat map, it runs against the shape's
+        # declared orientation (a positive area means counterclockwise). It also does if each long edge has an end on
+        # the date line: maps for a globe, such as D3's, run clockwise but have a vertex wherever they cross.
         if (area > 0) == is_clockwise(shape) or all(180 in (abs(start[0]), abs(end[0])) for start, end in edges):
             return True
     elif count_laps(shell) != 1 or follows_pole(shell):
+        # The only other ring that can cross goes round the earth once. If it runs along the upper or lower border of
+        # the map, as Antarctica's often does, it was drawn for a flat map.
         return False
-    return not area or has_crossing_edges([shell])  # It makes no sense on a flat map.
+    # In doubt, the ring crosses only if it would make no sense on a flat map.
+    return not area or has_crossing_edges([shell])
 
 
 def _cut(path: Path) -> list[Path]:
@@ -76,6 +85,7 @@ def _cut(path: Path) -> list[Path]:
         if abs(start[0] - end[0]) > 180:
             # The direction must not affect the rounding, because neighbouring polygons share their edges.
             (low, low_y), (high, high_y) = sorted((start, end))
+            # Interpolate the latitude at the date line, which is 180 - high from one end and 180 + low from the other.
             y = low_y if low == -180 else high_y + (low_y - high_y) * (180 - high) / ((180 - high) + (180 + low))
             x = 180.0 if start[0] > 0 else -180.0
             pieces[-1].append([x, y])
@@ -90,15 +100,19 @@ def _split_polygon(rings: list[Path]) -> list[list[Path]]:
     holes = []
     for ring in rings:
         if len(pieces := _cut(ring)) > 1 and not follows_pole(ring):
+            # A ring is closed, so its last piece continues in its first.
             arcs += [pieces[-1] + pieces[0][1:], *pieces[1:-1]]
         else:
             holes.append(ring)
-    if sum(arc[0][0] != arc[-1][0] for arc in arcs) % 2:  # A single ring round the earth encloses the nearer pole.
+    # Count the arcs that run from one side of the map to the other. If that is odd, a ring goes round the earth. It
+    # encloses the nearer pole, so an arc along that pole's border of the map closes it.
+    if sum(arc[0][0] != arc[-1][0] for arc in arcs) % 2:
         pole = math.copysign(90, sum(y for _, y in rings[0]))
         arcs.append([[-180.0, pole], [180.0, pole]])
     polygons = [[shell] for shell in _close_arcs(arcs)]
     for hole in holes:
-        # A hole may touch its shell in one vertex, but not in the middle of an edge as well.
+        # Give the hole to the shell that encloses most of three of its points. One point would not do, because a hole
+        # may touch its shell in a vertex. It cannot do so in the middle of an edge as well.
         tested = [hole[0], [(a + b) / 2 for a, b in zip(hole[0], hole[1], strict=True)], hole[2]]
         counts = [sum(_encloses(polygon[0], point) for point in tested) for polygon in polygons]
         polygons[counts.index(max(counts))].append(hole)
@@ -108,10 +122,12 @@ def _split_polygon(rings: list[Path]) -> list[list[Path]]:
 def _close_arcs(arcs: list[Path]) -> list[Path]:
     """Join paths that begin and end on the date line into rings.
 
-    From south to north, the line is inside the polygon between the first two ends, between the next two, and so on.
+    From south to north, the date line is inside the polygon between the first two ends, between the next two, and so
+    on.
     """
     # An end is the number of an arc with the index 0 or -1 of its vertex. ``~end`` gives the other index.
     ends = [(number, end) for number in range(len(arcs)) for end in (0, -1)]
+    # Vertices sort by longitude and then by latitude, so each side of the map is ordered from south to north.
     ends.sort(key=lambda at: arcs[at[0]][at[1]])
     partners = {end: ends[index ^ 1] for index, end in enumerate(ends)}  # This pairs 0 with 1, 2 with 3, and so on.
     rings = []
@@ -119,6 +135,7 @@ def _close_arcs(arcs: list[Path]) -> list[Path]:
     for first in range(len(arcs)):
         ring: Path = []
         number, end = first, 0
+        # Follow an arc to its other end, and go on with the arc whose end is paired with that one.
         while number not in used:
             used.add(number)
             ring += arcs[number][::-1] if end else arcs[number]
@@ -133,5 +150,6 @@ def _encloses(ring: Path, point: list[float]) -> bool:
     spend_work(_EDGE_NS * len(ring))
     end_if_abandoned()
     x, y = point
+    # For each edge that spans the point's latitude, this tells whether it passes east of the point.
     sides = (x < ax + (bx - ax) * (y - ay) / (by - ay) for (ax, ay), (bx, by) in pairwise(ring) if (ay > y) != (by > y))
     return sum(sides) % 2 == 1

@@ -1,6 +1,6 @@
 """Finds the edges of a polygon that cross each other.
 
-This may run on the event loop, which must not wait for the import of shapely.
+The library shapely could do that, but this may run on the event loop, which must not wait for its import.
 
 The search sweeps from west to east. An edge is *open* while the sweep has not passed its eastern end, and each new edge
 is compared with the open ones. Two edges cross if the ends of each lie on different sides of the other.
@@ -14,11 +14,13 @@ from typing import Final
 from cratepy.resources.work_budget import spend_work
 from cratepy.types.shape_paths import Path
 
-#: The other edges that an edge is compared with, which keeps the search linear. A meridian rarely meets as many.
+#: The most open edges that an edge is compared with, which keeps the search linear. A meridian rarely meets more edges
+#: than this. If one does, a crossing may be missed.
 OPEN_EDGES_MAX: Final = 64
 #: The rough time in nanoseconds for comparing an edge with the others.
 _EDGE_NS: Final = 5_000
 
+#: The western and the eastern end, each as [longitude, latitude].
 _Edge = list[list[float]]
 
 
@@ -29,6 +31,7 @@ def has_crossing_edges(rings: list[Path]) -> bool:
         return False
     open_edges: list[_Edge] = []
     for edge in sorted(sorted(ends) for ring in rings for ends in pairwise(ring)):  # From west to east.
+        # Keep the edges whose eastern end lies east of this edge's western end.
         open_edges = [other for other in open_edges[-OPEN_EDGES_MAX:] if other[1][0] > edge[0][0]]
         for other in open_edges:
             if _separates(edge, other) and _separates(other, edge):
@@ -40,6 +43,7 @@ def has_crossing_edges(rings: list[Path]) -> bool:
 def _is_star_shaped(ring: Path) -> bool:
     """Return True if a ring goes round the mean of its vertices once without turning back, as most small ones do."""
     x, y = (sum(values) / len(ring) for values in zip(*ring, strict=True))
+    # The sign of each cross product tells in which direction an edge passes the mean.
     turns = [(ax - x) * (by - y) - (ay - y) * (bx - x) for (ax, ay), (bx, by) in pairwise(ring)]
     keeps_direction = min(turns) > 0 or max(turns) < 0
     # A ring that goes round once passes the mean's latitude northwards once.

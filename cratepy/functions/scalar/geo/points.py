@@ -1,6 +1,10 @@
 """Computes distances and geohashes, for one point and for arrays of them. Both forms give the same bits.
 
 ``distance`` uses the haversine formula on a sphere with the earth's mean radius.
+
+A point is ``[longitude, latitude]``. The *kernels* take Arrow arrays of points. A ``PartialResult`` marks the rows that
+the function for single points has to compute instead. A *geohash* names a cell of the map by twelve digits of base 32,
+each of which narrows the cell further.
 """
 
 from __future__ import annotations
@@ -32,6 +36,7 @@ def read_coordinates(points: pa.Array) -> np.ndarray:
 
 
 def coordinate_kernel(axis: int, points: pa.Array) -> pa.Array:
+    """Return the longitudes for the axis 0, and the latitudes for the axis 1."""
     return pa.array(read_coordinates(points)[axis], mask=null_mask(points))
 
 
@@ -59,6 +64,7 @@ def measure_distances(left: np.ndarray, right: Any) -> np.ndarray:
 
 def distance_kernel(left: pa.Array, right: pa.Array) -> PartialResult:
     metres, is_null = measure_distances(read_coordinates(left), read_coordinates(right)), null_mask(left, right)
+    # A distance of NaN between points that are not NULL is left to ``distance``.
     is_odd = np.isnan(metres)
     return PartialResult(pa.array(metres, mask=is_null), is_odd if is_null is None else is_odd & ~is_null)
 
@@ -70,6 +76,7 @@ def geohash(point: list[float]) -> str:
 
 def geohash_kernel(points: pa.Array) -> pa.Array:
     digits = np.stack(_list_geohash_digits(read_coordinates(points).copy()), axis=1)
+    # Look up the character of each digit, and view the twelve bytes of each row as one string.
     texts = np.frombuffer(_GEOHASH_DIGITS.encode(), np.uint8)[digits].view(f"S{_GEOHASH_LENGTH}").ravel()
     return pa.array(texts, pa.string(), mask=null_mask(points))
 
@@ -81,6 +88,7 @@ def _list_geohash_digits(coordinates: Any) -> list[Any]:
     for bit in range(5 * _GEOHASH_LENGTH):
         axis = bit % 2
         widths[axis] /= 2
+        # Each halving gives one bit, which is 1 for the upper half. Multiplying by it works for arrays too.
         is_upper = coordinates[axis] >= lows[axis] + widths[axis]
         lows[axis] += is_upper * widths[axis]
         digits[bit // 5] = digits[bit // 5] * 2 + is_upper

@@ -17,8 +17,10 @@ DATE_LINE_WARNING: Final = (
 
 
 def list_shape_warnings(shape: dict[str, Any]) -> Iterator[str]:
+    """Yield the warnings for a GeoJSON shape, or for each member of a collection."""
     for member in list_members(shape):
         pieces = split_at_date_line(member)
+        # The split returns the same object unless the shape crosses the date line.
         if pieces is not member and is_clockwise(member):
             yield DATE_LINE_WARNING
         if any(kind == "polygon" and has_crossing_edges(rings) for kind, rings in simple_shapes(pieces)):

@@ -3,6 +3,14 @@
 A *writer* turns an Arrow array into the JSON text of each value. Containers are made by joining such texts:
 ``json_build_array(a, b)`` writes both columns, and puts ``[``, ``,`` and ``]`` around them. NULL among the texts marks
 a row that the row function has to compute (see :mod:`cratepy.types.json_columns`).
+
+A *kernel* computes a function for whole columns, and the *row function* for one row in Python. ``leave_nulls(result,
+*arguments)`` hands it the rows whose result is NULL although no argument is. Most functions here take the types of a
+call and return its kernel, or None if there is none.
+
+``assemble(kinds, rows, items)`` joins items into one array or object for each row. ``rewrite`` decodes texts and writes
+them again in a normal form, and ``null_rows`` puts NULL at some indexes. ``jsonb`` has a space after each comma and
+colon, and ``json`` has none.
 """
 
 from __future__ import annotations
@@ -71,6 +79,7 @@ def _find_value_writer(source: DataType, target: DataType, zone: TimeZone | None
         return keep_nestable if source == JSONB else parse_jsonb_column
     if kind == TypeKind.OBJECT:
         return lambda array: to_jsonb(rewrite(array, AS_OBJECT)) if is_jsonb else rewrite(array, AS_OBJECT)
+    # Floats and dates start from the text of a cast, and all others from the text that PostgreSQL would send.
     is_plain = kind in FLOAT_KINDS or kind == TypeKind.DATE
     write = find_text_writer(source) if is_plain else find_output_writer(source, zone)
     if write is None:
@@ -92,6 +101,7 @@ def _write_numbers(texts: pa.Array, *, is_float: bool, is_jsonb: bool) -> pa.Arr
     if is_float:
         whole = find_rows(pc.ends_with(texts, ".0"))
         texts = change_rows(texts, whole, lambda some: pc.utf8_slice_codeunits(some, 0, -2))
+    # A capital letter means an exponent, NaN or Infinity. The other alternative finds very small fractions.
     unusual = find_rows(pc.match_substring_regex(texts, r"[A-Z]|0\.000000"))
     return change_rows(texts, unusual, partial(rewrite, decode=AS_JSONB if is_jsonb else AS_JSON))
 
@@ -102,6 +112,7 @@ def _write_times(texts: pa.Array, kind: TypeKind) -> pa.Array:
         texts = pc.binary_replace_slice(texts, len("2000-01-01"), len("2000-01-01T"), "T")
     if kind != TypeKind.TIMESTAMPTZ:
         return concatenate('"', texts, '"')
+    # An offset such as "+01" has to become "+01:00".
     has_minutes = pc.equal(pc.utf8_slice_codeunits(texts, -3, -2), ":")
     return concatenate('"', texts, pc.if_else(has_minutes, '"', ':00"'))
 
@@ -120,6 +131,7 @@ def items_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[
 
     def kernel(lists: pa.Array) -> PartialResult:
         texts = write(lists)
+        # An empty list really gives NULL. Only the rows that the writer left go to the row function.
         return PartialResult(null_rows(texts, np.flatnonzero(Elements(lists).lengths == 0)), to_mask(texts.is_null()))
 
     return in_slices(kernel)
@@ -129,6 +141,7 @@ def pairs_kernel(_source: DataType, result: DataType, lists: pa.Array) -> Partia
     """Finish ``json_object_agg``, given a JSON array of a key and a value for each row of each group."""
     elements = Elements(lists)
     pairs = Members(make_regular(elements.values, JSON))
+    # Leave the batch to the row function unless each item is an array of exactly two values.
     if (pairs.counts != 2).any() or pairs.has_key.any():
         return None
     keys, values = (pairs.values.take(pairs.offsets[:-1] + side) for side in (0, 1))
@@ -159,6 +172,7 @@ def object_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable
             names = list(map(constant_value_of, arrays[::2]))
             if None not in names:  # All rows have the same keys.
                 return leave_nulls(join_fields(names, values))
+        # Otherwise list the members row by row. Each row has one for each pair of arguments.
         keys = interleave([write(array) for write, array in zip(writers[::2], arrays[::2], strict=True)])
         rows: np.ndarray = np.arange(len(keys)) // len(values)
         return leave_nulls(_build_objects(len(arrays[0]), rows, keys, interleave(values), result))
@@ -169,8 +183,10 @@ def object_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable
 def _build_objects(count: int, rows: np.ndarray, keys: pa.Array, values: pa.Array, result: DataType) -> pa.Array:
     """Return ``count`` objects, given the row, the key and the value of each member. Keys and values are JSON."""
     kinds = kinds_of(keys)
+    # A key has to be a string, so the text of a number, a boolean or a container is put in quotes.
     names = change_rows(keys, np.flatnonzero(kinds > STRING), lambda some: write_values(some.to_pylist()))
-    # Reading the objects again removes repeated keys, but would also remove the sign of a zero.
+    # The objects are decoded again below, to remove repeated keys. That would also turn -0 into 0, so a row with such a
+    # value is left to the row function, as is one whose key is null.
     items = concatenate(null_rows(names, np.flatnonzero(kinds == NULL)), ":", null_matches(values, r"-0(?:[,\]}]|$)"))
     objects = assemble(np.full(count, OBJECT), rows, items, is_jsonb=False)
     return parse_jsonb_column(objects) if result == JSONB else rewrite(objects, AS_JSON)

@@ -5,6 +5,16 @@ Only the containers along a path are split. The other members are copied as the 
 To set ``{a,b}`` in ``{"a": {"b": 1}, "c": [2]}``, the document and then ``{"b": 1}`` are split into their members
 (:mod:`cratepy.types.json_members`), and ``[2]`` is never parsed. NULL among the texts marks a row that the row function
 has to compute.
+
+A *kernel* computes a function for whole columns, and the *row function* for one row in Python. ``null_rows`` puts NULL
+at some indexes, and ``leave_nulls`` hands such rows over unless an argument is NULL too. ``keep_stable`` puts NULL
+where the row function might spell a number differently.
+
+``Members`` lists the members of all rows in flat arrays: their ``rows``, ``keys``, ``values`` and whole texts
+(``items``). For each row it has ``kinds``, ``counts``, and the index of its first member (``offsets``). ``find_step``
+returns the index of one member for each row, or -1, and ``assemble`` joins items into containers again. The kinds of
+values are ordered: UNSURE (for NULL in the array) is the lowest, and ARRAY and OBJECT are the highest, so ``kind >=
+ARRAY`` means a container.
 """
 
 from __future__ import annotations
@@ -53,6 +63,7 @@ def merge(left: pa.Array, right: pa.Array) -> PartialResult:
 
     first, second = split(left), split(right)
     rows: np.ndarray = np.append(first.rows, second.rows)
+    # Of a repeated key, this keeps the right side's member. Elements of arrays keep their order.
     order = sort_members(rows, pa.concat_arrays([first.keys, second.keys]))
     items = pa.concat_arrays([first.items, second.items]).take(order)
     kinds = np.minimum(first.kinds, second.kinds)  # This is UNSURE if either side is.
@@ -63,6 +74,7 @@ def delete_items(texts: pa.Array, what: pa.Array) -> PartialResult:
     """Compute ``-`` for a key, an array of keys or an index."""
     members = Members(null_rows(keep_stable(texts), find_rows(what.is_null())))
     if pa.types.is_integer(what.type):
+        # An index is valid only for an array. The row function deals with all other rows.
         rest = _without(members, members.find_elements(to_numbers(what)))
         return leave_nulls(null_rows(rest, np.flatnonzero(members.kinds != ARRAY)), texts, what)
     is_gone = is_named(members, what)
@@ -88,8 +100,10 @@ def put_at_path(
     def change(members: Members, step: str, rows: np.ndarray) -> pa.Array:
         found, given = find_step(members, step), new.take(rows)
         if not replaces:
+            # jsonb_insert must not replace a key of an object, so the row function gets those rows and raises.
             inserted = _insert(members, step, given, is_after=option)
             return null_rows(inserted, np.flatnonzero((found >= 0) & (members.kinds == OBJECT)))
+        # jsonb_set replaces what exists, and with its option inserts what does not.
         replaced = members.replace_values(found[found >= 0], given.filter(found >= 0))
         if not option or (found >= 0).all():
             return replaced
@@ -103,11 +117,13 @@ def strip_nulls(source: DataType, _result: DataType, texts: pa.Array) -> Partial
     """Compute ``json_strip_nulls``."""
 
     def strip(documents: pa.Array) -> pa.Array:
+        # Only a container in which a key seems to be followed by null has to be split.
         suspects = find_rows(pc.match_substring_regex(documents, '": ?null'))
         return change_rows(documents, suspects[kinds_of(documents)[suspects] >= ARRAY], strip_containers)
 
     def strip_containers(containers: pa.Array) -> pa.Array:
         members = Members(containers)
+        # Leave the rows that are nested too deeply to the row function, and start again without them.
         if len(members.deep_rows):
             return strip(null_rows(containers, members.deep_rows))
         colons = pc.if_else(members.has_key, ": " if source == JSONB else ":", "")
@@ -119,6 +135,7 @@ def strip_nulls(source: DataType, _result: DataType, texts: pa.Array) -> Partial
 
 
 def _change_documents(texts: pa.Array, paths: pa.Array, change: _Change) -> pa.Array | None:
+    """Apply a change at the end of a path. Return None unless the path is constant, short and free of NULLs."""
     path = constant_value_of(paths)
     if not path or None in path or len(path) > JSON_KERNEL_DEPTH_MAX:
         return None
@@ -131,14 +148,17 @@ def _change_at(texts: pa.Array, path: Sequence[str], rows: np.ndarray, change: _
     members = Members(texts)
     if len(path) == 1:
         changed = change(members, path[0], rows)
+        # A step that is no integer cannot address an array, so the row function gets those rows.
         return null_rows(changed, np.flatnonzero((members.kinds == ARRAY) & (parse_index(path[0]) is None)))
     found = find_step(members, path[0])
     children = members.pick(found)
+    # A row in which the path is missing or meets a scalar stays unchanged.
     inner = np.flatnonzero(kinds_of(children) >= ARRAY)
     return members.replace_values(found[inner], _change_at(children.take(inner), path[1:], rows[inner], change))
 
 
 def _without(members: Members, indexes: np.ndarray) -> pa.Array:
+    """Return the containers without the members at these indexes, among which -1 is ignored."""
     is_kept: np.ndarray = np.ones(len(members.rows), bool)
     is_kept[indexes[indexes >= 0]] = False
     return assemble(members.kinds, members.rows[is_kept], members.items.filter(is_kept))
@@ -162,5 +182,6 @@ def _insert(members: Members, step: str, values: pa.Array, *, is_after: bool) ->
     places = members.offsets[:-1] + np.where(is_object, in_objects, in_arrays)
     count = len(members.rows)
     items = pa.concat_arrays([members.items, concatenate(pc.if_else(is_object, f"{key}: ", ""), values)])
+    # The new members were appended to the items. Put their indexes at their places among those of the old ones.
     order: np.ndarray = np.insert(np.arange(count), places, count + np.arange(len(values)))
     return assemble(members.kinds, np.repeat(np.arange(len(values)), members.counts + 1), items.take(order))

@@ -3,6 +3,12 @@
 Containment is tested one level at a time, for all rows at once. ``{"a": [1, 2]} @> {"a": [2]}`` becomes ``[1, 2] @>
 [2]``, and that becomes the pairs (1, 2) and (2, 2), of which one must be equal. Each answer is no, yes or maybe, and
 the row function decides the rows that end with maybe.
+
+A *kernel* computes a function for whole columns of JSON texts, and the *row function* for one row in Python.
+``leave_nulls`` hands it the rows whose result is NULL although no argument is. ``kinds_of`` numbers the kinds of values
+in the order of ``jsonb``: null, string, number, boolean, array, object. Below these are UNSURE, for NULL in the column,
+and MISSING, for the empty text that stands for an absent key. ``Members`` lists the members of all rows in flat arrays
+(``rows``, ``keys``, ``values``), with the ``counts`` and the first indexes (``offsets``) of the rows.
 """
 
 from __future__ import annotations
@@ -38,7 +44,7 @@ _PAIRED_ELEMENTS_MAX: Final = 16
 _PAIRED_BYTES_MAX: Final = 8 * limits.MIB
 #: Up to so many keys of a constant object are looked up one by one, each only in the rows that still match.
 _LOOKED_UP_KEYS_MAX: Final = 8
-#: Matches a number of which a double may not tell the exact value.
+#: Matches a number of which a double may not tell the exact value: it has 16 characters or an exponent.
 _INEXACT: Final = r".{16}|[eE]"
 #: In this order, AND is the minimum of the answers and OR is their maximum.
 _NO, _MAYBE, _YES = range(3)
@@ -47,6 +53,7 @@ _NO, _MAYBE, _YES = range(3)
 def compare_values(left: pa.Array, right: pa.Array) -> np.ndarray:
     """Return -1, 0 or 1 for each pair in the order of nested ``jsonb`` values, or NaN if that needs their members."""
     kinds, right_kinds = kinds_of(left), kinds_of(right)
+    # Different kinds decide the order, and equal texts are equal. Other scalars are compared below.
     signs: np.ndarray = np.sign(kinds - right_kinds).astype(float)
     is_undecided = (signs == 0) & ~to_mask(pc.equal(left, right))
     signs[is_undecided | (kinds == UNSURE) | (right_kinds == UNSURE)] = np.nan
@@ -74,6 +81,7 @@ def compare(test: Callable[[Any, Any], Any], left: pa.Array, right: pa.Array) ->
 def contains(whole: pa.Array, part: pa.Array) -> PartialResult:
     """Compute ``@>``. Only at the top can an array contain a bare scalar."""
     kinds, part_kinds = kinds_of(whole), kinds_of(part)
+    # In the usual case, all wanted values are objects, which only an object can contain.
     if (part_kinds == OBJECT).all():
         answers = np.where(kinds == OBJECT, _contain_objects(whole, part, 0), _NO)
     else:
@@ -97,6 +105,7 @@ def _contain(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
 def _contain_objects(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
     """Test that each key of ``part`` is in ``whole``, with a value that contains the wanted one."""
     answers = np.full(len(whole), _YES)
+    # A constant with few keys is faster to test by reading just those keys, without splitting the documents.
     if is_repeated(part):
         wanted = Members(part[:1])
         keys = unquote(wanted.keys[: _LOOKED_UP_KEYS_MAX + 1]).to_pylist()
@@ -108,7 +117,9 @@ def _contain_objects(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
                 answers[rows] = np.minimum(answers[rows], _contain(found, pa.repeat(value, len(rows)), depth))
             return answers
     given, wanted = Members(whole), Members(part)
+    # For each wanted member, find the given one with the same row and key. If there is none, its value is "".
     partners = pc.index_in(*map(pa.array, encode_with_rows(wanted.rows, wanted.keys, given.rows, given.keys)))
+    # A row's answer is the AND of those of its wanted members.
     np.minimum.at(answers, wanted.rows, _contain(given.values.take(partners).fill_null(""), wanted.values, depth))
     return answers
 
@@ -116,13 +127,17 @@ def _contain_objects(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
 def _contain_arrays(whole: pa.Array, part: pa.Array, depth: int) -> np.ndarray:
     """Test that each element of ``part`` is contained in some element of ``whole``, by trying all pairs."""
     given, wanted = Members(whole), Members(part)
+    # These are the bytes of a row's pairs, in which each element is copied once for each element of the other side.
     sizes = to_numbers(pc.binary_length(whole)) * wanted.counts + to_numbers(pc.binary_length(part)) * given.counts
     is_paired = np.minimum(given.counts, wanted.counts) <= _PAIRED_ELEMENTS_MAX
     is_paired &= (sizes * is_paired).cumsum() <= _PAIRED_BYTES_MAX
+    # Pair each wanted element with all given ones of its row. For [1, 2] @> [2, 3], "candidates" is 0, 1, 0, 1, and
+    # "sought" is 0, 0, 1, 1.
     counts = (given.counts * is_paired)[wanted.rows]
     candidates = expand_ranges(given.offsets[wanted.rows], counts)
     sought: np.ndarray = np.repeat(np.arange(len(counts)), counts)
     is_found, answers = np.full(len(counts), _NO), np.full(len(whole), _YES)
+    # Take the OR of the pairs of each wanted element, and then the AND of the wanted elements of each row.
     np.maximum.at(is_found, sought, _contain(given.values.take(candidates), wanted.values.take(sought), depth))
     np.minimum.at(answers, wanted.rows, is_found)
     return np.where(is_paired, answers, _MAYBE)

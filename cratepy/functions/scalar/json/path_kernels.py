@@ -11,6 +11,11 @@ Each step maps one flat array of JSON texts, the *items*, to the next. Every ite
 
 As the last step shows, lax mode first replaces an array by its elements. If a step cannot be sure of an item, it marks
 the row as *unsure*, and the row function computes that row again.
+
+The *row function* computes one row in Python, and a ``PartialResult`` marks the rows that it has to compute. A parsed
+path is a tree of ``Step`` objects whose top is the last step, and whose first operand is the path before it.
+``Members`` splits containers into flat ``values``, and its ``rows`` tell from which text each one comes. The kind of a
+text is MISSING if it is empty, as for an absent key, and UNSURE if it is NULL.
 """
 
 from __future__ import annotations
@@ -81,6 +86,7 @@ def path_kernel(name: str, texts: pa.Array, *arguments: pa.Array) -> PartialResu
         if path.is_strict:
             return None
         return _Evaluation(texts, variables).answer(name, path.top)
+    # For an invalid path, it is the row function that raises the error.
     except (_UnsupportedPath, CrateError):
         return None
 
@@ -142,6 +148,7 @@ class _Evaluation:
             case Step(".*"):
                 members = Members(items.texts)
                 values = items.derive(members.values, members.rows)
+                # Only the members of objects count, and not the elements of nested arrays.
                 return values.select(members.has_key)
             case Step("?", (_, condition)):
                 truths = self._test(condition, items, "@")
@@ -187,6 +194,7 @@ class _Evaluation:
         signs = compare_values(items.texts, constants)
         unsure_rows = items.rows[np.isnan(signs)]
         self._is_unsure[unsure_rows] = True
+        # _FALSE is 0, so the product turns a mask into truths.
         if_same_kind = _TRUE * COMPARE[operator](signs, 0)
         # Values of different kinds cannot be compared, except that a null is unequal to any other value.
         kinds = kinds_of(items.texts)

@@ -6,6 +6,13 @@ A part of a canonical ``jsonb`` text is canonical too, so it is cut out and neve
 A text is *regular* if it is valid and has no unusual white space or escapes, so that ``Members`` can split it. A
 ``jsonb`` text is *stable* if decoding and writing it again would not change it. ``[1e-7]`` may not be, so the row
 function gets it, and both ways give the same result.
+
+A *kernel* computes a function for whole columns, and the *row function* for one row in Python. Among the texts, the
+empty string is a missing value (the kind MISSING), and NULL marks a row for the row function (the kind UNSURE).
+``leave_nulls`` hands those rows over unless an argument is NULL too. The further kinds are, in this order, null,
+string, number, boolean, array and object. ``Members`` lists the members of all rows in flat arrays (``rows``, quoted
+``keys``, ``values``). Its ``find_`` methods return the index of one member for each row, or -1, and ``pick`` returns
+the values at those indexes.
 """
 
 from __future__ import annotations
@@ -62,7 +69,8 @@ from cratepy.types.string_arrays import (
 
 #: Matches a number that may be written differently once it has been decoded: ``1e-7`` or ``-0``.
 _UNSTABLE_NUMBER: Final = r"(?:^|[ \[])(?:-?[0-9.]+[eE][-+]?\d+|-0)(?:[,\]}]|$)"
-#: Matches ``json`` that the row function may refuse, although a decoder that skips its values does not.
+#: Matches ``json`` that the row function may refuse, although a decoder that skips its values does not: an empty
+#: text, a number with hundreds of digits, or a huge exponent.
 _UNREADABLE: Final = r"^$|\d{400}|[eE][-+]?\d{16}"
 #: The result of ``json_typeof`` for each kind of ``kinds_of``.
 _TYPE_NAMES: Final = (None, None, "null", "string", "number", "boolean", "array", "object")
@@ -77,6 +85,7 @@ def keep_stable(texts: pa.Array) -> pa.Array:
     """Replace the ``jsonb`` texts that a row function might write differently by NULL."""
     data, offsets = string_bytes(texts)
     # NumPy finds the candidates several times faster than the regular expression would.
+    # The bytes are unsigned, so those below "0" wrap around to large values.
     is_digit = data - ord("0") < 10
     # A digit at the start of a row does not continue a number of the row before it.
     is_further_digit: np.ndarray = np.append(is_digit, False)
@@ -87,6 +96,7 @@ def keep_stable(texts: pa.Array) -> pa.Array:
     if not len(candidates):
         return texts
     has_candidate = np.diff(np.searchsorted(candidates, offsets)) > 0
+    # A bare string has no numbers, whatever its characters look like.
     rows = np.flatnonzero(has_candidate & (kinds_of(texts) > STRING))
     return null_rows(texts, rows[find_rows(pc.match_substring_regex(texts.take(rows), _UNSTABLE_NUMBER))])
 
@@ -106,6 +116,7 @@ def find_step(members: Members, step: str) -> np.ndarray:
 
 def child(source: DataType, result: DataType, texts: pa.Array, steps: pa.Array) -> PartialResult:
     """Compute ``->`` or ``->>``."""
+    # A constant key without special characters is read by a decoder. Otherwise the documents are split.
     if can_read_key(key := constant_value_of(steps)):
         return _finish(_read_first_key(texts, key, source), source, result, texts)
     members = Members(make_regular(texts, source))
@@ -119,13 +130,16 @@ def child(source: DataType, result: DataType, texts: pa.Array, steps: pa.Array) 
 def descendant(source: DataType, result: DataType, texts: pa.Array, *steps: pa.Array) -> PartialResult | None:
     """Compute ``#>``, ``#>>`` or ``json_extract_path`` for a constant path."""
     constants = list(map(constant_value_of, steps))
+    # The operators take the path as one array, and the functions take an argument for each step.
     path = constants[0] if pa.types.is_list(steps[0].type) else constants
     if path is None or None in path or len(path) > JSON_KERNEL_DEPTH_MAX:
         return None
+    # Reading the first key of a json text also validates it, so only what is found has to be made regular.
     if source != JSONB and path and _is_only_key(path[0]):
         found, path = _read_first_key(texts, path[0], source), path[1:]
     else:
         found = make_regular(texts, source)
+    # Consecutive keys are read in one pass. A step such as "0" may be a key or an index, and needs a split.
     for are_keys, group in itertools.groupby(path, _is_only_key):
         if are_keys:
             found = read_path(found, *group)
@@ -185,6 +199,8 @@ def has_keys(
     """Compute ``?`` for one key, and ``?|`` or ``?&`` for an array of keys."""
     documents = make_regular(texts, source)
     kinds = kinds_of(documents)
+    # "?" also finds a string among the elements of an array, or as the whole document. Without such documents, it is
+    # enough to read the key.
     if can_read_key(key := constant_value_of(keys)) and not ((kinds == ARRAY) | (kinds == STRING)).any():
         return leave_nulls(pc.not_equal(read_path(documents, key), ""), texts)
     members = Members(change_rows(documents, np.flatnonzero(kinds == STRING), lambda bare: concatenate("[", bare, "]")))
@@ -220,10 +236,12 @@ def _names_of(members: Members) -> pa.Array:
 
 def make_set_kernel(columns: Sequence[tuple[str, DataType]]) -> ArrowMaker:
     """Return the kernel factory of ``json_each``, ``json_array_elements`` or ``json_object_keys``, by its columns."""
+    # json_each has keys and values, json_array_elements only the column "value", and json_object_keys only keys.
     has_keys, has_values = columns[0][0] != "value", columns[-1][0] == "value"
 
     def kernel(source: DataType, result: DataType, texts: pa.Array) -> PartialResult:
         regular = keep_stable(texts) if source == JSONB and has_values else make_regular(texts, source)
+        # The row function gets the documents of the wrong kind, and the unsure ones.
         is_refused = (kinds_of(regular) != (OBJECT if has_keys else ARRAY)) & to_mask(texts.is_valid())
         members = Members(null_rows(regular, np.flatnonzero(is_refused)))
         if has_values:
@@ -243,6 +261,7 @@ def list_objects(source: DataType, _result: DataType, texts: pa.Array, *, is_set
     """Return the objects from which ``json_to_recordset`` or ``json_to_record`` reads its columns."""
     texts = texts.fill_null("[]" if is_set else "{}")
     texts = keep_stable(texts) if source == JSONB else make_regular(texts, source)
+    # A single object is treated as an array of one. Anything but an array of objects goes to the row function.
     members = Members(texts if is_set else concatenate("[", texts, "]"))
     is_refused = members.kinds != ARRAY
     is_refused[members.rows[kinds_of(members.values) != OBJECT]] = True

@@ -3,6 +3,12 @@
 A kernel reads its Arrow arrays into *limbs* of eight digits, computes, and writes the result back. If many neighbouring
 rows are equal, each such *run* is computed once: the rows 5, 5, 5, 7 are computed as 5, 7, and the results are repeated
 three times and once.
+
+A *kernel* computes a function for whole columns. A ``DecimalArray`` has a mask ``is_known``. Its *unknown* rows are
+written as NULL, and ``leave_nulls`` hands those to the *row function*, which computes one row in Python. A numeric with
+a known number of digits is an Arrow decimal, and any other is a string that sorts like the number. The module also
+computes small powers and square roots. ``find_exponents`` gives the power of ten of a number's first digit (2 for
+123.4), and ``count_places`` the place of its last digit other than 0 (1 for 12.5, and -2 for 300).
 """
 
 from __future__ import annotations
@@ -64,6 +70,7 @@ def numeric_kernel(
             return None if otherwise is None else otherwise(arguments, result)
 
         def compute_slice(*arrays: pa.Array) -> pa.Array:
+            # The short form returns strings, so it cannot serve a result that is an Arrow decimal.
             if short is None or decimal_digits(result) is not None:
                 return compute_limbs(*arrays)
             found = short(*arrays)
@@ -79,6 +86,7 @@ def numeric_kernel(
             return write_integers(found) if result.is_integer else write_numerics(found, result)
 
         def kernel(*arrays: pa.Array) -> PartialResult | None:
+            # So few rows are all left to the row function.
             if len(arrays[0]) < ARRAY_ROWS_MIN:
                 return None
             if (runs := _find_runs(*arrays)) is None:
@@ -103,6 +111,7 @@ def _find_runs(*arrays: pa.Array) -> tuple[np.ndarray, np.ndarray] | None:
     if (count := len(arrays[0])) < _RUN_SEARCH_ROWS_MIN:
         return None
     is_first = np.arange(count) == 0
+    # The codes are cheap stand-ins, which are equal only for equal values. A run ends where any argument changes.
     for codes in map(value_codes, arrays):
         is_first[1:] |= ~to_mask(pc.equal(codes[1:], codes[:-1]))
         if 2 * np.count_nonzero(is_first) > count:
@@ -133,12 +142,15 @@ def divide_short_to_digits(left: pa.Array, right: pa.Array, digits: int) -> pa.A
 
 def raise_to_small_powers(bases: DecimalArray, exponents: DecimalArray, digits: int) -> DecimalArray:
     """Raise to positive whole powers by repeated squaring. A result that may have more than ``digits`` is unknown."""
+    # "counts" has the exponents as integers, and "lengths" the digits of each base. A power has at most their product
+    # as digits. Unknown rows get the exponent 0, so that they cost nothing.
     counts = to_numbers(write_integers(exponents)).clip(0, digits + 1)
     lengths = np.maximum(find_exponents(bases), 0) + 1 + np.maximum(count_places(bases), 0)
     is_known = bases.is_known & (count_places(exponents) <= 0) & (counts > 0) & (counts * lengths <= digits)
     counts = counts * is_known
     found = from_integers(np.ones_like(counts), is_known)
     for bit in reversed(range(int(counts.max()).bit_length())):
+        # From the highest bit down, square the result, and multiply it by the base where the bit is set.
         is_set = counts >> bit & 1
         # The factor is the base in the rows whose exponent has this bit, and 1 in the others.
         factors = add(multiply(bases, from_integers(is_set, is_known)), from_integers(1 - is_set, is_known))
@@ -154,16 +166,19 @@ def find_square_roots(numbers: DecimalArray, digits: int) -> DecimalArray:
 
 def find_square_roots_to_places(numbers: DecimalArray, places: Any) -> DecimalArray:
     """Return square roots that are rounded half up to a number of places for each row."""
+    # A root has about half as many digits before the point as its number.
     return _round_roots(_estimate_roots(numbers, int((places + find_exponents(numbers) // 2).max()) + 1), places)
 
 
 def _estimate_roots(numbers: DecimalArray, digits: int) -> DecimalArray:
     """Return square roots in which so many digits and the guard digits after them are right."""
     is_positive, is_known = numbers.signs > 0, numbers.is_known & (numbers.signs >= 0)
+    # Start from the root of a double. Rows that are not positive use 1, to avoid dividing by zero, and end as 0.
     roots = read_floats(pa.array(np.where(is_positive, np.sqrt(estimate(numbers)), 1)))
     half = shift(from_integers(np.full(len(is_known), 5), is_known), -1)
     least_exponent = find_exponents(roots).min()
-    # Each step of Newton's method nearly doubles the digits that are right.
+    # Each step of Newton's method, root = (root + number / root) / 2, nearly doubles the digits that are right. So the
+    # precisions are planned backwards from the last one: 34 digits need steps to 24 and then 46 digits.
     steps = [digits + _GUARD_DIGITS + 3]
     while (fewer := steps[-1] // 2 + 1) > _ESTIMATED_DIGITS:
         steps.append(fewer)
@@ -174,5 +189,7 @@ def _estimate_roots(numbers: DecimalArray, digits: int) -> DecimalArray:
 
 
 def _round_roots(roots: DecimalArray, places: Any) -> DecimalArray:
-    # Near a tie, the remaining error could decide. Such a root ends one digit later once that error is rounded off.
+    """Round estimated roots. One that is too near a tie is unknown, because the error of the estimate could decide."""
+    # For two places, 1.2349999999999 is such a root. Rounded after the guard digits, it is 1.235, which has exactly one
+    # place more than is wanted.
     return round_to(roots, places).only_where(count_places(round_to(roots, places + _GUARD_DIGITS)) != places + 1)

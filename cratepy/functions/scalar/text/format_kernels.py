@@ -4,6 +4,9 @@ The kernel knows ``%s``, ``%d``, ``%f``, ``%I`` and ``%L`` with positions and wi
 
 The template is parsed once. ``'%s has %3d'`` becomes the first column as texts, the constant `` has ``, and the second
 column padded to three characters, and Arrow joins these parts row by row.
+
+A *kernel* computes a function for whole columns. It returns None, or NULL in single rows, for what it leaves to the
+*row function*, which computes one row in Python. A *writer* turns an array of some type into texts.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ from cratepy.types.string_arrays import change_rows, concatenate, find_rows, nul
 #: These bound how much larger than its arguments a result can be.
 _SPECIFIERS_MAX: Final = 32
 _WIDTH_MAX: Final = 100
-#: Arrow writes some decimals with more places with an exponent.
+#: The most places of ``%f``, which are also its default. With more, Arrow would write some decimals with an exponent.
 _PLACES_MAX: Final = 6
 
 
@@ -39,10 +42,12 @@ def fill_template(
 ) -> PartialResult | None:
     """Compute ``format`` for a slice, or return None if the template needs the row function."""
     template = constant_value_of(templates)
+    # The template must be constant, and each % in it must belong to a valid specifier.
     if template is None or template.count("%") > _SPECIFIERS_MAX or "%" in SPECIFIER.sub("", template):
         return None
     parts = [pa.repeat("", len(templates))]  # This gives the result its length, even if the template has no specifier.
     end = 0
+    # argument_index keeps here which argument comes next, and which was used last, for the flag "<".
     state = {"next": 0, "last": 0}
     for specifier in SPECIFIER.finditer(template):
         index, flags, width, places, conversion = specifier.groups()
@@ -52,6 +57,7 @@ def fill_template(
             parts.append("%" if conversion == "%" else "\n")
             continue
         position = argument_index(state, index, flags)
+        # The known flags are "-" (align left), "0" (pad with zeros) and "<" (repeat the last argument).
         if not 0 <= position < len(arrays) or flags.strip("-0<") or int(width or 0) > _WIDTH_MAX:
             return None
         array, source = arrays[position], types[position]
@@ -61,6 +67,7 @@ def fill_template(
             texts = None if places else _write(array, source, conversion, find_writer(source), is_postgres=is_postgres)
         if texts is None:
             return None
+        # This is the text for a NULL argument. %I has none, so the row function gets such a row.
         for_null = {"I": None, "L": "NULL", "s": "" if is_postgres else "null"}.get(conversion, "null")
         texts = pc.if_else(array.is_null(), for_null, texts) if array.null_count else texts
         if "-" in flags:
@@ -90,6 +97,7 @@ def _write_fixed(array: pa.Array, source: DataType, places: int) -> pa.Array | N
     """Write numbers as ``%f`` does, or return None if their type or so many places need the row function."""
     if places > _PLACES_MAX or not (source == DOUBLE or source.kind == TypeKind.NUMERIC):
         return None
+    # The cast does the rounding. 38 is the most digits of Arrow's 128-bit decimals.
     cast, write = find_column_cast(source, numeric(38, places)), find_text_writer(source)
     if cast is None or write is None:
         return None
@@ -103,6 +111,7 @@ def _write_fixed(array: pa.Array, source: DataType, places: int) -> pa.Array | N
 def quote_literals(texts: pa.Array) -> pa.Array:
     """Compute ``quote_literal``."""
     quoted = concatenate("'", pc.replace_substring(texts, "'", "''"), "'")
+    # A text with a backslash becomes an escape string, E'...', in which backslashes are doubled.
     escaped = find_rows(pc.match_substring(texts, "\\"))
     return change_rows(quoted, escaped, lambda some: concatenate("E", pc.replace_substring(some, "\\", "\\\\")))
 

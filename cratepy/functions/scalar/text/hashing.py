@@ -28,9 +28,11 @@ def _hash_text(text: str) -> int:
             a, b, c = b, (c + b) & _MASK, ((a - c) ^ _rotate(c, bits)) & _MASK
     # The remaining bytes are padded with zeros, and go through lookup3's final().
     x, y, z = _BLOCK.unpack(data[end:].ljust(_BLOCK.size, b"\0"))
+    # PostgreSQL's variant leaves the lowest byte of the last word free.
     a, b, c = a + x, b + y, c + (z << 8)
     for bits in (14, 11, 25, 16, 4, 14, 24):
         a, b, c = b, ((c ^ b) - _rotate(b, bits)) & _MASK, a
+    # After seven steps, lookup3's result c is in the variable b. It is returned as a signed integer.
     return b - 2**32 if b >= 2**31 else b
 
 
