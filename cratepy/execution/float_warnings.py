@@ -1,6 +1,8 @@
 """Warns of Infinity and NaN in the result of a statement for which PostgreSQL may have raised an error.
 
 A check after each operation would slow down every scan, so only the values that reach the client are looked at.
+
+For example, ``1e308 * 10`` gives Infinity here, where PostgreSQL reports an overflow.
 """
 
 from __future__ import annotations

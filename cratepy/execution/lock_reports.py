@@ -2,6 +2,13 @@
 
 A lock is kept on another node than its session, so only the reports of all nodes together say whose it is. A node that
 does not answer causes a warning and no error, because these tables are needed most when a cluster is in trouble.
+
+A node reports its sessions and three kinds of entries:
+
+* Row locks, counted by transaction, shard and mode. They are kept in *drafts*. A draft is what one transaction has
+  written and locked in one shard, and has not committed yet.
+* Waits for row locks, with the sessions that hold those.
+* Advisory locks. The *keeper* has a *claim* for each one that a session holds or waits for.
 """
 
 from __future__ import annotations
@@ -63,6 +70,7 @@ class LockReports:
         return reports
 
     async def _on_read(self, _source: str, _request: Ids) -> LockReport:
+        """Return this node's report. The request has no content, and is just an empty list of ids."""
         locks = [*await self._count_row_locks(), *self._list_row_waits(), *self._list_advisory_locks()]
         return LockReport(self.list_sessions(), locks)
 
@@ -70,6 +78,7 @@ class LockReports:
         entries: list[LockEntry] = []
         for local in list(self._transactions.drafts.transactions.values()):
             for held in local.list_locking():
+                # `locks` has the mode of each locked row. It is copied, because it may change while this yields.
                 modes, counts = list(held.draft.locks.values()), Counter[int]()
                 for start in range(0, len(modes), _COUNTED_ROWS_MAX):
                     counts.update(modes[start : start + _COUNTED_ROWS_MAX])
@@ -92,6 +101,7 @@ class LockReports:
 
     def _list_advisory_locks(self) -> Iterator[LockEntry]:
         keeper = self._transactions.advisory.keeper
+        # A claim that is in `blockers` still waits for those sessions. Any other has been granted.
         blockers = {claim.id: sessions for claim, sessions in keeper.list_blocked()}
         for claim in (kept.claim for kept in keeper.claims.values()):
             yield LockEntry(

@@ -2,6 +2,9 @@
 
 Dropping a stream only asks the engine's tasks to end, and nothing reports when they have. However, each operator
 records the time of its end among its metrics, at the latest when its task drops it and frees its memory.
+
+The *engine* is DataFusion, and a *fragment* is the part of a query that it runs on one node. ``plan`` is its physical
+plan, a tree of operators.
 """
 
 from __future__ import annotations

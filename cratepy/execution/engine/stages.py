@@ -4,7 +4,11 @@ DataFusion's planning takes about the fourth power of a query's depth, and canno
 cuts deep SQL into *stages*, each of which is planned in a fraction of a second. The rows of a stage become a table of
 the session, and the fragment can stop at any time while a stage runs.
 
-Many windows are one stage. Each window is a query over its rows, whose result is attached to them as a column.
+A query with many window functions would be deep too, so its input becomes one stage. Each window is then an *addition*:
+a query over the rows of that stage, whose result is attached to them as a column.
+
+A *fragment* is the part of a query that one node runs, and the *renderer* writes it as SQL for DataFusion, the engine.
+``status.call_checked`` calls a function, but raises Stopped if the fragment has been stopped.
 """
 
 from __future__ import annotations
@@ -36,6 +40,7 @@ STAGE_COST_MAX: Final = 500_000
 STAGE_DEPTH_MIN: Final = 10
 #: How often a stage that has returned no batch looks whether its fragment was stopped.
 _CHECK_INTERVAL_S: Final = 0.05
+#: Matches a parenthesis that opens a subquery, or else any other parenthesis.
 _PARENTHESES: Final = re.compile(r"\(SELECT |[()]")
 #: The column that numbers the rows of a stage for its additions.
 ROW_POSITION: Final = "row_position"
@@ -64,11 +69,11 @@ def is_worth_a_stage(sql: str) -> bool:
         return False
     # For each open parenthesis, ``depths`` has the number of SELECTs around it.
     depths, deepest = [0], 0
-    for word in _PARENTHESES.findall(sql):
-        if word == ")":
+    for token in _PARENTHESES.findall(sql):
+        if token == ")":
             depths.pop()
         else:
-            opens_select = word != "("
+            opens_select = token != "("
             depths.append(depths[-1] + opens_select)
             deepest = max(deepest, depths[-1])
     return deepest >= STAGE_DEPTH_MAX or (deepest >= STAGE_DEPTH_MIN and deepest * len(sql) > STAGE_COST_MAX)
@@ -82,6 +87,7 @@ def may_end_input_early(relation: Relation, *, may_end_early: bool) -> bool:
     match relation:
         case Limit() if relation.count is not None:
             return True
+        # These read their whole input before they return a row, as does a window with keys, which has to sort.
         case Sort() | Aggregation():
             return False
         case WindowCalculation(items=items):
@@ -110,6 +116,7 @@ class StageRunner:
             name = name_stage(number)
             room = self.held_bytes_max - sum(held.values())
             rows, size = self._query(stage.sql, room)
+            # The SQL names an earlier stage as in `FROM stage0 AS t`. Once it has been read, its memory can be freed.
             for read in [read for read in held if f"{read} AS " in stage.sql]:
                 self.session.deregister_table(read)
                 del held[read]
@@ -132,6 +139,7 @@ class StageRunner:
 
     def _register(self, name: str, rows: pa.Table) -> None:
         batches = rows.to_batches(self.status.batch_rows) or [pa.RecordBatch.from_pylist([], schema=rows.schema)]
+        # The batches are dealt out in turn to the partitions, which the engine reads in parallel.
         partitions = min(self.partitions, len(batches))
         self.session.register_record_batches(name, [batches[at::partitions] for at in range(partitions)])
 
@@ -149,12 +157,14 @@ def _pull(frame: Any, status: FragmentStatus) -> Iterator[pa.RecordBatch]:
 
     async def receive() -> Any:
         pending = asyncio.ensure_future(anext(stream, None))
+        # `wait` returns the finished tasks first, and there are none after a timeout.
         while not (await asyncio.wait([pending], timeout=_CHECK_INTERVAL_S))[0]:
             status.call_checked(lambda: None)  # This raises if the fragment was stopped.
         try:
             return pending.result()
         finally:
-            del pending  # Its error refers to this frame.
+            # The traceback of the task's error refers to this call, so the variable would form a reference cycle.
+            del pending
 
     with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
         while (batch := runner.run(receive())) is not None:

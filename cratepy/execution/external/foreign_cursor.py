@@ -3,6 +3,9 @@
 FETCH can only count rows, and asyncpg returns a reply when it is complete. That would be 10 GB if 10,000 documents
 follow short rows. So the rows are taken from the connection before asyncpg sees them, and reading pauses at a full
 batch. asyncpg gets all other messages, and so still handles errors and cancelling.
+
+A *foreign scan* reads a table of another PostgreSQL server, with asyncpg as the client. The server sends each row as a
+DataRow message. ``_RowReceiver`` collects those, and ``FetchedRows`` splits them into columns.
 """
 
 from __future__ import annotations
@@ -51,12 +54,16 @@ class FetchedRows:
         integers: np.ndarray = np.ndarray((len(data) - _LENGTH_BYTES + 1,), ">i4", data, strides=(1,))
         ends = starts + _ROW_HEADER_BYTES
         for _ in self.oids:
+            # The minimum keeps a malformed row from reading beyond the data. The check below then refuses it.
             lengths, firsts = integers[np.minimum(ends, len(integers) - 1)], ends + _LENGTH_BYTES
             ends = firsts + np.maximum(lengths, 0)
             columns.append((firsts, firsts + lengths))
+        # The length of a message follows its type byte, and does not count that byte.
         message_ends = starts + 1 + integers[starts + 1]
+        # The last value of each row must end where its message does.
         if (ends != message_ends).any():
             raise ValueError("the server sent a row that does not match its columns")
+        # The length -1 of a NULL makes its end come before its start.
         return [
             [
                 None if end < first else data[first:end]
@@ -74,6 +81,7 @@ class ForeignCursor:
         transport = connection._transport  # asyncpg has no public way to return rows as they arrive.
         self._receiver = _RowReceiver(transport, name)
         transport.set_protocol(self._receiver)
+        #: Chooses the number of rows to ask for from the size of the previous ones.
         self._sizer = bulk.BatchSizer(FOREIGN_BATCH_ROWS)
         #: The prepared FETCH for each number of rows.
         self._statements: dict[int, Any] = {}
@@ -85,7 +93,8 @@ class ForeignCursor:
         if (rows := await self._receive()) is not None:
             return rows
         wanted = _FIRST_ROWS if self._request is None else self._sizer.rows
-        count = 1 << (wanted.bit_length() - 1)  # Powers of two need few statements.
+        # Round down to a power of two, so that few different statements have to be prepared.
+        count = 1 << (wanted.bit_length() - 1)
         if count not in self._statements:
             self._statements[count] = await self._connection.prepare(f"FETCH FORWARD {count} FROM scan")
             self._oids = [attribute.type.oid for attribute in self._statements[count].get_attributes()]
@@ -101,7 +110,8 @@ class ForeignCursor:
 
     def _on_reply(self, request: asyncio.Task[Any]) -> None:
         if not request.cancelled():
-            request.exception()  # asyncio would log the error if the scan has ended meanwhile.
+            # Mark the error as seen. Otherwise asyncio would log it if the scan has ended and never asks for it.
+            request.exception()
         self._receiver.changed.set()
 
     async def _receive(self) -> FetchedRows | None:
@@ -147,7 +157,8 @@ class _RowReceiver:
         try:
             self._split_messages()
             if (partial_bytes := len(self._buffer) - self._end) > bulk.batch_bytes():
-                reserve(self._name, partial_bytes)  # A scan always gets one batch, but not a row of any size.
+                # A single unfinished message has outgrown a batch. This raises if the node lacks the memory for it.
+                reserve(self._name, partial_bytes)
         except (CrateError, ValueError) as error:
             self.failure = error
             self._transport.abort()

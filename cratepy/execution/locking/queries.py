@@ -1,12 +1,18 @@
 """Runs a query with a locking clause as PostgreSQL does under READ COMMITTED.
 
-The search returns *candidates* from the statement's views. Their rows are locked in that order, but only for as many
-candidates as the result still lacks. One whose rows have changed since is computed again from their newest versions
-(``sql.analyze.query.lock_inputs``). If it no longer matches, it keeps its locks, and the next one takes its place.
+The *search* is the query without its locks. It returns *candidates* from the statement's snapshot. Their rows are
+locked in that order, but only for as many candidates as the result still lacks. One whose rows have changed since is
+computed again from their newest versions, by a query called the *recheck* (``sql.analyze.query.lock_inputs``). If it no
+longer matches, it keeps its locks, and the next one takes its place.
 
 For example, ``SELECT … WHERE state = 'new' LIMIT 1 FOR UPDATE SKIP LOCKED`` searches for 33 candidates. It tries to
 lock the first, and goes on to the second if another session holds that. If none of them is left, it searches for eight
 times as many.
+
+An *input* is a table or a subquery in FROM, and the recheck reads one row of each from a numbered *slot*. A candidate
+has the columns of the result, and then for each input the values from its ``start`` to its ``end``: the id and the
+version of a locked table's row, or the columns of any other input. A table's *policy* is "wait", "skip" or "nowait". A
+row has *moved* if an UPDATE has given it another id, as a new primary key does.
 """
 
 from __future__ import annotations
@@ -63,6 +69,8 @@ async def lock_rows(
     """Lock the rows of a query, including those that OFFSET skips, and return its result. Raises CrateError."""
     if get_transaction() is None:
         raise UnsupportedFeature("This statement cannot lock rows, because it runs outside of transactions")
+    # In a LATERAL subquery, the query runs once for each distinct row of outer values. Any other query runs once, for
+    # an empty row.
     outer_rows: list[Row] = [()]
     outer_types: list[DataType] = []
     if locking.outer_values is not None:
@@ -70,6 +78,8 @@ async def lock_rows(
         outer_types = [column.type for column in locking.outer_values.columns]
         # In one order, so that two such statements do not deadlock.
         await run_in_thread(partial(outer_rows.sort, key=repr))
+    # The added parameters are counted from the end. The last is the number of candidates, which `_find` fills in, and
+    # the outer values come before it in reverse.
     types = (*context.parameter_types, *reversed(outer_types), CANDIDATE_COUNT.type)
     rows: list[Row] = []
     for values in outer_rows:
@@ -91,11 +101,13 @@ class _LockingQuery:
         self._context = context
         self._run = run
         self._tables = [TableRows(services, context, given, given.table) for given in locking.inputs if given.table]
+        #: The number of result columns at the start of a candidate.
         self._width = len(locking.recheck.columns)
         self._locked: list[Row] = []
 
     async def run(self) -> list[Row]:
         count, offset = await self._evaluate_bounds()
+        # The rows that OFFSET skips are locked too, but LIMIT 0 locks nothing.
         wanted = count + offset if count else 0
         size = wanted + _SPARE_CANDIDATES
         tried: list[Row] = []
@@ -104,6 +116,7 @@ class _LockingQuery:
             new = await run_in_thread(_list_untried, found, tried, self._width) if tried else found
             candidates = await self._locate(new, takes_all=len(found) <= wanted)
             await self._take(candidates, wanted)
+            # The search has returned all rows that there are.
             if len(found) < size:
                 break
             tried += new
@@ -111,6 +124,7 @@ class _LockingQuery:
         return self._locked[offset:]
 
     async def _evaluate_bounds(self) -> tuple[int, int]:
+        """Return LIMIT and OFFSET. They take a query of their own if they have subqueries."""
         bounds = self._locking.bounds
         if isinstance(bounds, QueryPlan):
             ((count, offset),) = await read_rows(await self._run(bounds, self._context, {}))
@@ -127,7 +141,10 @@ class _LockingQuery:
         return await read_rows(await self._run(self._search, context, {}))
 
     async def _locate(self, found: list[Row], *, takes_all: bool) -> deque[_Candidate]:
-        """Return the candidates with their stored rows, in the order in which they are to be locked."""
+        """Return the candidates with their stored rows, in the order in which they are to be locked.
+
+        ``takes_all`` is True if every candidate is needed. Without an ORDER BY, they can then be locked in any order.
+        """
         candidates: list[_Candidate] = []
         for start in range(0, len(found), _BATCH_ROWS):
             if start:
@@ -145,6 +162,7 @@ class _LockingQuery:
         """Lock candidates until the result has enough rows."""
         lost_rounds = 0
         while pending and (lacking := wanted - len(self._locked)):
+            # Other sessions keep taking the next candidates, so test a whole batch at once and keep only the free ones.
             if lost_rounds >= _LOST_ROUNDS and lacking < min(len(pending), _BATCH_ROWS):
                 free = await self._drop_taken(_pop_first(pending, _BATCH_ROWS))
                 pending.extendleft(reversed(free))
@@ -160,15 +178,19 @@ class _LockingQuery:
 
     async def _check_unmoved(self, candidates: list[_Candidate]) -> None:
         """Raise VersionConflict if a candidate has got another id, under which it may still match."""
-        if needs_pin(self._search):  # Otherwise the query names one key, which a moved row no longer has.
+        # `needs_pin` is False only for a query that reads one row by its key, which a moved row no longer has.
+        if needs_pin(self._search):
             for number, table in enumerate(self._tables):
                 if table.followed is not None:
                     await table.followed.check_unmoved([candidate.rows[number].id for candidate in candidates])
 
     async def _drop_taken(self, candidates: list[_Candidate]) -> list[_Candidate]:
-        """Drop what SKIP LOCKED may skip. A worker that tried each row could fall behind the others for ever.
+        """Drop the candidates that SKIP LOCKED may skip, without locking any.
 
-        That includes a changed row, which its writer has held during this statement, unless KEY SHARE could share it.
+        A session that tried the rows of a job queue one by one could stay behind the other sessions for ever.
+
+        A changed row may be skipped like a held one, because its writer has held it during this statement. That is not
+        so under FOR KEY SHARE, which an ordinary UPDATE would not have blocked.
         """
         for number, table in enumerate(self._tables):
             if table.table.policy == "skip":
@@ -181,6 +203,7 @@ class _LockingQuery:
 
     async def _lock(self, candidates: list[_Candidate]) -> list[_Candidate]:
         """Return the candidates that have got all their locks. Neighbours in one shard share a request."""
+        # Each lock is the number of the table, the shard, the id of the row, and the index of its candidate.
         locks = [
             (number, row.shard_key, row.id, index)
             for index, candidate in enumerate(candidates)
@@ -220,6 +243,8 @@ class _LockingQuery:
         await trio.lowlevel.checkpoint()
         inputs = {}
         for given in self._locking.inputs:
+            # An input that is not locked keeps the values from the search. Those start with NULL if it had no row, as
+            # in an outer join.
             row = newest.get(given.slot) or values[given.start : given.end]
             inputs[given.slot] = MaterializedRows.from_rows(given.columns, [] if row[0] is None else [row])
         return (await read_rows(await self._run(self._locking.recheck, self._context, inputs)))[:1]
@@ -236,6 +261,7 @@ def _sort_like_writes(candidates: list[_Candidate]) -> deque[_Candidate]:
 
 def _list_untried(found: Sequence[Row], tried: Sequence[Row], width: int) -> list[Row]:
     """Return the candidates that no earlier search has returned. Ties may have come in another order there."""
+    # The values after the result columns identify a candidate. Several may have the same, so they are counted.
     counts = Counter(repr(row[width:]) for row in tried)
     new = []
     for row in found:

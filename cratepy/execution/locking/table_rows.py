@@ -3,6 +3,11 @@
 :mod:`.queries` first runs the query as a *search* that locks nothing. Each result row carries the id and the version of
 the stored row that it came from, and the values that decide its shard. A row whose version differs once it is locked
 has changed meanwhile.
+
+Those are the values from ``input.start`` to ``input.end``: the id, the sequence number and the primary term, which
+together are the version, and then the *placing* columns. A *shard key* is a number that names a shard of the table or
+of one of its partitions. The *policy* says what to do about a row that another session holds: "wait", "skip", "nowait",
+or "probe", which only reports it.
 """
 
 from __future__ import annotations
@@ -55,7 +60,8 @@ class TableRows:
         self._services = services
         self._definition = definition_of(services.cluster, table.uuid, table.name)
         self._locked: set[str] = set()
-        #: SKIP LOCKED may leave out a moved row, which its writer has held during this statement.
+        #: Finds out which rows have *moved*, that is, have been given another id by an UPDATE. SKIP LOCKED has no need
+        #: of that: the writer has held such a row during this statement, so it may be left out.
         self.followed = None if table.policy == "skip" else services.follow_rows(table.uuid, context)
 
     async def locate(self, results: Sequence[Row]) -> list[SeenRow]:
@@ -91,6 +97,7 @@ class TableRows:
         return held
 
     async def _ask(self, shard_key: int, seen: dict[str, int], policy: WaitPolicy) -> list[str]:
+        """Send a lock request, and return the ids that were refused. ``seen`` has each row's sequence number, by id."""
         cluster, clock = self._services.cluster, self._services.clock
         return await lock_rows(
             cluster, clock, self._definition, shard_key, list(seen), mode=self.table.mode, policy=policy, seen=seen

@@ -7,6 +7,14 @@ PostgreSQL's order without any recursion.
 A *parent* is a referenced row, and a *child* is a row that refers to it. Deleting a customer under ON DELETE CASCADE
 runs a DELETE of its orders. Those writes join the queue, and handling them deletes the orders' lines. Start at
 :meth:`KeyChecker.finish_statement`.
+
+A *key* is a tuple of values, and a ``Reference`` is one foreign key with its two tables. The *action* is what it says
+to do ON DELETE or ON UPDATE. Each write to a shard leaves an *entry* in ``transaction.keys``, whose ``changes`` have
+the rows' ``ids``, and their ``old`` and ``new`` values by *source*, which is a column's name in storage. An update of a
+key from 1 to 2 has ``old={"c3": [1]}`` and ``new={"c3": [2]}``. An insert has no old values, and a delete no new ones.
+
+A row *moves* if an UPDATE gives it another id, which is written as a delete and an insert. A *deferred* check waits for
+the commit. A transaction's *step* is a counter by which a savepoint says what to undo.
 """
 
 from __future__ import annotations
@@ -53,6 +61,7 @@ class _Statement(NamedTuple):
 
     depth: int
     written: list[WrittenKeys]
+    #: The new id of each moved row, by table and old id.
     moves: dict[str, dict[str, str]]
 
 
@@ -76,9 +85,11 @@ class KeyChecker:
         self._reader = reader
         self._parents = parents
         self._run = run
+        #: True once nothing may be deferred any more.
         self._is_final = False
         self._rows_since_yield = 0
         self._queue = deque[_Statement]()
+        #: The depth of the statement that is being handled. The client's own is queued one deeper than this, at 0.
         self._depth = -1
         #: If this is set, it gets the error of each child without a parent by its id, in place of raising the first.
         self.orphans: dict[str, CrateError] | None = None
@@ -94,6 +105,7 @@ class KeyChecker:
                     entries = await trio.to_thread.run_sync(_join_moves, entries, moves[table_uuid])
                 if await self._handle(table_uuid, entries, has_acted=False):
                     self._pending.deferred += entries
+        # This transaction exists only for this statement, so it commits next.
         if self._pending.ends_with_statement:
             await self._check_deferred(is_final=True)
 
@@ -107,7 +119,7 @@ class KeyChecker:
             pending.written, pending.moves = [], {}
 
     async def check_deferred(self, *, is_final: bool) -> None:
-        """Run the deferred checks of the keys that have become immediate, or else all before a commit."""
+        """Run the deferred checks that SET CONSTRAINTS has made immediate, or with ``is_final`` all of them."""
         await self.finish_statement()
         await self._check_deferred(is_final=is_final)
 
@@ -119,22 +131,24 @@ class KeyChecker:
             self._pending.deferred = []
 
     async def check_earlier_rows(self, reference: Reference) -> None:
-        """Lock the parents of the rows that the transaction has written before it added a key."""
+        """Lock the parents of the rows that the transaction has written before it added a foreign key."""
         child = get_child_side(reference)
         keys = await self._run(KeySearch(child, child.types).list_uncommitted(), self._context)
         if violating := await self._list_violating(reference, keys):
             raise make_orphan_error(reference, violating[0], self._make_access())
 
     async def _wait_for_keys(self, state_version: int) -> None:
-        """Wait until this node knows every key that the primaries knew."""
+        """Wait for the cluster state under which the rows were written, so that no new foreign key is missed."""
         try:
             await wait_for_state(self._cluster, state_version)
         except StaleRouting as stale:
             raise ShardUnavailable(f"The foreign keys cannot be checked, because {stale}") from stale
 
     def _group_by_table(self, written: Iterable[WrittenKeys]) -> dict[str, list[WrittenKeys]]:
+        """Return the writes by their table's uuid. Those to a partition count for its partitioned table."""
         tables, groups = self._cluster.state.tables, dict[str, list[WrittenKeys]]()
         for entry in written:
+            # A shard is the uuid of its table or partition, and its number.
             if (table := tables.get(entry.shard[0])) is None:
                 raise self._transaction.fail("one of its tables has been replaced or dropped")
             partition = table.definition.partition
@@ -148,9 +162,11 @@ class KeyChecker:
         """
         references = find_references(self._cluster.state, table_uuid)
         has_deferred = False
+        # First treat the rows as parents, for each foreign key that refers to this table.
         for reference in references.from_children:
             for is_delete in (True, False):
                 action = reference.key.on_delete if is_delete else reference.key.on_update
+                # Only the check of NO ACTION can be deferred. All other actions ran at the end of their statement.
                 if has_acted and action != NO_ACTION:
                     continue
                 # A delete has only old values, an insert only new ones, and an update has both.
@@ -159,6 +175,7 @@ class KeyChecker:
                     has_deferred = True
                 elif due := self._take_due(of_kind, reference, are_parents=True):
                     await self._handle_parents(reference, due, action)
+        # Then treat them as children. The entries that `_join_moves` has made have no ids, and so are left out.
         children = [entry for entry in entries if entry.changes.new and entry.changes.ids]
         for reference in references.to_parents if children else ():
             if self._is_deferred(reference):
@@ -171,7 +188,10 @@ class KeyChecker:
         return not self._is_final and self._pending.is_deferred(reference)
 
     def _take_due(self, entries: list[WrittenKeys], reference: Reference, *, are_parents: bool) -> list[WrittenKeys]:
-        """Return the writes that a key has not handled yet, and mark them. A failure takes the marks back."""
+        """Return the writes that a foreign key has not handled yet in this role, and mark them as handled.
+
+        A mark records the current step, so that undoing the step also removes the mark.
+        """
         name = (reference.child.oid, reference.key.name), are_parents
         due = [entry for entry in entries if name not in entry.checked]
         for entry in due:
@@ -189,6 +209,8 @@ class KeyChecker:
         for entry in entries:
             await self._yield_if_due(entry)
             old, new = parent.read_keys(entry.changes.old), parent.read_keys(entry.changes.new)
+            # A key is lost if it has changed, unless it has a NULL, to which no child can refer. For a delete, empty
+            # tuples stand in for the new keys, and differ from every old one.
             are_lost = [None not in key and key != kept for key, kept in zip(old, new or [()] * len(old), strict=True)]
             old_keys += compress(old, are_lost)
             new_keys += compress(new, are_lost)
@@ -200,16 +222,19 @@ class KeyChecker:
             statements = search.delete(old_keys) if is_delete else search.replace(old_keys, new_keys)
             await self._act(reference, statements)
         elif action.startswith("SET "):
+            # ON DELETE SET NULL (a, b) can name the columns. Otherwise all columns of the key are set.
             listed = reference.key.reset_columns if is_delete else ()
             word = action.removeprefix("SET ")
             await self._act(reference, search.reset(old_keys, word, listed or reference.key.columns))
-        # A default may be the very key that is gone, so that the children have not changed.
+        # NO ACTION and RESTRICT refuse any remaining child. So does SET DEFAULT, because the default may be the very
+        # key that is gone.
         if action not in ("CASCADE", "SET NULL"):
             for start in range(0, len(old_keys), STATEMENT_KEYS_MAX):
                 keys = old_keys[start : start + STATEMENT_KEYS_MAX]
                 await self._refuse_children(reference, keys, may_be_replaced=action != "RESTRICT")
 
     async def _act(self, reference: Reference, statements: Iterable[KeyStatement]) -> None:
+        """Run the statements of an action, and queue their writes to be checked in turn."""
         for statement in statements:
             try:
                 await self._run(statement, self._context)
@@ -222,15 +247,19 @@ class KeyChecker:
         parent, child = get_parent_side(reference), get_child_side(reference)
         found = await self._find_child(KeySearch(child, parent.types), keys)
         if found is not None and may_be_replaced:
+            # Another row may have taken over a key, as when an UPDATE swaps two. Search again for only the keys that
+            # are really gone.
             exist = await self._parents.lock(parent, keys, self._context)
             if any(exist):
                 lost = list(compress(keys, map(operator.not_, exist)))
                 found = await self._find_child(KeySearch(child, parent.types), lost)
         if found is not None:
+            # The message shows the key in the parent's types.
             (converted,) = convert_keys([found], child.types, parent.types)
             raise make_referenced_error(reference, converted or keys[0], self._make_access())
 
     async def _find_child(self, search: KeySearch, keys: Sequence[Key]) -> Key | None:
+        """Return the key of some child that has one of these keys, or None."""
         # The lock makes this wait for a transaction that is deleting the child.
         for statement in search.lock(keys, is_one_enough=True):
             if rows := await run_lookup(self._run, statement, self._context):
@@ -266,11 +295,13 @@ class KeyChecker:
         return violating
 
     async def _check_part(self, reference: Reference, keys: Sequence[Key]) -> list[Key]:
+        """Do the work of ``_list_violating`` for as many keys as one statement takes."""
         parent, child = get_parent_side(reference), get_child_side(reference)
         # A key is refused if it is partly NULL under MATCH FULL, if the parent's types cannot hold it, or if it has no
         # parent.
         violating = [key for key in keys if 0 < key.count(None) < len(key)] if reference.key.is_full_match else []
         whole = [key for key in keys if None not in key]
+        # This has None for each key that the parent's types cannot hold. `compress` uses it as a mask below.
         converted = convert_keys(whole, child.types, parent.types)
         violating += compress(whole, map(operator.not_, converted))
         if wanted := list(filter(None, converted)):
@@ -282,14 +313,21 @@ class KeyChecker:
     async def _list_orphans(
         self, child: KeySide, entry: WrittenKeys, identities: set[Hashable]
     ) -> Iterator[tuple[str, Key]]:
-        """Return the rows of a write that have one of some keys, and have not been changed or deleted since."""
+        """Return the rows of a write that have one of some keys, and have not been changed or deleted since.
+
+        ``identities`` are the violating keys in the hashable form that ``identify`` gives. The rows are read again,
+        because the transaction may have corrected or deleted them after this write.
+        """
         ids, keys = _list_new_keys(child, entry.changes)
         suspects = list(compress(ids, map(identities.__contains__, child.identify(keys))))
         uuid, shard_key = entry.shard
+        # The reader takes the partitioned table, so the shard's number has to name its partition too.
         if child.table.partitioned_by and (partition := self._cluster.state.tables.get(uuid)) is not None:
             shard_key = make_shard_key(partition.definition.oid, shard_key)
         rows = await self._reader.read(child.table, suspects, [shard_key] * len(suspects), child.sources)
+        # Raise if the transaction has failed meanwhile.
         self._transaction.check()
+        # Each row that was read is its current key, or None if it has been deleted.
         present = list(filter(None, rows))
         pairs = zip(compress(suspects, rows), present, strict=True)
         return compress(pairs, map(identities.__contains__, child.identify(present)))
@@ -317,7 +355,9 @@ def _list_new_keys(child: KeySide, changes: KeyChanges) -> tuple[Sequence[str], 
 def _join_moves(entries: Sequence[WrittenKeys], moves: dict[str, str]) -> list[WrittenKeys]:
     """Return the writes of a table with the deletes of moved rows turned into updates.
 
-    The inserts stay, so a moved child locks its parent. A cascade that has found it under its old id would miss it.
+    A moved parent must trigger ON UPDATE, and not ON DELETE. The inserts stay in the result, so that a moved child
+    locks its parent like a new one. Otherwise another transaction could delete that parent, and its cascade, which
+    has found the child under the old id, would miss it.
     """
     # ``moves`` has the new id for each old one. ``inserted`` finds the values that were written under a new id.
     inserted = {
@@ -333,11 +373,13 @@ def _join_moves(entries: Sequence[WrittenKeys], moves: dict[str, str]) -> list[W
         if not any(are_moved):
             joined.append(entry)
             continue
-        places = [inserted[moves[row_id]] for row_id in compress(changes.ids, are_moved)]
-        sources = [source for source in changes.old if all(source in values for values, _ in places)]
+        # For each moved row, the new values of its insert, and its index among them.
+        new_rows = [inserted[moves[row_id]] for row_id in compress(changes.ids, are_moved)]
+        sources = [source for source in changes.old if all(source in values for values, _ in new_rows)]
         old = {source: list(compress(changes.old[source], are_moved)) for source in sources}
-        new = {source: [values[source][row] for values, row in places] for source in sources}
+        new = {source: [values[source][row] for values, row in new_rows] for source in sources}
         joined.append(WrittenKeys(entry.step, entry.shard, KeyChanges([], old, new, changes.state_version)))
+        # The other rows of the entry remain deletes.
         if not all(are_moved):
             rest = {key: list(compress(values, map(operator.not_, are_moved))) for key, values in changes.old.items()}
             joined.append(WrittenKeys(entry.step, entry.shard, KeyChanges([], rest, {}, changes.state_version)))

@@ -3,6 +3,10 @@
 This works if the primaries of the row and of its parents are on this node. The row is written in the same turn of the
 event loop. A transaction that deletes a parent has either locked it before that, which this notices, or it looks for
 children in a later turn, and then finds the row.
+
+A *parent* is a row that a foreign key refers to, and a *child* is the row that refers to it. A *copy* is this node's
+instance of a shard. A *locator* computes a parent's id and shard from its primary key, and a *source* is a column's
+name in storage.
 """
 
 from __future__ import annotations
@@ -48,11 +52,12 @@ class InlineInserts:
             references = find_references(state, copy.table_uuid).to_parents
             checks = self._checks[copy.table_uuid] = list(map(_prepare_check, references))
         for sources, locator in checks:
-            places = list(map(row.schema.get_field_index, sources))
-            key = tuple([row.values[place] for place in places])
+            indexes = list(map(row.schema.get_field_index, sources))
+            key = tuple([row.values[index] for index in indexes])
             # The row lacks a column, or its key is partly NULL. The general check decides those.
-            if -1 in places or (None in key and key.count(None) < len(key)):
+            if -1 in indexes or (None in key and key.count(None) < len(key)):
                 return False
+            # A key of only NULLs needs no parent.
             if None not in key and (locator is None or not self._is_lasting(state, locator, key)):
                 return False
         return True
@@ -64,15 +69,22 @@ class InlineInserts:
             copy, _ = self._router.local_primary(state, *resolve_shard_key(state, locator.table, shard_key))
         except PartitionUnknown:
             return False
+        # Give up if the primary is elsewhere, if it would have to open its files first, or if it has just taken over
+        # and may still lack commits.
         if copy is None or copy.is_idle or copy.drafts.is_recovering:
             return False
+        # Drafts are the uncommitted work of transactions. One whose lock conflicts with KEY SHARE may delete the row.
         if any(copy.drafts.list_holders(ids, LockMode.KEY_SHARE, None)):
             return False
+        # `run_if_warm` returns None instead of the missing ids if the lookup would take too long for the event loop.
+        # `position_to_await` returns None if the row depends on no write that could still be lost.
         return run_if_warm(copy.list_missing, ids) == [] and copy.position_to_await(ids) is None
 
 
 def _prepare_check(reference: Reference) -> _Check:
     child, parent = get_child_side(reference), get_parent_side(reference)
-    # After a failover, the row is sent again. Only for a validated key does the new primary refuse it if it is missing.
+    # A key is *validated* once all existing rows have been checked. After a failover, the child is sent again to a new
+    # primary. If that does not have the row yet, it refuses it only for a validated key, so other keys cannot use this
+    # path. Neither can keys whose values need converting.
     is_simple = reference.key.is_validated and all(map(has_same_values, child.types, parent.types))
     return _Check(child.sources, make_locator(parent) if is_simple else None)

@@ -5,6 +5,9 @@ The planner then chooses among the primary key, an index and a scan, and the sta
 To delete the children of one key, this writes ``DELETE FROM orders AS t WHERE t.customer = $1``, and for several keys
 ``t.customer = ANY ($1)``. With two columns, ANY alone would match every combination of their values, so the rows are
 also compared with ``unnest($1, $2)``.
+
+A *key* is the tuple of values of a foreign key's columns. A *side* is those columns in the *child* table, which refers,
+or in the *parent* table, which is referred to.
 """
 
 from __future__ import annotations
@@ -72,6 +75,7 @@ class KeySearch:
     def list_uncommitted(self) -> KeyStatement:
         """Return the query for the keys of the rows that the transaction itself has written."""
         names = ", ".join(self._names)
+        # Only uncommitted rows have sequence numbers this high, and a transaction sees only its own.
         return KeyStatement(f"SELECT DISTINCT {names} FROM {self._table} WHERE _seq_no >= {FIRST_DRAFT_SEQ_NO}", (), ())
 
     def delete(self, keys: Sequence[Key]) -> Iterator[KeyStatement]:
@@ -83,10 +87,16 @@ class KeySearch:
         return self._filter(f"UPDATE {self._table} SET {assignments}", keys)
 
     def replace(self, old_keys: Sequence[Key], new_keys: Sequence[Key]) -> Iterator[KeyStatement]:
-        """Yield the statements that give the rows their new keys."""
+        """Yield the statements that give the rows their new keys.
+
+        The parameters are the old values and then the new ones. For one column, that gives
+        ``SET a = $2 WHERE t.a = $1`` for a single key, and ``SET a = k.c2 FROM unnest($1, $2) AS k (c1, c2) WHERE … t.a
+        = k.c1`` for several.
+        """
         width, types = len(self._names), (*self._types, *map(_without_length, self._key_types))
         pairs = self._drop_out_of_range([old + new for old, new in zip(old_keys, new_keys, strict=True)])
-        # With ``id = id + 1``, a second statement would change some of the first one's rows again.
+        # All keys go into one statement. After `id = id + 1` on the parents, a second statement would change some of
+        # the first one's rows again.
         for part in self._split(pairs, len(pairs)):
             if len(part) == 1:
                 news = (f"{name} = ${width + number}" for number, name in enumerate(self._names, 1))
@@ -127,10 +137,10 @@ class KeySearch:
 
     def _drop_out_of_range(self, keys: Sequence[Key]) -> Sequence[Key]:
         """Leave out the keys with integers that the searched columns cannot hold."""
-        for place, kind in enumerate(self._types):
+        for index, kind in enumerate(self._types):
             if kind.is_integer:
                 low, high = INTEGER_RANGES[kind.kind]
-                keys = [key for key in keys if low <= key[place] <= high]
+                keys = [key for key in keys if low <= key[index] <= high]
         return keys
 
 
@@ -140,8 +150,10 @@ def _unnest(width: int) -> str:
 
 
 def _with_arrays(text: str, types: Sequence[DataType], keys: Sequence[Key]) -> KeyStatement:
+    """Return a statement whose parameters are one array for each column of the keys."""
     return KeyStatement(text, tuple(map(array_of, types)), tuple(map(list, zip(*keys, strict=True))))
 
 
 def _without_length(data_type: DataType) -> DataType:
+    """Return text for varchar(n), so that a longer key is compared as it is. Other types stay."""
     return TEXT if data_type.kind == TypeKind.TEXT and data_type.named is None else data_type

@@ -1,4 +1,9 @@
-"""Takes the keys out of written rows, and converts them between the types of a child and its parent."""
+"""Takes the keys out of written rows, and converts them between the types of a child and its parent.
+
+The *child* is the table that has a foreign key, and the *parent* is the table that it refers to. A ``Reference`` has
+both, and the constraint as ``key``. The types can differ, as when a numeric refers to an integer: 2.0 then becomes 2,
+while 2.5 equals no parent.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +34,7 @@ class KeySide(NamedTuple):
 
     @property
     def sources(self) -> list[str]:
+        """The columns' names in storage, under which writes report their values."""
         return [f"c{column.oid}" for column in self.columns]
 
     def read_keys(self, values: Mapping[str, Sequence[Any]]) -> list[Key]:
@@ -84,6 +90,8 @@ def _convert(value: Any, source: DataType, target: DataType) -> Any:
         return value
     try:
         converted = convert(value, source, target, is_implicit=True)
+        # For these types, PostgreSQL compares after the cast even if that rounds. For all others, the value has to
+        # survive the way back unchanged.
         if is_cast_to_parent(source, target):
             return converted
         is_exact = equality_key(convert(converted, target, source), source) == equality_key(value, source)

@@ -1,6 +1,9 @@
 """Finds the parents of some keys, and locks them FOR KEY SHARE so that they stay until the transaction ends.
 
 A primary key tells the parent's id and shard, so one request to each shard is enough. Other keys take a query.
+
+A *parent* is a row that a foreign key refers to, and a *key* is the tuple of referring values. A row's *id* is made
+from the texts of its primary key, and a *shard key* is a number that names a shard of the table or of a partition.
 """
 
 from __future__ import annotations
@@ -49,6 +52,7 @@ class ParentLocator:
         self.table = table = parent.table
         #: The column that chooses the shard, unless the id does.
         self.routing = None if routing_column(table) is None else table.clustered_by
+        #: For each column, the function that turns a value into its text in an id.
         self._writers = {
             column.name: str if column.type.is_integer else partial(key_text, data_type=column.type)
             for column in parent.columns
@@ -58,6 +62,7 @@ class ParentLocator:
     def locate(self, state: ClusterState, keys: Sequence[Key]) -> ParentPlaces:
         """Return the id and the shard of each key's parent, computed from the texts of its values as a write does."""
         table = self.table
+        # The keys (1, "a") and (2, "b") give the texts {"x": ["1", "2"], "y": ["a", "b"]}.
         columns = zip(self._writers.items(), zip(*keys, strict=True), strict=True)
         texts = {name: list(map(write, values)) for (name, write), values in columns}
         ids = texts[table.primary_key[0]]
@@ -70,6 +75,7 @@ class ParentLocator:
             partition_values = zip(*map(texts.__getitem__, table.partitioned_by), strict=True)
             pairs = zip(partition_values, routings, strict=True)
             return ParentPlaces(ids, [shard_key_of_row(state, table, values, text) for values, text in pairs])
+        # A single key is not worth the arrays of `shards_of`.
         if len(ids) == 1:
             return ParentPlaces(ids, [self._shard_of(routings[0])])
         return ParentPlaces(ids, shards_of(routings, table).tolist())
@@ -90,7 +96,8 @@ class ParentLocks:
             try:
                 return await self._lock_by_id(parent, locator.locate(self._cluster.state, keys))
             except StaleRouting:
-                pass  # A query follows a table whose shards are being replaced.
+                # The shards are being replaced. The query below finds the new ones by itself.
+                pass
         found: list[Key] = []
         for statement in KeySearch(parent, parent.types).lock(keys):
             found += await run_lookup(self._run, statement, context)
@@ -110,9 +117,11 @@ class ParentLocks:
     async def _lock_in_shard(self, parent: KeySide, shard_key: int, ids: list[str]) -> list[str]:
         """Lock the rows that exist, and return the other ids."""
         cluster, clock, table, mode = self._cluster, self._clock, parent.table, LockMode.KEY_SHARE
+        # The policy "existing" never waits. It locks the free rows, and returns the ids that are held or have no row.
         if not (refused := await lock_rows(cluster, clock, table, shard_key, ids, mode=mode, policy="existing")):
             return []
-        # As in PostgreSQL, a parent whose delete is not committed yet is awaited, but not one whose insert is not.
+        # Wait only for those that this transaction can see. As in PostgreSQL, it thus waits for a parent's uncommitted
+        # delete, but not for an uncommitted insert.
         locked: set[str] = set()
         if held := await self._list_existing(parent, shard_key, refused):
             locked = set(held) - set(await lock_rows(cluster, clock, table, shard_key, held, mode=mode))
@@ -128,8 +137,10 @@ class ParentLocks:
 def make_locator(parent: KeySide) -> ParentLocator | None:
     """Return the locator for a key, or None unless its values alone tell the ids and shards of parents."""
     table, names = parent.table, [column.name for column in parent.columns]
+    # `has_one_text` is False for a type in which equal values can have different texts, and so different ids.
     if not is_primary_key(table, names) or not all(has_one_text(table, name) for name in names):
         return None
     locator = ParentLocator(parent)
-    # The key also has to include the columns that choose the partition and the shard.
+    # The key also has to include the columns that choose the partition and the shard. `routing` is None if the id
+    # chooses the shard, which is always fine.
     return locator if {*table.partitioned_by, locator.routing} <= {*names, None} else None

@@ -2,6 +2,13 @@
 
 An INSERT of an order first writes its row, uncommitted. ``finish_statement`` then locks its customer (:mod:`.checker`),
 or raises an error that undoes the row. In a session without transactions, ``own_transaction`` supplies one for that.
+
+A *parent* is a referenced row, a *child* refers to it, and an *orphan* is a child without a parent.
+``transaction.keys`` has the writes that are still unchecked. ``transactions.enter`` makes the statement's transaction
+the current one for a block. A transaction's *step* is a counter, and ``undo`` takes back all writes from some step on.
+
+Loads that skip bad rows use ``skipping_rows`` and ``savepoint`` instead. The lookups and the cascades are SQL
+statements, which ``_run_statement`` runs.
 """
 
 from __future__ import annotations
@@ -69,6 +76,7 @@ class ForeignKeys:
         return transaction is not None and bool(transaction.keys.written) and not transaction.keys.is_postponed
 
     def is_postponed(self, context: StatementContext) -> bool:
+        """Return True while the checks wait for further jobs of the same statement, as in COPY FROM STDIN."""
         return self._get_transaction(context).keys.is_postponed
 
     def is_own(self, context: StatementContext) -> bool:
@@ -104,15 +112,19 @@ class ForeignKeys:
             yield replace(context, transaction_id=transaction.id, settings=with_transactions(context.settings))
             await self._transactions.commit(transaction)
         except CrateError as error:
+            # Once the commit has begun, its own error says what is known of the outcome.
             if transaction.is_committing:
                 raise
             await self._transactions.roll_back(transaction)
+            # The outcome of a write was unknown, but the rollback has settled it, so the error must not claim
+            # otherwise.
             if error.sqlstate == CommitUnknown.sqlstate:
                 raise transaction.fail("a node did not confirm one of its writes") from error
             if isinstance(error, TransactionTooLarge):
                 raise error.with_message(f"{error.message} ({_SIZE_ADVICE})") from error
             raise
         finally:
+            # This cleans up after a cancellation too, and cannot undo a commit.
             self._transactions.abort(transaction)
             for table_uuid in transaction.tables:
                 self.on_commit(table_uuid)
@@ -127,6 +139,7 @@ class ForeignKeys:
             with self._transactions.enter(context):
                 yield self._make_checker(context)
         except Exception:
+            # A transaction that has failed as a whole has no savepoint to return to.
             if transaction.failure is None:
                 await self._transactions.undo(transaction, first_step)
             raise
@@ -140,6 +153,8 @@ class ForeignKeys:
         turn = trio.Lock()  # The writes of one transaction cannot have savepoints at the same time.
 
         async def check(writes: RowWrites, write: Callable[[RowWrites], Awaitable[WriteReport]]) -> WriteReport:
+            # While CHECKED_WRITE is set, each write is passed to this function. It is cleared here so that the actual
+            # write and its cascades do not come back.
             token = CHECKED_WRITE.set(None)
             try:
                 async with turn:
@@ -150,6 +165,7 @@ class ForeignKeys:
             except CrateError as error:
                 if context.transaction_id or isinstance(error, PartitionUnknown):
                     raise
+                # The write's own transaction has failed, which fails all of its rows, but not the load.
                 return WriteReport(errors=dict.fromkeys(range(len(writes.ids)), error.without_frames()))
             finally:
                 CHECKED_WRITE.reset(token)

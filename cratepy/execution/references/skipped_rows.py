@@ -4,6 +4,10 @@ Both write first, and return to a savepoint if the check fails. A key is therefo
 
 Suppose that a COPY writes three orders, and the second has no customer, which makes it an *orphan*. The check finds
 that, all three are undone, and the first and the third are written again. :mod:`.service` supplies the savepoints.
+
+``write_valid_rows`` serves such loads. ``write_valid_items`` serves a bulk request, in which each *item* is one set of
+parameters for a statement. An error is a *fault of data* if the row's values cause it, and not a lock, a limit or a
+failure. A ``WriteReport`` has ``errors`` and ``refused`` rows, such as duplicates, by the rows' indexes.
 """
 
 from __future__ import annotations
@@ -34,6 +38,7 @@ async def write_valid_rows(
     writes: RowWrites, write: Callable[[RowWrites], Awaitable[WriteReport]], open_savepoint: OpenSavepoint
 ) -> WriteReport:
     """Write the rows that have their parents, and report the others as failed. Raises CrateError."""
+    # Rows of time series come in a packed form, from which single rows cannot be taken.
     writes, count = expand_series(writes), len(writes.ids)
     kept = list(range(count))
     report = WriteReport()
@@ -46,15 +51,19 @@ async def write_valid_rows(
             async with open_savepoint() as checker:
                 report = await write(part)
                 _raise_unless_faults_of_data(report.errors.values())
+                # The checker then fills this with an error for each id, instead of raising the first.
                 checker.orphans = orphans
                 await checker.finish_statement()
                 if orphans:
                     raise _HasOrphans
         except _HasOrphans:
+            # `at` counts within this round's rows, and `kept[at]` within all. A refused row may share the id of an
+            # orphan, but was never written.
             written = enumerate(part.ids)
             failed = {kept[at]: orphans[key] for at, key in written if key in orphans and at not in report.refused}
             if not failed:
-                raise next(iter(orphans.values())) from None  # A cascade has written it.
+                # The orphan is none of these rows, so a cascade has written it, and leaving out rows cannot help.
+                raise next(iter(orphans.values())) from None
             errors |= failed
             kept, report = [row for row in kept if row not in failed], WriteReport()
         else:
@@ -94,6 +103,7 @@ async def write_valid_items(
         try:
             async with open_savepoint() as checker:
                 done = await write(rows if len(part) == len(rows) else rows[part.start : part.stop])
+                # `run_length_encode` yields equal outcomes in a row only once.
                 errors = [item.error for item, _ in run_length_encode(done) if item.error is not None]
                 _raise_unless_faults_of_data(errors)
                 if errors and len(part) == 1:
@@ -104,6 +114,7 @@ async def write_valid_items(
                 middle = len(part) // 2
                 pending += [part[middle:], part[:middle]]
                 continue
+            # Only a single item can be blamed for an error, and only if its values caused it.
             if len(part) > 1 or not error.is_fault_of_data:
                 raise
             done, errors = [BulkItem(0, error.without_frames())], [error]

@@ -1,4 +1,8 @@
-"""Words the errors of foreign keys as PostgreSQL does. They show values only to a user who may read them."""
+"""Words the errors of foreign keys as PostgreSQL does. They show values only to a user who may read them.
+
+The *child* is the table with the foreign key, and the *parent* is the table that it refers to. A ``Reference`` has
+both, and the constraint as ``key``. ``Access`` has the user's privileges, of which DQL is that to read.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 Lookups return tuples, and turning those into arrays takes several times as long as the join itself. Only columns can be
 keys here, and only of the types whose Python values are equal exactly if their SQL values are.
+
+The *row executor* runs small queries on Python tuples instead of Arrow arrays. It calls ``prepare_join`` or
+``prepare_groups`` for an operator, and ``run`` with the rows. A result of None from either means that the operator has
+to be computed on arrays after all.
 """
 
 from __future__ import annotations
@@ -44,6 +48,7 @@ class RowJoin:
     def run(self, left: _Rows, right: _Rows) -> _Rows | None:
         """Return the result in the order of the left rows, or None if it is large or outnumbers both sides."""
         rows_max = len(left) + len(right)
+        # A NULL key equals nothing in SQL, but None would equal None in a dictionary.
         for index in self.right_keys:
             right = [row for row in right if row[index] is not None]
         partners = _group_rows(right, itemgetter(*self.right_keys))
@@ -51,9 +56,11 @@ class RowJoin:
         if self.kind in ("semi", "anti"):
             is_wanted = self.kind == "semi"
             return [row for row in left if (key_of(row) in partners) is is_wanted]
+        # The partners of a left row without a match: one row of NULLs in a left join, and otherwise none.
         padding: _Rows = [(None,) * self.right_width] if self.kind == "left" else []
         found = [partners.get(key, padding) for key in map(key_of, left)]
         count = sum(map(len, found))
+        # ENCODE_INLINE_BYTES is the size up to which a reply is encoded on the event loop.
         if count > rows_max or (count > 1 and count * _measure_widest(left + right) > limits.ENCODE_INLINE_BYTES):
             return None
         return [row + other for row, others in zip(left, found, strict=True) for other in others]
@@ -64,12 +71,14 @@ class RowGroups:
     """A grouping by columns. Each aggregate is a function of the known values of a column, or of the whole rows."""
 
     keys: Sequence[int]
+    #: Each function with the index of its column, which is None for count(*).
     aggregates: Sequence[tuple[Callable[[list[Any]], Any], int | None]]
 
     def run(self, rows: _Rows) -> _Rows | None:
         """Return a row for each group, or None if a sum overflows."""
         groups = list(_group_rows(rows, itemgetter(*self.keys)).values()) if self.keys else [rows]
-        # Arrays give their groups in this order, and a result should not change its order with the executor.
+        # Sort by the keys, with NULL last. Grouping on arrays gives this order, and a result should not change its
+        # order with the way in which it is computed.
         groups.sort(key=lambda group: [(group[0][key] is None, group[0][key]) for key in self.keys])
         columns = [[group[0][key] for group in groups] for key in self.keys]
         for compute, index in self.aggregates:
@@ -80,6 +89,7 @@ class RowGroups:
             columns.append([compute(values) if values or compute is len else None for values in known])
             if compute is sum and not all(-(2**63) <= total < 2**63 for total in filter(None, columns[-1])):
                 return None
+        # Without keys and aggregates, the result is one row that has no columns.
         return list(zip(*columns, strict=True)) if columns else [()]
 
 
@@ -89,6 +99,7 @@ def prepare_join(join: Join) -> RowJoin | None:
     for term in conjuncts(join.condition):
         if not isinstance(term, Call) or term.function != "op_=" or not _are_comparable(*term.arguments):
             return None
+        # Either operand may be the one from the left side.
         for first, second in (term.arguments, term.arguments[::-1]):
             left, right = _find_index(first, join.left), _find_index(second, join.right)
             if left is not None and right is not None:
@@ -132,6 +143,7 @@ def _measure_widest(rows: _Rows) -> int:
 
 
 def _are_comparable(first: Expression, second: Expression) -> bool:
+    """Return True if the values have the same kind, and for timestamps the same unit."""
     return first.type.kind == second.type.kind and first.type.has_micros == second.type.has_micros
 
 

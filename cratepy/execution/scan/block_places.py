@@ -6,6 +6,11 @@ That loses no row, because the searched box is rounded in the same way, and roun
 A *place* is a point or a shape, and a *box* is a rectangle of longitudes and latitudes. ``indexes.bounding_boxes`` and
 ``nearest_points`` call this, and then test the found rows exactly. A *stored position* counts all rows of a block, and
 a *live position* only those that are not deleted.
+
+A *block* is a slice of a shard's rows, and ``BlockRows`` selects some of them by their live ``positions``, where None
+means all. A *source* is a column's name in storage. ``is_split`` says that shapes are split at the date line.
+``spend_work`` announces nanoseconds of work, and ``leave_event_loop`` work of unknown length. Both move a scan to a
+worker thread if it is too much for the event loop.
 """
 
 from __future__ import annotations
@@ -47,6 +52,7 @@ def find_stored_place(program: ScanProgram, places: Sequence[Place]) -> tuple[in
     for side, place in enumerate(places):
         if isinstance(place.value, Column) and is_constant(places[1 - side].value):
             for column in program.plan.columns:
+                # Sources with an underscore are system columns.
                 if column.id == place.value.id and not column.source.startswith("_"):
                     return side, column.source
     return None
@@ -63,6 +69,7 @@ def find_points(rows: BlockRows, source: str, box: Boxes) -> BlockRows | None:
         return None
     xs, ys = points.rounded
     west, south, east, north = np.array(box, np.float32)
+    # Comparing takes about half a nanosecond for each point.
     spend_work(_BLOCK_NS + len(xs) // 2)
     (stored,) = ((ys >= south) & (ys <= north)).nonzero()
     xs = xs.take(stored)
@@ -89,7 +96,10 @@ def find_shapes(rows: BlockRows, source: str, box: Boxes, *, is_split: bool) -> 
         arrays = np.full((4, block.row_count), np.nan, np.float32), np.ones(block.row_count, bool)
         return arrays, sum(array.nbytes for array in arrays) + _ENTRY_BYTES
 
+    # The cache calls `make` only once for a block. `boxes` has the rows west, south, east and north, and `is_missing`
+    # marks the shapes that have not been parsed yet.
     boxes, is_missing = block.compute_cached(source, ("boxes", is_split), make)
+    # The mask is copied, because another thread may change it meanwhile.
     if (missing := _keep_stored(rows, is_missing.copy().nonzero()[0])) is not None:
         assert missing.positions is not None
         found = []
@@ -113,6 +123,7 @@ def read_shapes(rows: BlockRows, source: str) -> pa.Array:
 def _load_points(rows: BlockRows, source: str) -> _Points:
     def make() -> tuple[_Points, int]:
         exact = read_coordinates(block.column_once(source)).copy()
+        # fmin and fmax ignore the NaN of a NULL. The rounded copy takes half as many bytes again.
         box = *np.fmin.reduce(exact, axis=1).tolist(), *np.fmax.reduce(exact, axis=1).tolist()
         return _Points(exact, exact.astype(np.float32), box), exact.nbytes * 3 // 2 + _ENTRY_BYTES
 
@@ -126,7 +137,8 @@ def _keep_stored(rows: BlockRows, stored: np.ndarray) -> BlockRows | None:
     if not len(stored) or not rows.row_count:
         return None
     selection = rows.block.selection
-    # With another type than the selection's, the search would copy all of that.
+    # `selection` lists the stored positions of the live rows, or is None if none is deleted. `live_positions` searches
+    # it, and NumPy would copy all of it if the searched numbers had another type.
     positions = rows.block.live_positions(stored if selection is None else stored.astype(selection.dtype))
     if rows.positions is not None:
         # Both arrays ascend, so a binary search intersects them.

@@ -1,4 +1,9 @@
-"""Reads the newest versions of many whole rows from this node's primaries, as Arrow columns."""
+"""Reads the newest versions of many whole rows from this node's primaries, as Arrow columns.
+
+An UPDATE of many rows uses this instead of reading each row as a tuple. It changes them in *rounds* of a bounded size.
+``shard_keys`` has a number for each id that names its shard, also within a partition, and a *copy* is this node's
+instance of a shard.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +38,7 @@ def read_local_columns(
     They may not be durable yet. Return None if ``RowReader.read`` has to read them: a primary is elsewhere, or the rows
     are scattered, or too large for one round of an update. Call this on a worker thread.
     """
+    # Give up early if even a small fixed size for each value would exceed a round.
     if len(ids) * len(definition.columns) * ELEMENT_BYTES > bulk.round_bytes_max():
         return None
     keys = np.asarray(shard_keys)
@@ -51,8 +57,10 @@ def read_local_columns(
         of_shard = np.flatnonzero(keys == key)
         if (found := copy.get_columns(wanted.take(of_shard), definition, budget)) is None:
             return None
+        # `found` has the indexes among this shard's ids that have a row, and those rows.
         indexes.append(of_shard[found[0]])
         batches.append(found[1])
+    # Restore the order of the ids. `are_all_rows` is True if the rows have it already.
     unordered = np.concatenate(indexes)
     order = np.argsort(unordered)
     rows = pa.concat_batches(batches) if len(batches) > 1 else batches[0]

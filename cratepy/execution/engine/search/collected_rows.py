@@ -2,6 +2,9 @@
 
 The engine groups the right side by the join's keys, and passes each group to :meth:`CollectedRows.add_groups`. The
 group's number then stands for its rows in an ordinary hash join, which so tells each left row where to search.
+
+For right rows with the keys a, b, a, group 0 might get the two rows of a, and group 1 that of b. The ``Search`` says
+what is compared and aggregated. The index turns each such value into an integer *code* that sorts like it.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from cratepy.types.memory_checks import reserve
 
 #: The values in the index of a join. Arrow's string views address less than 2 GiB of one buffer.
 JOIN_INDEX_BYTES_MAX: Final = 2**31 - 1
-#: The index copies its values once.
+#: The values are held twice: as they have arrived, and as the copy in the index.
 VALUE_COPIES: Final = 2
 #: The numbers that are kept for each row and each compared or aggregated value.
 _BYTES_PER_CODE: Final = 40
@@ -38,6 +41,7 @@ def estimate_row_bytes(search: Search) -> int:
     """Estimate the memory that an index takes for each row, apart from its values."""
     compared = [value for bound in search.bounds for value in bound.right]
     compared += [key.expression for key in search.order if key.expression not in compared]
+    # For `a.id <> b.id`, `unequal` has the left and the right value. Only the right one is indexed.
     compared += search.unequal[1:]
     strings = sum(is_text(value.type) for value in compared)
     places = _BYTES_PER_PLACE if search.places else 0
@@ -74,6 +78,7 @@ class CollectedRows:
         self.rows_max = resources.bytes_left // self._row_bytes
         self._lock = threading.Lock()
         self._group_count = 0
+        #: For each call of `add_groups`, the number of rows in each group, and an array of values for each column.
         self._sizes: list[np.ndarray] = []
         self._chunks: list[list[pa.Array]] = []
         self._index: JoinIndex | None = None
@@ -98,12 +103,13 @@ class CollectedRows:
         with self._lock:
             if self._index is None:
                 values = {}
-                for place, column in enumerate(self._columns):
-                    chunks, kind = [chunk[place] for chunk in self._chunks], arrow_type(column.type)
+                for number, column in enumerate(self._columns):
+                    chunks, kind = [chunk[number] for chunk in self._chunks], arrow_type(column.type)
                     # The index needs a last row of NULLs, for left rows without a match.
                     nulls = pa.nulls(1, chunks[0].type if chunks else kind)
                     values[column.id] = pa.concat_arrays([*chunks, nulls]).cast(kind)
-                sizes = np.concatenate([*self._sizes, np.zeros(1, np.int64)])  # There is always a group.
+                # An empty last group ensures that there is one even if no rows have arrived.
+                sizes = np.concatenate([*self._sizes, np.zeros(1, np.int64)])
                 self._index = JoinIndex(self._search, sizes, values, self._resources.evaluate)
                 self._chunks.clear()
             return self._index

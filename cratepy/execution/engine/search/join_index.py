@@ -8,6 +8,19 @@ each left row *runs* of positions (:mod:`.runs`). These are its *candidates*, an
 The engine has computed whatever cannot fail. The other expressions are evaluated here, because an error counts only if
 the condition, as it is written, reaches that expression for some pair. A bound that fails is therefore ignored, and the
 written condition decides.
+
+The fields of ``Search`` that matter here:
+
+* ``guard`` is a condition on the left row alone. A row that fails it has no candidates.
+* ``written`` is the bounds and the residual as the statement has them.
+* ``keeps_unmatched`` is True for a left join, which pairs a left row that has no match with a row of NULLs.
+* ``order`` and ``limit`` ask for only the first matches of each left row.
+* ``places`` is a test of points or shapes, which replaces the bounds. Each has a *box*, the rectangle around it.
+* ``unequal`` has the two operands if the residual is just ``a.id <> b.id``.
+
+A bound is *open* for a row that passes it whatever the partner is. Values are compared as integers: a right row has a
+*code*, and passes if that is at least the left row's *threshold* (:mod:`.sorted_rows`). In each entry point, ``groups``
+has the number of each left row's group, and ``columns`` has the left columns by their ids.
 """
 
 from __future__ import annotations
@@ -68,15 +81,17 @@ class JoinIndex:
         """Index groups of rows of these sizes. Each column ends with a further NULL, for rows without a match."""
         self._search, self._columns, self._evaluate = search, columns, evaluate
         count = int(sizes.sum())
+        # The number of different codes that still fit into one integer together with the number of a group.
         span_max = limit_span(len(sizes))
-        given = {number: column[:count] for number, column in columns.items()}
+        real_rows = {number: column[:count] for number, column in columns.items()}
+        # A bound whose right values cannot be computed is left out.
         self._bounds = [
             BoundCodes(bound, *found, span_max)
             for bound in search.bounds
-            if (found := self._try_bound(bound.right, bound.right_open, given, count))
+            if (found := self._try_bound(bound.right, bound.right_open, real_rows, count))
         ]
         keys = [
-            OrderCodes(self._compute(key.expression, given, count), span_max).encode_column(
+            OrderCodes(self._compute(key.expression, real_rows, count), span_max).encode_column(
                 is_descending=key.is_descending, nulls_first=key.nulls_first
             )
             for key in search.order
@@ -85,20 +100,25 @@ class JoinIndex:
         if (places := search.places) is None:
             self._sorted = SortedRows(sizes, self._bounds, keys)
         else:
-            right_places = self._try_places(places, 1 - places.left_side, given, count)
+            # The two places of the test have the indexes 0 and 1, so this is the index of the right one.
+            right_places = self._try_places(places, 1 - places.left_side, real_rows, count)
             self._sorted = SortedPlaces(sizes, places, right_places)
         #: The row at each position. The last position has the row of NULLs.
         self._rows: np.ndarray = np.append(self._sorted.rows, count)
         self._null_position = len(self._sorted.rows)
         self._unequal = None
+        # Cutting the equal rows out of a run leaves only matches, provided that the whole run is within the bounds.
         if search.unequal and self._sorted.is_exact:
-            self._unequal = UnequalRows(take(self._compute(search.unequal[1], given, count), self._sorted.rows))
+            self._unequal = UnequalRows(take(self._compute(search.unequal[1], real_rows, count), self._sorted.rows))
         self._aggregates = [item.expression for item in search.aggregates if isinstance(item.expression, Aggregate)]
+        #: For each aggregate, the tables from which it is computed for any run.
         self._summaries: list[RunAggregate] | None
         try:
             self._summaries = self._summarize(np.arange(len(self._rows)))
         except CrateError:
-            self._summaries = None  # The row that fails may be no row's match.
+            # An argument fails for some right row. That is an error only if the row has a partner, which `aggregate`
+            # finds out.
+            self._summaries = None
 
     def fetch(self, column: int, positions: np.ndarray) -> pa.Array:
         """Return the values of a right column at these positions."""
@@ -115,10 +135,12 @@ class JoinIndex:
         """Return runs that include the wanted matches of the left rows."""
         probe, limit = self._probe(groups, columns), self._search.limit
         if limit is None and self._search.places is not None and self._search.places.has_shapes:
+            # Shapes are tested here, because a filter above the join would need a copy of the shape for each pair.
             return self._collect_matches(probe, len(groups))
         runs = probe.runs if limit is None else self._cut_runs(probe, limit)
         if not self._search.keeps_unmatched:
             return runs
+        # A left row whose candidates all fail gets the row of NULLs instead. Finding one match is enough to tell.
         is_matched: np.ndarray = np.zeros(len(groups), bool)
         matched_runs = self._cut_runs(probe, 1) if limit is None else runs
         is_matched[matched_runs.rows] = True
@@ -155,6 +177,7 @@ class JoinIndex:
             for argument in aggregate.arguments:
                 columns = {column_id: self.fetch(column_id, real) for column_id in column_ids(argument)}
                 values = self._compute(argument, columns, len(real))
+                # The last value is that for the row of NULLs, such as 0 for coalesce(x, 0).
                 last = self._compute(unmatched, {}, 1) if has_unmatched else pa.nulls(1, values.type)
                 values = pa.concat_arrays([values, last])
             summaries.append(RunAggregate(aggregate.function, values, arrow_type(aggregate.type)))
@@ -184,10 +207,12 @@ class JoinIndex:
     def _probe_places(self, index: SortedPlaces, rows: np.ndarray, groups: np.ndarray, columns: Columns) -> _Probe:
         """Find the candidates of some left rows for a join on points or shapes."""
         left = self._try_places(index.joined, index.joined.left_side, columns, len(groups))
+        # If the places of either side could not be computed, the written condition has to decide.
         test = self._search.written if left.places is None or index.right.places is None else self._search.residual
         probe = partial(
             _Probe, columns=columns, test_bounds=partial(index.test_pairs, left=left), test=test, is_exact=False
         )
+        # `nearest` is the number of nearest matches that each left row needs, or 0 if it needs all matches.
         if wanted := index.joined.nearest:
             found = find_nearest(
                 index, rows, groups, left, wanted, lambda runs: self._test_pairs(probe(runs=runs), runs)
@@ -197,12 +222,16 @@ class JoinIndex:
         return probe(runs=found)
 
     def _cut_runs(self, probe: _Probe, wanted: int) -> Runs:
-        """Return the runs that have a match, each from its first match to at least its ``wanted``-th."""
+        """Return the runs that have a match, each from its first match to at least its ``wanted``-th.
+
+        Suppose that one match is wanted from the positions 0 to 9, of which 4 is the first to match. The rounds test 0,
+        then 1 to 2, then 3 to 6, and the result is the run from 4 to 6.
+        """
         rows, starts, ends = probe.runs
         if probe.is_exact:
             return Runs(rows, starts, np.minimum(ends, starts + wanted))
-        # Each round tests a longer piece of the runs that still lack matches. ``tested`` is where the next piece
-        # starts.
+        # Each round tests a longer piece of the `active` runs, which still lack matches. For each run, `firsts` has its
+        # first match (or its end), and `tested` has the position at which the next piece starts.
         firsts, tested = ends.copy(), starts.copy()
         counts: np.ndarray = np.zeros(len(rows), np.int64)
         active, length = np.arange(len(rows)), wanted
@@ -237,6 +266,7 @@ class JoinIndex:
 
     def _collect_matches(self, probe: _Probe, count: int) -> Runs:
         """Return exactly the pairs of the join. Raise BatchTooLarge if they need a shorter batch."""
+        # The first chunk is empty, because `merge_runs` needs at least one.
         chunks, size = [probe.runs.select(np.arange(0))], 0
         for runs in self._list_matches(probe, count):
             chunks.append(runs)
@@ -257,6 +287,7 @@ class JoinIndex:
             yield indexes[kept], positions[kept]
 
     def _pair_with_nulls(self, is_matched: np.ndarray) -> Runs:
+        """Return a run of just the row of NULLs for each left row without a match."""
         (rows,) = (~is_matched).nonzero()
         starts = np.full(len(rows), self._null_position)
         return Runs(rows, starts, starts + 1)
@@ -281,10 +312,14 @@ class JoinIndex:
             radii = self._compute(test.radius, columns, count)
         except CrateError:
             return SidePlaces(None, np.tile(WORLD, (count, 1)).T)
+        # This side has the radius of a distance test, so its boxes go around circles. `boxes[:2]` are the coordinates
+        # of the points, and `unit_m` converts the radii to metres. A NULL radius gets a box of NaN, which overlaps
+        # nothing.
         boxes = bound_circles(places.boxes[:2], to_numbers(radii) * test.unit_m)
         return SidePlaces(places, np.where(to_mask(radii.is_valid()), boxes, np.nan), to_numbers(radii))
 
     def _compute(self, expression: Expression, columns: Columns, count: int) -> pa.Array:
+        """Evaluate an expression for ``count`` rows, in slices between which the query can be cancelled."""
         if isinstance(expression, Column):
             return columns[expression.id]
         used = {f"c{column_id}": columns[column_id] for column_id in column_ids(expression)}

@@ -3,6 +3,10 @@
 Suppose that each customer needs the three nearest shops. The first round looks within 30 m of each customer, the next
 within 85 m, and so on. A customer is done once a circle holds three shops that match, since all others are further
 away. :mod:`.join_index` calls this, and explains groups, positions and runs.
+
+In short, a *group* is the right rows with equal join keys, a *position* is an index among the sorted right rows, and a
+*run* pairs a left row with a range of positions. Boxes are arrays with the four rows west, south, east and north, so
+``boxes[:2]`` are the coordinates of points.
 """
 
 from __future__ import annotations
@@ -38,11 +42,15 @@ def find_nearest(
     """Return runs that include the nearest matches of some rows of a batch, with their ties.
 
     A row with too few matches at a known distance gets its whole group, because NULL distances come next.
+
+    ``rows`` are the left rows to search for, and ``groups`` has the group of every row of the batch. ``list_matches``
+    tests the rest of the join's condition, and yields the index of the run and the position of each pair that passes.
     """
     count = len(groups)
     found: list[Runs] = []
     size_bytes = 0
     is_done: np.ndarray = np.zeros(count, bool)
+    # If the points of a side could not be computed, no distance is known, and each row gets its whole group.
     if left.places is not None and index.right.places is not None:
         centres, points = left.places.boxes[:2], index.right.places.boxes[:2]
         # Each left row has a round of its own. The active rows are those that are still searched.
@@ -65,10 +73,12 @@ def find_nearest(
                 size_bytes += sum(part.nbytes for part in chunks[-1])
                 check_batch(size_bytes)
             is_done |= inside >= wanted
+            # The pairs of the rows that are not done are dropped, because a larger circle finds them again.
             found += [chunk.select(is_done[chunk.rows]) for chunk in chunks]
             has_larger_radius = rounds[active] < len(_RADII_M) - 1
             active = active[~is_done[active] & has_larger_radius]
-            # Once a circle holds most of a group, further small steps would only repeat its tests.
+            # Once a circle holds most of a group, further small steps would only repeat its tests. Such a row jumps to
+            # the last radius.
             tested = np.bincount(runs.rows, runs.ends - runs.starts, minlength=count)[active]
             covers_most = 2 * tested > index.sizes[groups[active]]
             rounds[active] += np.where(covers_most, len(_RADII_M), 1)

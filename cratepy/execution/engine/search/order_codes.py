@@ -29,13 +29,16 @@ class OrderCodes:
     """
 
     def __init__(self, column: pa.Array, span_max: int) -> None:
+        #: The column's distinct values in order if the codes are ranks, or None if they are distances from `_low`.
         self._distinct: np.ndarray | None = None
         self._codes: np.ndarray
         self._nulls = null_mask(column)
         if pa.types.is_string_view(column.type) or pa.types.is_decimal(column.type):
+            # Arrow finds and sorts the distinct values, so that only those have to be converted for NumPy.
             encoded = as_large_string(column).dictionary_encode()
             order: np.ndarray = to_numbers(pc.sort_indices(encoded.dictionary)).astype(np.int64)
             self._distinct = _to_comparable(encoded.dictionary.take(order))
+            # The appended 0 keeps the lookup valid if all values are NULL, and the dictionary is empty.
             ranks: np.ndarray = np.append(invert_order(order), 0).take(to_numbers(encoded.indices))
         else:
             values = _to_comparable(column)
@@ -47,6 +50,7 @@ class OrderCodes:
                     self._codes = values.astype(np.int64) - self._low
                     return
             self._distinct, ranks = np.unique(values, return_inverse=True)
+        # There are n values, n + 1 gaps around them, and the two codes for NULL. Rank 0 gets the code 2.
         self.span = 2 * len(self._distinct) + 3
         self._codes = 2 * ranks + 2
 
@@ -58,9 +62,11 @@ class OrderCodes:
         """Return the codes of other values. NULL gets the largest."""
         values = _to_comparable(others)
         if self._distinct is None:
+            # All values below the column's get the code 1, and all above them `span - 2`.
             codes = values.astype(np.int64, copy=False).clip(self._low + 1, self._low + self.span - 2) - self._low
         else:
-            # The two searches differ by 1 for a value that the column has, which makes its code even.
+            # The searches count the column's values that are less, and those that are at most equal. In the column 'b',
+            # 'd', that gives 0 + 1 + 1 = 2 for 'b', and 1 + 1 + 1 = 3 for 'c'.
             codes = search(self._distinct, values) + search(self._distinct, values, after_equal=True) + 1
         return self._arrange(codes, null_mask(others), is_descending=is_descending, nulls_first=False)
 

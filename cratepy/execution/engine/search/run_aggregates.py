@@ -6,6 +6,9 @@ later runs, so they are merged from the results for 1, 2, 4 … rows, as minima 
 For the values 5, 1, 4, 2, 3, take the run 1, 4, 2. The running totals are 0, 5, 6, 10, 12, 15, so its sum is 12 - 5.
 For maxima, each *level* merges pairs of the one below, as in a segment tree: 5, 1, 4, 2, 3, then 5, 4, then 5. The
 run's maximum is that of the 1 in the first level and the 4 in the second.
+
+A join (:mod:`.join_index`) or a window uses this in three steps: ``start``, ``add`` for each batch of runs, and
+``finish``. A *run* is a range of positions that belongs to one result row, which for a join is a left row.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ _PIECE_BITS: Final = 32
 
 
 def can_aggregate_runs(partial: Aggregate) -> bool:
-    """Return True if :class:`RunAggregate` computes this first step of an aggregate."""
+    """Return True if :class:`RunAggregate` computes this partial aggregate, such as the sum or the count of an avg."""
     if partial.function in ("sum", "_sum_exact"):
         return partial.type == DOUBLE or None not in map(decimal_digits, (partial.type, partial.arguments[0].type))
     return partial.function == "count" or (partial.function in ("min", "max") and is_searchable(partial.type))
@@ -44,11 +47,13 @@ class RunAggregate:
     def __init__(self, function: str, values: pa.Array, result: pa.DataType) -> None:
         self._function, self._result = function, result
         is_valid = to_mask(values.is_valid())
+        # Each of the addends gets running totals. The first one counts the values that are not NULL.
         addends = [is_valid]
         self._levels: list[np.ndarray] = []
         if function in ("min", "max"):
             order = OrderCodes(values, CODE_MAX).encode_column(is_descending=function == "min").argsort()
-            # The rank 0 stands for no value.
+            # Values are replaced by ranks from 1 on, in which the best value is the highest, so that both functions
+            # take a maximum. The rank 0 stands for no value, and `_ranked` has the value of each rank.
             self._ranked = pa.concat_arrays([pa.nulls(1, values.type), take(values, order)])
             self._build_levels(invert_order(order) + 1, np.maximum)
         elif pa.types.is_floating(result):
@@ -78,7 +83,9 @@ class RunAggregate:
             rows, starts, ends = runs
             if not len(rows):
                 break
-            # What sticks out at either end is merged, and the rest consists of whole entries of the next level.
+            # An entry at an odd start, or before an odd end, lacks its partner in the run, so it is merged now. The
+            # rest of the run consists of whole pairs, which are the entries of the next level. 0 is neutral for sums
+            # and for ranks.
             first = np.where(starts & 1, level.take(starts), 0)
             last = np.where(ends & 1, level.take(ends - 1), 0)
             self._merge.at(state[-1], rows, self._merge(first, last))

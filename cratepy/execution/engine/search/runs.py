@@ -34,13 +34,17 @@ class Runs(NamedTuple):
         return self if has_rows.all() else self.select(has_rows.nonzero()[0])
 
     def list_pairs(self) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-        """Yield the index of the run and the position of every pair, in order and in chunks. This can be cancelled."""
+        """Yield the index of the run and the position of every pair, in order and in chunks. This can be cancelled.
+
+        For the module's example, that is the indexes 0, 0, 0, 1 and the positions 3, 4, 5, 8.
+        """
         # The pairs are numbered through all runs. Adding its run's shift to a pair's number gives its position.
         offsets: np.ndarray = np.append(0, (self.ends - self.starts).cumsum())
         shifts = self.starts - offsets[:-1]
         for begin in range(0, offsets[-1], TESTED_PAIRS_MAX):
             end_if_abandoned()
             end = min(begin + TESTED_PAIRS_MAX, offsets[-1])
+            # The runs from `first` to before `last` have pairs in this chunk. The outer two may have only some there.
             first = offsets.searchsorted(begin, side="right") - 1
             last = offsets.searchsorted(end)
             pairs_per_run = np.diff(offsets[first : last + 1].clip(begin, end))
@@ -49,7 +53,10 @@ class Runs(NamedTuple):
 
 
 def join_pairs(rows: np.ndarray, positions: np.ndarray) -> Runs:
-    """Return the longest runs that consist of these pairs."""
+    """Return the longest runs that consist of these pairs.
+
+    The rows 0, 0, 0 with the positions 3, 4, 7 become two runs of row 0: from 3 to before 5, and from 7 to before 8.
+    """
     is_new_row = np.diff(rows, prepend=-1) != 0
     follows_gap = np.diff(positions, prepend=0) != 1
     (firsts,) = (is_new_row | follows_gap).nonzero()

@@ -3,6 +3,9 @@
 ``rewrite.searched_joins`` splits a join's condition into the fields of a :class:`Search`, and :mod:`.join_index`
 answers that. In ``a JOIN b ON b.k = a.k AND b.t <= a.t AND a.n > 0 AND a.x + b.x > 0``, the four terms are a key, a
 bound, the guard and the residual.
+
+A *key* is an equality, which a hash join compares. A *bound* is an inequality, which a binary search in the sorted
+right rows finds. The *guard* reads only the left row, and the *residual* is tested for each pair.
 """
 
 from __future__ import annotations
@@ -50,7 +53,8 @@ class Search(msgspec.Struct, frozen=True, kw_only=True):
 class SortedJoin(Join, frozen=True, tag="sorted", kw_only=True):
     """A join whose condition has only the equalities of its keys, between plain columns and with the left one first.
 
-    Its kind is ASOF if it returns each left row once. The keys of the right side cannot be read above it.
+    Its kind is ASOF, a left join with at most one partner for each row, if it returns each left row once. The keys of
+    the right side cannot be read above it.
     """
 
     search: Search
@@ -59,5 +63,6 @@ class SortedJoin(Join, frozen=True, tag="sorted", kw_only=True):
 def build_sorted_join(left: Relation, right: Relation, keys: Sequence[Expression], search: Search) -> SortedJoin:
     """Return the join of two sides by equalities and a search."""
     kind = ASOF if search.limit == 1 or search.aggregates else "left"
-    # The hash table has a row for each key of the right side, so it is never built from the left side.
+    # The hash table has to be built from the right side, with one row for each key. The made-up estimates (2, 1) ensure
+    # that, since the smaller side is chosen. `follows_key` says that a left row finds at most one of those rows.
     return SortedJoin(kind, left, right, conjunction(keys), likely_rows=(2, 1), follows_key=True, search=search)

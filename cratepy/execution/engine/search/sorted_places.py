@@ -6,6 +6,11 @@ box would lengthen all runs of its strip, so boxes of very different sizes have 
 A *place* is a point or a shape, and its *box* is the rectangle around it. To search for a box from 10° to 11° east,
 this takes the strips that overlap its latitudes. In each, two binary searches give the run from the first box that
 reaches 10° to the last that begins by 11°. :mod:`.join_index` calls this, and explains groups and positions.
+
+In short, a *group* is the right rows with equal join keys, a *position* is an index in the order made here, and a *run*
+is a range of positions. An array of boxes has the four rows west, south, east and north, and NaN for a NULL.
+``JoinedPlaces`` has the join's ``test``, which is ``within``, ``intersects`` or a distance below a radius. If its
+``nearest`` is not 0, there is no test, and each left row wants that many nearest points.
 """
 
 from __future__ import annotations
@@ -42,11 +47,15 @@ class SidePlaces(msgspec.Struct, frozen=True):
 class SortedPlaces:
     """The order of the right rows. It is never changed, so any thread may search it."""
 
+    #: Boxes only approximate places, so the rows of a run always have to be tested.
     is_exact = False
 
     def __init__(self, sizes: np.ndarray, joined: JoinedPlaces, right: SidePlaces) -> None:
+        """Sort the right rows, which arrive group by group. ``sizes`` has the number of rows in each group."""
         self.joined, self.right, self.sizes = joined, right, sizes
-        # NULL may be among the nearest points, so it gets a place beyond the pole.
+        # A NULL passes no test and is left out. But it sorts after all distances, and so may be among the nearest
+        # points if there are too few others. It then gets the coordinates 360, which only a search of everything
+        # reaches.
         boxes = np.nan_to_num(right.boxes, nan=360) if joined.nearest else right.boxes
         (rows,) = (~np.isnan(boxes).any(axis=0)).nonzero()
         west, south, east, north = boxes.take(rows, axis=1)
@@ -56,11 +65,14 @@ class SortedPlaces:
         spans: list[tuple[float, float]] = []
         for layer in np.bincount(layers).nonzero()[0]:
             (members,) = (layers == layer).nonzero()
+            # More strips make the runs shorter, but give each search more of them. About half the square root of the
+            # number of boxes lies between those extremes.
             count = min(math.isqrt(len(members)) // 2 + 1, PLACE_STRIPS_MAX)
             south_to_north = members.take(south.take(members).argsort())
             for strip in np.array_split(south_to_north, count):
                 strips[strip] = len(spans)
                 spans.append((south[strip[0]], north.take(strip).max()))
+        # The latitudes that each strip covers.
         self._souths, self._norths = np.array(spans).reshape(-1, 2).T.copy()
         groups = np.arange(len(sizes)).repeat(sizes).take(rows)
         wests = self._make_keys(strips, groups, west)
@@ -89,6 +101,7 @@ class SortedPlaces:
         if self.joined.nearest or left.places is None or right.places is None:
             return np.ones(len(rows), bool)
         places = left.places.take(rows), right.places.take(others)
+        # In a distance test, one of the sides has the radii. Without any, the test is `within` or `intersects`.
         for radii, chosen in ((left.radii, rows), (right.radii, others)):
             if radii is not None:
                 return test.is_near(measure_distances(places[0].boxes, places[1].boxes), radii.take(chosen))
@@ -96,6 +109,7 @@ class SortedPlaces:
 
     def _make_keys(self, strips: np.ndarray, groups: np.ndarray, longitudes: np.ndarray) -> np.ndarray:
         """Return integers that sort by strip, then by group, and then by longitude."""
+        # The longitudes from -180 to 180 become the integers from 0 to 2**22 - 1, which fill the low bits of a key.
         steps = ((longitudes.clip(-180, 180) + 180) * ((2**_LONGITUDE_BITS - 1) / 360)).astype(np.int64)
         keys: np.ndarray = (strips * len(self.sizes) + groups) << _LONGITUDE_BITS | steps
         return keys

@@ -16,7 +16,12 @@ from cratepy.execution.engine.search.runs import Runs
 
 
 class UnequalRows:
-    """The positions of each value of a column. Neither it nor the values of the left rows may be NULL."""
+    """The positions of each value of a column. Neither it nor the values of the left rows may be NULL.
+
+    Each value has an integer *code* (:mod:`.order_codes`). If 7, 9, 7, 8 have the codes 2, 4, 2, 3, the stride is 5,
+    and the sorted *entries* are 10, 12, 18, 21. The positions of 7 are then the entries from 10 to 14, less their
+    *base* 10.
+    """
 
     def __init__(self, values: pa.Array) -> None:
         self._stride = len(values) + 1

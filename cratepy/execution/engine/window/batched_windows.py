@@ -6,6 +6,14 @@ aggregate that it lacks. For a *batched* window it only sorts::
     sum(x) OVER (PARTITION BY p ORDER BY t)   ⇒   w1(x, p, t) OVER (ORDER BY p, t)
 
 The evaluator holds all rows. If they are unlikely to fit, or turn out not to, the engine streams the window instead.
+
+The *engine* is DataFusion, and the *evaluator* is our NumPy code, which the engine calls as ``w1`` above. Start at
+``batch_windows``. It gives the chosen functions a prefix, by which the renderer of the engine's SQL knows them.
+``find_distances`` also tells the evaluator where the frames end.
+
+``HeldRows`` estimates whether the rows are many and fit in memory. ``window_of`` returns None for an aggregate such as
+sum, and a declaration for a pure window function such as rank. ``collects_values`` is True for an aggregate that the
+engine lacks, and ``spans_partition`` if each frame is the whole partition.
 """
 
 from __future__ import annotations
@@ -56,6 +64,7 @@ def batch_windows(relation: Relation, held: HeldRows, context: StatementContext)
     def change(node: Relation) -> Relation:
         if not isinstance(node, WindowCalculation):
             return node
+        # The calls by their encoded PARTITION BY and ORDER BY, and then by the ids of their result columns.
         by_keys: dict[bytes, dict[int, Window]] = {}
         for item in node.items:
             call = item.expression
@@ -72,6 +81,7 @@ def batch_windows(relation: Relation, held: HeldRows, context: StatementContext)
             return node
         others = tuple(item for item in node.items if item.id not in batched)
         rows = WindowCalculation(node.child, others) if others else node.child
+        # The projection restores the original order of the columns.
         return Project(WindowCalculation(rows, tuple(batched.values())), identity_items(output_columns(node)))
 
     return map_relations(relation, change)
@@ -88,21 +98,26 @@ def find_distances(call: Window, context: StatementContext) -> Distances:
     def measure(bound: FrameBound, unit: str) -> int | None:
         if bound.offset is None:
             return 0 if bound.kind == "current_row" else None
+        # An offset needs exactly one ORDER BY key under RANGE, and at least one under GROUPS.
         if unit != "rows" and not (len(call.order_by) == 1 or (unit == "groups" and call.order_by)):
             raise ValueError("the frame has no key")
         value = evaluate_expression(bound.offset, NO_COLUMNS, context)
         key = call.order_by[0].expression.type if unit == "range" else None
         if key and key.kind in DATETIME_KINDS and isinstance(value, list):
+            # The offset is an interval. It is no fixed distance if it has months, a fraction of a tick, or a negative
+            # part.
             months, days, micros = intervals.unpack(value)
             tick_micros = key.unit.micros if key.is_timestamp else MICROS_PER_DAY
             ticks, rest = divmod(days * MICROS_PER_DAY + micros, tick_micros)
             value = None if months or rest or min(days, micros) < 0 else ticks
+        # Otherwise, the offset has to be an integer, and under RANGE so has the key.
         elif not bound.offset.type.is_integer or (key and not key.is_integer):
             value = None
         if value is None or not 0 <= value < _DISTANCE_MAX:
             raise ValueError("the offset is no number of rows or ticks")
         return -int(value) if bound.kind == "preceding" else int(value)
 
+    # The default frame reaches from the start of the partition to the current row.
     if call.frame is None:
         return None, 0
     start, end = measure(call.frame.start, call.frame.unit), measure(call.frame.end, call.frame.unit)
@@ -115,12 +130,15 @@ def _should_batch(
     calls: dict[int, Window], rows: Relation, held: HeldRows, context: StatementContext, *, is_large: bool
 ) -> bool:
     """Return True if the evaluator can compute all these calls with equal keys, and is faster than the engine."""
+    # At least one call has to gain. Quadratic time is worth avoiding whatever the estimates say.
     if not any(_is_quadratic(call) or (is_large and _is_slow(call)) for call in calls.values()):
         return False
     if not all(_can_batch(call, rows, context) for call in calls.values()):
         return False
     if not all(map(_takes_one_step, calls.values())):
         return True
+    # The engine takes one step for each partition of these calls, so it loses only if there are many partitions. All
+    # calls have the same ones.
     first = next(iter(calls.values()))
     return not held.have_few_partitions(rows, first)
 
@@ -128,13 +146,17 @@ def _should_batch(
 def _is_quadratic(call: Window) -> bool:
     """Return True if the engine would copy an unbounded frame for each row's small result."""
     is_unbounded = call.frame is None or any("unbounded" in end.kind for end in (call.frame.start, call.frame.end))
+    # Sums and averages of numerics are no such case, because the engine computes them from four other windows.
     return is_unbounded and collects_values(call) and call.function not in _LISTING and not is_numeric_sum(call)
 
 
 def _is_slow(call: Window) -> bool:
     """Return True if the engine would work partition by partition or frame by frame."""
     if spans_partition(call) and call.function in SHIFT_INVARIANT:
-        return False  # The engine reads a large partition once, where the evaluator would merge it in many steps.
+        # These are variances, covariances and correlations. The engine reads a large partition once for them, where the
+        # evaluator would merge it in many steps.
+        return False
+    # PARTITION BY costs a step for each partition, and an aggregate with ORDER BY one for each frame.
     return bool(call.partition_by or (call.order_by and window_of(call.function) is None))
 
 
@@ -151,17 +173,23 @@ def _can_batch(call: Window, rows: Relation, context: StatementContext) -> bool:
         find_distances(call, context)
     except (ValueError, CrateError):
         return False
-    # Without an ORDER BY, these follow the order of a sorted subquery.
+    # Some results depend on the order of the rows. Without an ORDER BY of its own, such a call follows the order of a
+    # sorted subquery, which the sort by PARTITION BY could destroy.
     needs_order = window_of(call.function) is not None or call.function in _LISTING or not spans_partition(call)
     if needs_order and not call.order_by and any(isinstance(node, Sort) for node in operators(rows)):
         return False
     keys = map(to_sort_key, (*call.partition_by, *(key.expression for key in call.order_by)))
     has_plain_keys = not any(pa.types.is_nested(arrow_type(key.type)) for key in keys)
+    # UNDEFINED is the type of a bare NULL, or of a value whose type is not known.
     has_types = all(
         part.type.kind != TypeKind.UNDEFINED
         for part in (*call.arguments, *call.partition_by, *(key.expression for key in call.order_by))
     )
+    # Names with an underscore are internal functions. The evaluator has only two of those: the sum of intervals as
+    # PostgreSQL computes it, and another name for covar_pop.
     is_known = not call.function.startswith("_") or call.function in ("_postgres_sum", "_covariance")
+    # With a time zone, the length of a day varies, so the frame has no fixed distances (see calendar_frames). A
+    # volatile FILTER would be evaluated several times for a row, because `_mark` copies it into the arguments.
     return (
         has_plain_keys and has_types and is_known and not call.zone and not (call.filter and is_volatile(call.filter))
     )
@@ -171,16 +199,20 @@ def _mark(call: Window) -> Window:
     """Return the batched form of a call, whose keys and arguments have the types that the evaluator takes."""
     call = msgspec.structs.replace(call, function="covar_pop") if call.function == "_covariance" else call
     arguments = list(call.arguments)
+    # Variances and standard deviations of numerics are computed exactly, so their argument must stay a numeric.
     is_exact = call.function in DISPERSIONS and arguments[0].type.kind == TypeKind.NUMERIC
     if is_numpy_aggregate(call.function, call.type) and not is_exact:
+        # This casts to doubles where the function needs them, and gives NULL for the rows that the FILTER rejects.
         arguments = to_frame_arguments(call)
     elif call.filter is not None:
-        # An argument could fail for the rows that the FILTER rejects.
+        # An argument could fail for the rows that the FILTER rejects, so it becomes NULL there. A constant after the
+        # first argument, such as the fraction of a percentile, has to stay a constant.
         arguments = [
-            value if place and is_constant(value) else case_when(call.filter, value)
-            for place, value in enumerate(arguments)
+            value if position > 0 and is_constant(value) else case_when(call.filter, value)
+            for position, value in enumerate(arguments)
         ]
     elif call.function in ("lag", "lead") and len(arguments) == 1:
+        # Spell out the default offset.
         arguments.append(Literal(1, INTEGER))
     return msgspec.structs.replace(
         call,

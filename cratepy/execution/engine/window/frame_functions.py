@@ -9,6 +9,9 @@ a list of each frame's values. Neighbours with the same frame share one result, 
 
 Start at ``evaluate_frames``. ``Ranges`` are two arrays, with the start of each row's range and the position after its
 end. For three rows, ``ROWS 1 PRECEDING`` is ``([0, 0, 1], [1, 2, 3])``, and the sums of 5, 1, 4 are then 5, 6, 5.
+
+*Peers* are the rows that tie in ORDER BY. ``_aggregate`` chooses the method for a function, and ``_collect`` is the
+general one. ``evaluate_lists`` applies the same code to arrays instead of frames.
 """
 
 from __future__ import annotations
@@ -87,6 +90,7 @@ def split_frames(frames: Ranges, peers: Ranges, exclusion: str | None) -> list[R
 def evaluate_frames(function: FrameFunction, arguments: Sequence[Any], condition: Any, ranges: list[Ranges]) -> Any:
     """Return the function's value for each frame. Only the rows count for which the FILTER's ``condition`` is true."""
     call, is_counted = function.call, to_mask(condition)
+    # The number of the wanted row in each frame, for the functions that pick a value. It is 1 except for nth_value.
     numbers = to_numbers(arguments[1]) if call.function == "nth_value" else np.ones(1)
     if arguments and (call.ignores_nulls or call.function in _SKIP_NULLS):
         deciding = arguments[-1 if call.function in EXTREMES else 0]  # min_by(x, y) skips the rows without y.
@@ -99,8 +103,8 @@ def evaluate_frames(function: FrameFunction, arguments: Sequence[Any], condition
     if call.function == "count":
         return pa.array(_count_rows(ranges), pa.int64())
     if call.function in VALUE_FUNCTIONS or call.function == "any_value":
-        places = _find_nth(ranges, _count_rows(ranges) if call.function == "last_value" else numbers)
-        return _take_or_null(arguments[0], places)
+        positions = _find_nth(ranges, _count_rows(ranges) if call.function == "last_value" else numbers)
+        return _take_or_null(arguments[0], positions)
     # Only the frames that differ from that of the row before are computed.
     is_new = reduce(np.logical_or, (np.diff(bound, prepend=-1) != 0 for bounds in ranges for bound in bounds))
     with np.errstate(all="ignore"):
@@ -112,6 +116,7 @@ def evaluate_frames(function: FrameFunction, arguments: Sequence[Any], condition
         # Strings share their bytes when they are repeated, but lists do not.
         elements = to_numbers(found.value_lengths()).take(is_new.cumsum() - 1).sum()
         _check_result(function, int(elements) * copied_bytes(found) // max(len(found.flatten()), 1))
+    # Each row takes the result of the latest new frame.
     return take(found, is_new.cumsum() - 1)
 
 
@@ -134,7 +139,9 @@ def _aggregate(function: FrameFunction, arguments: Sequence[Any], ranges: list[R
         order = sort_values(arguments[-1], call.arguments[-1].type, is_descending=name.startswith("max"))
         return _take_or_null(values, find_extremes(order, ranges, function.check))
     if name in DISPERSIONS and kind.kind == TypeKind.NUMERIC and is_one_range:
+        # Variances and standard deviations of numerics are exact.
         return find_range_dispersions(name, kind, call.type, values, *ranges[0])
+    # These are the bitwise aggregates, and those that compute with floats.
     if is_numpy_aggregate(name, call.type) and kind.kind != TypeKind.NUMERIC:
         if not is_one_range:
             return aggregate_ranges(name, arguments, ranges, function.check)
@@ -142,6 +149,7 @@ def _aggregate(function: FrameFunction, arguments: Sequence[Any], ranges: list[R
             sums = sum_growing_frames(to_numbers(values), *ranges[0])
             return pa.array(sums if name == "sum" else sums / sizes, mask=sizes == 0)
         return aggregate_frames(name, arguments, *ranges[0], function.check)
+    # Despite its name, this set has sum and avg of any type. Those of floats have been handled above.
     if name in INTERVAL_SUMS:
         return _sum(call, values, ranges) if len(values) else pa.nulls(len(sizes), arrow_type(call.type))
     is_quantile = name in ("median", "percentile") and call.type == DOUBLE and all(map(is_constant, call.arguments[1:]))
@@ -155,19 +163,19 @@ def _count_rows(ranges: list[Ranges]) -> np.ndarray:
     return reduce(np.add, (ends - starts for starts, ends in ranges))
 
 
-def _take_or_null(values: Any, places: np.ndarray) -> Any:
+def _take_or_null(values: Any, positions: np.ndarray) -> Any:
     """Return the values at these positions, and NULL for -1."""
-    return take(pa.concat_arrays([pa.nulls(1, values.type), values]), places + 1)
+    return take(pa.concat_arrays([pa.nulls(1, values.type), values]), positions + 1)
 
 
 def _find_nth(ranges: list[Ranges], numbers: np.ndarray) -> np.ndarray:
     """Return the position of the row with this 1-based number in each frame, or -1 if there is none."""
-    places = np.full(len(numbers), -1)
+    positions = np.full(len(numbers), -1)
     remaining: np.ndarray = numbers.astype(np.int64) - 1
     for starts, ends in ranges:
-        places = np.where((remaining >= 0) & (remaining < ends - starts), starts + remaining, places)
+        positions = np.where((remaining >= 0) & (remaining < ends - starts), starts + remaining, positions)
         remaining = remaining - (ends - starts)
-    return places
+    return positions
 
 
 def _sum(call: Window, values: Any, ranges: list[Ranges]) -> Any:
@@ -183,7 +191,8 @@ def _sum(call: Window, values: Any, ranges: list[Ranges]) -> Any:
         return join_interval_sums(call.function, *(pa.array(add(to_numbers(part))) for part in parts))
     if call.type.is_integer:
         numbers: np.ndarray = to_numbers(values).astype(np.int64)
-        # Running totals may wrap around. The sums of the halves cannot, so they show whether a result has.
+        # Running totals may wrap around. The totals of the upper and the lower 32 bits cannot, so `high` is the true
+        # upper half of each sum, with the carry from the lower one. A sum that disagrees with it has overflowed.
         sums = add(numbers)
         high = add(numbers >> 32) + (add(numbers & (2**32 - 1)) >> 32)
         if (sums >> 32 != high).any():
@@ -195,6 +204,7 @@ def _sum(call: Window, values: Any, ranges: list[Ranges]) -> Any:
         for starts, ends in ranges:
             totals.add(state, Runs(np.arange(len(sizes)), starts, ends))
         return totals.finish(state)
+    # A numeric of unknown size is held as text.
     if is_text(call.type) and len(ranges) == 1:
         return sum_numeric_ranges(values, *ranges[0], is_average=call.function == "avg")
     numerics = from_arrow(values, call.arguments[0].type)
@@ -226,6 +236,8 @@ def _collect_middles(function: FrameFunction, arguments: Sequence[Any], frames: 
     has_rows = frames[0] < frames[1]
     starts, ends = frames[0][has_rows], frames[1][has_rows]
     sizes, order = ends - starts, sort_values(arguments[0], function.call.arguments[0].type, is_descending=False)
+    # `wanted` has a column for each frame, with the 0-based ranks that decide it: 1 and 2 for the median of four
+    # values, and a single rank for a percentile.
     if function.call.function == "median":
         wanted = np.stack([(sizes - 1) // 2, sizes // 2])
     else:
@@ -241,8 +253,10 @@ def _collect_middles(function: FrameFunction, arguments: Sequence[Any], frames: 
 
 def _collect(function: FrameFunction, arguments: Sequence[Any], ranges: list[Ranges]) -> Any:
     """Compute an aggregate from lists of the frames' values, for a few frames at a time."""
+    # Both arrays have a row for each frame, and a column for each of its ranges.
     starts, ends = (np.stack(bounds, axis=1) for bounds in zip(*ranges, strict=True))
     bytes_before: np.ndarray = np.append(0, reduce(np.add, map(_measure_values, arguments)).cumsum())
+    # The running total of the bytes of the frames. A new piece begins wherever it passes a multiple of the limit.
     gathered = (bytes_before[ends] - bytes_before[starts]).sum(axis=1).cumsum()
     pieces, result_bytes = [], 0
     cuts = np.flatnonzero(np.diff(gathered // _GATHERED_BYTES)) + 1
@@ -250,7 +264,8 @@ def _collect(function: FrameFunction, arguments: Sequence[Any], ranges: list[Ran
         function.check()
         lengths = (ends[frames] - starts[frames]).ravel()
         before: np.ndarray = np.append(0, lengths.cumsum())
-        # List the rows of all these ranges one after the other. The ranges of one frame make one list.
+        # List the rows of all these ranges one after the other: the ranges from 2 to 4 and from 7 to 8 give 2, 3, 7.
+        # The ranges of one frame make one list.
         rows = (starts[frames].ravel() - before[:-1]).repeat(lengths) + np.arange(before[-1])
         offsets: np.ndarray = before[:: len(ranges)].astype(np.int32)
         is_empty = pa.array(np.diff(offsets) == 0)

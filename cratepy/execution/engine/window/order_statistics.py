@@ -2,6 +2,9 @@
 
 :mod:`.frame_functions` uses this for the minima, maxima and medians of window frames. The values are sorted once, and
 each is then replaced by its *rank*, so that the rest works on integers: 30, 10, 40, 20 become 2, 0, 3, 1.
+
+``Ranges`` are two arrays, with the start of each range and the position after its end. A frame consists of one range,
+or of several if it has an EXCLUDE clause. ``check`` raises to cancel the work.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from cratepy.types.ordering import order_key
 
 
 def sort_values(values: pa.Array, kind: DataType, *, is_descending: bool) -> np.ndarray:
-    """Return the positions of values without NULLs in SQL's order. Equal values keep theirs."""
+    """Return the positions that sort the values in SQL's order. None may be NULL, and ties keep their order."""
     rows = np.arange(len(values))
     if len(values) < 2:
         return rows
@@ -33,16 +36,20 @@ def sort_values(values: pa.Array, kind: DataType, *, is_descending: bool) -> np.
     elif kind.kind in NATIVE_ORDER:
         columns = [comparison_keys_of_array(values, kind) if kind.kind in FLOAT_KINDS else as_large_string(values)]
     else:
+        # Arrow cannot order this type as SQL does, so Python sorts it.
         keys = [order_key(value, kind) for value in from_arrow(values, kind)]
         return np.array(sorted(range(len(keys)), key=keys.__getitem__, reverse=is_descending))
     # For a descending order, the rows are reversed before and after the sort, which keeps ties in their order.
     step = -1 if is_descending else 1
     order = find_order([column.take(rows[::step]) for column in columns])
+    # `find_order` returns None if the rows are sorted already.
     return rows if order is None else rows[::step].take(order)[::step]
 
 
 def find_extremes(order: np.ndarray, ranges: list[Ranges], check: Callable[[], None]) -> np.ndarray:
     """Return the position in each frame that comes first in ``order``, or -1 for an empty frame."""
+    # `fold_frames` takes the least rank in each range, from a table with one row. An empty range gets the rank
+    # `len(order)`, which selects the appended -1.
     ranks = invert_order(order)[None]
     best = np.min([fold_frames(ranks, np.minimum, len(order), *bounds, check)[0] for bounds in ranges], axis=0)
     return np.asarray(np.append(order, -1).take(best))

@@ -4,6 +4,9 @@
 
 For the rows (a, 1), (a, 1), (a, 5), (b, 2), the partitions start at the rows 0, 0, 0, 3, and the peers at 0, 0, 2, 3.
 ``rank()`` is their difference plus one: 1, 1, 3, 1.
+
+The evaluator of window functions builds a :class:`Layout` from the keys, which ``number_runs`` has turned into
+integers, and then calls ``rank_rows`` or ``find_frames``.
 """
 
 from __future__ import annotations
@@ -84,6 +87,7 @@ def rank_rows(name: str, layout: Layout) -> np.ndarray:
 
 def number_runs(key: pa.Array) -> np.ndarray:
     """Return numbers that change wherever a comparison key differs from that of the row before."""
+    # Floats are compared by their bits, so that NaN equals NaN.
     key = key.view(f"int{key.type.bit_width}") if pa.types.is_floating(key.type) else as_large_string(key)
     if pa.types.is_integer(key.type) and not key.null_count:
         return to_numbers(key)
@@ -99,8 +103,10 @@ def find_frames(layout: Layout, call: Window, distances: Distances, order: Seque
         if distance is None:
             return partitions.ends if is_end else partitions.starts
         if unit == "rows":
+            # An end is exclusive, so `is_end` adds 1.
             return layout.positions + (distance + is_end)
         peers = layout.peers.ends if is_end else layout.peers.starts
+        # Under RANGE and GROUPS, CURRENT ROW includes its peers.
         if not distance:
             return peers
         if unit == "groups":
@@ -123,8 +129,10 @@ def _line_up(layout: Layout, key: pa.Array, far: int, *, is_descending: bool) ->
     """
     signed = to_numbers(key.view(pa.int32()) if key.type == pa.date32() else key).astype(np.int64)
     numbers: np.ndarray = signed.view(np.uint64)  # The difference of two signed numbers could overflow.
+    # Inverting the bits reverses the order, which makes the gaps of a descending key positive.
     gaps = np.minimum(np.diff(~numbers if is_descending else numbers), np.uint64(far)).astype(np.int64)
     gaps[layout.partitions.firsts[1:] - 1] = far
     gaps[np.diff(to_mask(key.is_null()))] = far
+    # A longer line is computed with the unbounded integers of Python.
     fits_int64 = gaps.sum(dtype=float) < 2**62
     return np.append(0, gaps.cumsum(dtype=np.int64 if fits_int64 else object))

@@ -7,6 +7,20 @@ Start at :meth:`FileImport.copy_file`::
 
 A *chunk* is a piece of a file with whole records. Chunks are read one after the other, but several are parsed and
 written at once. :mod:`.shared_import` extends this class, so that other nodes can take some of them.
+
+Before that, ``_prepare_file`` decides what a file holds: CSV, JSON, Parquet, plain *lines* that a pattern may split
+into columns, or *log records* for a table of logs. Values in the file's path, as in ``year=2024/a.csv``, can become
+columns too. A *key* is a name as the file spells it. Its column may have another name, as for a key with dots.
+
+The borrowed terms are:
+
+* ``plan.targets`` is the statement's list of columns, or None if it has none. ``plan.partition`` has the values of its
+  PARTITION clause.
+* A *layout* describes the columns of one version of the table. A *dynamic* table gains columns from its rows.
+* ``EarlyColumns`` adds the columns that a file needs before it can be parsed. If a partition refuses rows, it only
+  *plans* them, and the write adds those that get a value.
+* A ``WriteProgram`` describes an INSERT, and ``BlockWriter`` completes and writes a *block* of rows with it.
+* A ``BatchGate`` limits the chunks that are in memory at once.
 """
 
 from __future__ import annotations
@@ -99,6 +113,7 @@ class FileImport:
         self._generated = {item.name for item in plan.insert.generated}
         #: The columns that the cells of a CSV file go to if it has no header.
         self._positional = plan.targets or tuple(c.name for c in layout.columns if c.name not in self._generated)
+        #: True if the statement asks for columns from the file's path.
         self._has_path_options = bool(options.hive_partitioning or options.filename_column)
         #: What becomes of a file's names that are no columns of the import.
         self._unknown: UnknownNames = "refused"
@@ -106,6 +121,7 @@ class FileImport:
             self._unknown = "ignored"
         elif layout.definition.column_policy == "dynamic":
             self._unknown = "added"
+        #: Remembers which CSV parser is worth trying first.
         self._csv = CsvParseState()
         #: The column values derived from the current file's path, which are added to each of its rows.
         self._path_values: dict[str, str | None] = {}
@@ -120,9 +136,12 @@ class FileImport:
         Chunks already being parsed keep the previous one.
         """
         self._layout = layout
+        #: The names of the columns that are imported.
         self._wanted = self._plan.targets or tuple(column.name for column in layout.columns)
+        # For a column that can get its value elsewhere, the JSON parser has to tell an omitted key from a NULL.
         computed = self._generated | self._defaults.keys() | self._path_values.keys()
         needs_absent = not computed.isdisjoint(self._wanted)
+        # In this layout, times that have to be rounded as in PostgreSQL keep their microseconds until `round_times`.
         self._parsed_layout = choose_parsed_layout(layout, self._context)
         self._json = make_json_parse_state(
             self._wanted, self._parsed_layout, needs_absent=needs_absent, rename=self._rename_keys
@@ -153,15 +172,18 @@ class FileImport:
             summary.record_read_error(error)
             return None
         if self._path_values:
+            # The state of the JSON parser depends on the path's columns, so it is made again.
             self._use_layout(self._layout)
         return file, summary
 
     def _read_chunks(self, file: SourceFile) -> Iterator[Chunk]:
+        """Yield the chunks of a file. JSON for a wide table is cut further, since omitted keys take memory too."""
         options = replace(self._options, table_columns=tuple(self._layout.position_by_name))
         for chunk in read_chunks(file, options):
             yield from split_sparse_chunk(chunk, columns=len(self._wanted))
 
     async def _copy_alone(self, file: SourceFile, chunks: Iterator[Chunk], summary: FileSummary) -> None:
+        """Import chunks without the help of other nodes."""
         with BatchGate(limits.COPY_CHUNKS_AHEAD) as gate:
             await self._copy_chunks(file, chunks, summary=summary, start_bytes=self._progress.bytes_done, gate=gate)
 
@@ -180,6 +202,8 @@ class FileImport:
         ``share`` replaces the import of a chunk. It also gets a function that waits for the chunk's turn to write.
         """
         failures: list[CrateError] = []
+        # Only shared chunks wait for their turn. If later rows overwrite earlier ones, a chunk waits for all before it
+        # to end. Otherwise a few may write at once.
         order = WriteOrder(1 if self._options.overwrite_duplicates else limits.COPY_CHUNKS_AHEAD)
 
         async def run(copy: Callable[[], Awaitable[None]], place: Place) -> None:
@@ -188,6 +212,7 @@ class FileImport:
             except CrateError as error:
                 failures.append(error)
             finally:
+                # Later chunks wait for both events, even if this one has failed or has never asked for its turn.
                 place.begun.set()
                 place.ended.set()
                 gate.release(limits.COPY_CHUNK_BYTES)
@@ -225,35 +250,41 @@ class FileImport:
 
     def _add_notices(self, file: SourceFile, notices: Sequence[str]) -> None:
         for notice in notices:
+            # A notice spells options as `name => value`, like the arguments of a function. COPY writes `name = value`.
             self._progress.report.add_note(f"COPY FROM {file.uri}: {notice.replace(' => ', ' = ')}")
 
     async def _prepare_file(self, file: SourceFile) -> SourceFile:
         """Choose the options for a file, and return it with its final format.
 
-        A log is recognized among the files that are JSON only by default. A remote one has to be named like a log,
-        because it takes another request.
+        A file counts as JSON if nothing names its format, but it may really be a log. Its beginning is read to find
+        out. For a remote file that takes another request, so it is done only if the name has ".log".
         """
         options = self._options = self._given_options
         if await self._holds_log_records(file):
+            # The text of a log record goes into the column `body`.
             await self._require_columns({"body": TEXT} if self._plan.targets is None else {})
             chosen = await self._run_in_thread(partial(choose_record_options, file, options))
             self._options = replace(options, reads_log_records=True, **chosen)
             self._line_targets = {name: name for name in RECORD_COLUMNS if name in self._wanted}
             return replace(file, format=chosen["format"])
+        # Neither an option nor the suffix .json or .ndjson says that the file is JSON.
         is_json_by_default = (
             options.format is None and file.format == "json" and not re.search(r"\.(nd)?json", file.uri)
         )
+        # Only a local file has a `path`.
         if file.format == "lines" or (is_json_by_default and (file.path or ".log" in file.uri)):
             beginning = await self._run_in_thread(partial(read_beginning, file, options))
             if file.format == "json" and await self._run_in_thread(partial(is_log_for_copy, beginning, options)):
                 self._add_notices(file, ["the file looks like a log and is read as lines"])
                 file = replace(file, format="lines")
             if file.format == "lines":
+                # None says that the table takes any column.
                 columns = None if self._unknown == "added" else self._wanted
                 chosen, notices = await self._run_in_thread(partial(choose_line_options, beginning, options, columns))
                 self._add_notices(file, notices)
                 await self._prepare_lines(replace(options, format="lines", **chosen))
                 return file
+        # The file is CSV, JSON or Parquet. If an option names the key that has the time, find or add its column.
         name = options.time_field
         if name is not None:
             time_columns = await self._find_columns([name], lambda _: TIME_TYPE)
@@ -277,12 +308,14 @@ class FileImport:
 
     async def _prepare_lines(self, options: CopyOptions) -> None:
         """Choose the table's columns for those of a file of lines. Raises ColumnUnknown if text would have no place."""
+        # MESSAGE is the column for the text of a line, which a dynamic table can still get.
         known = self._wanted if self._unknown != "added" else (*self._wanted, MESSAGE)
         targets = choose_line_targets(options, known, is_listed=self._unknown == "ignored")
         types = list_columns(options.pattern, keeps_unmatched=True)
         if options.time_field in types:
             types[options.time_field] = TIME_TYPE
         await self._require_columns({column: types[name] or TEXT for name, column in targets.items()})
+        # A line that does not match the pattern can be kept only if there is a column for its text.
         keeps_unmatched = options.keeps_unmatched and MESSAGE in targets
         self._options, self._line_targets = replace(options, keeps_unmatched=keeps_unmatched), targets
 
@@ -298,9 +331,11 @@ class FileImport:
             self._use_layout(make_layout(definition))
 
     async def _find_columns(self, keys: Sequence[str], infer: Callable[[str], DataType]) -> dict[str, str]:
-        """Return the column of each key of a file. A key for which the table has no place keeps its name.
+        """Return the column of each key of a file. ``infer`` gives the type of a key whose column has to be added.
 
-        A key with dots does not go to a listed column unless the column was made for it.
+        A key with dots normally goes to the column that has its name with the dots replaced. If the statement lists its
+        columns, it does so only if that column was made for this key. A key for which the table has no place keeps its
+        name.
         """
         definition = self._latest_definition()
         proposed = {key: key if self._unknown == "ignored" else propose_name(key) for key in keys if key}
@@ -308,9 +343,12 @@ class FileImport:
             found = await assign_columns(self._early, proposed, infer)
         else:
             found = match_keys(definition, proposed)
+            # These keys have no column and will get none, so they keep their names, to be ignored or refused later. If
+            # a column for another key has that name, they keep the unused name from `match_keys` instead.
             for key in found.new_keys:
                 found.columns[key] = key if definition.column(key) is None else found.columns[key]
                 found.warnings.pop(key, None)
+        # The leading dot marks a warning whose subject is not the name of a column.
         self._progress.column_warnings |= {f".key {key}": warning for key, warning in found.warnings.items()}
         return {key: found.columns.get(key, key) for key in keys}
 
@@ -336,6 +374,7 @@ class FileImport:
             return rows
 
         def infer(key: str) -> DataType:
+            # `infer_type` notes the digits of long numbers here, from which `finalize_type` chooses their type.
             digits: dict[Keys, Digits] = {}
             kind = infer_type([row[key] for row in rows if row.get(key) is not None], (key,), digits)
             return kind if kind == UNDEFINED else finalize_type(kind, (key,), digits)
@@ -350,6 +389,7 @@ class FileImport:
         """
         found = read_path_values(file, self._options)
         values = dict(zip(match_table_columns(list(found), self._layout.position_by_name), found.values(), strict=True))
+        # Only the names that an option asks for may become new columns.
         asked = values if self._options.hive_partitioning else [self._options.filename_column]
         new = [name for name in values if name in asked and name not in self._wanted and self._unknown != "ignored"]
         check_new_columns(new, unknown=self._unknown)
@@ -385,12 +425,13 @@ class FileImport:
     ) -> None:
         """Parse and write one chunk. Nothing is changed before ``wait_turn`` has returned."""
         for part in await self._parse_blocks(chunk):
+            # A block that is built before its turn must not change the table.
             program, block = await self._build(part, may_change_schema=wait_turn is None)
             if wait_turn is not None:
                 await wait_turn()
             outcome = await self._blocks.write(program, block, self._context)
             self._record_outcome(part, outcome, summary)
-            wait_turn = None
+            wait_turn = None  # Only the first block of a chunk has to wait.
             del block, outcome  # Their memory is needed for the next block.
 
     async def _parse_blocks(self, chunk: Chunk) -> Iterator[ParsedBlock]:
@@ -409,24 +450,34 @@ class FileImport:
                 self._use_layout(make_layout(newest))
 
     def _parse(
-        self, chunk: Chunk, layout: TableLayout, stored: TableLayout, wanted: tuple[str, ...], memory: JsonParseState
+        self,
+        chunk: Chunk,
+        layout: TableLayout,
+        stored_layout: TableLayout,
+        wanted: tuple[str, ...],
+        json_state: JsonParseState,
     ) -> ParsedBlock:
         """Parse a chunk into columns, convert its strings and add the columns from the file's path.
 
-        Runs on a worker thread.
+        ``layout`` has the types to parse with, and ``stored_layout`` those of the table, to which times are rounded.
+        They are passed in because this runs on a worker thread, while the event loop may switch to newer ones.
         """
         are_records = self._options.reads_log_records
         if are_records or chunk.line_format is not None:
+            # Log records or plain lines. Keep only the imported columns, under the names that the table has for them.
             parse_records = parse_log_records if are_records else parse_lines
             parsed = parse_records(chunk, self._options)
             found = dict(zip(parsed.targets, parsed.columns, strict=True))
             parsed.targets = tuple(self._line_targets.values())
             parsed.columns = [found[name] for name in self._line_targets]
         elif not isinstance(chunk.data, bytes):
+            # Parquet arrives as an Arrow batch.
             batch = spell_time_numbers(chunk.data, layout, self._options)
             parsed = parse_parquet(batch, wanted, layout, chunk.first_line, unknown=self._unknown)
             parsed.warnings |= {warning: warning for warning in warn_of_nanoseconds(batch, parsed.targets)}
         elif chunk.header is not None:
+            # CSV. If the header has no names, the cells go to the columns by position, skipping those that the
+            # statement fills from the file's path.
             names = match_table_columns(chunk.header.names, layout.position_by_name) or [
                 name for name in self._positional if name not in self._path_values or not self._has_path_options
             ]
@@ -435,12 +486,13 @@ class FileImport:
             parsed = parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown=self._unknown)
             clear_missing_cells(parsed, layout, self._options)
         else:
-            parsed = parse_json(chunk, wanted, layout, memory, unknown=self._unknown)
+            parsed = parse_json(chunk, wanted, layout, json_state, unknown=self._unknown)
         read_time_fields(parsed, layout, self._options)
+        # *Cells* are strings without types of their own, as in CSV and in lines.
         has_cells = chunk.has_cells and not are_records
         convert_strings(parsed, layout, self._options, is_csv=has_cells, may_widen=True, suggests_options=True)
         add_path_columns(parsed, self._path_values, layout, self._options)
-        round_times(parsed, layout, stored)
+        round_times(parsed, layout, stored_layout)
         return parsed
 
     def _make_program(self, targets: tuple[str, ...]) -> WriteProgram:
@@ -453,6 +505,8 @@ class FileImport:
             self._with_defaults(name, values, parsed)
             for name, values in zip(parsed.targets, parsed.columns, strict=True)
         ]
+        # The values of the PARTITION clause replace those of the file. A column that every row omits is left out too,
+        # so that the write computes its default.
         fixed = dict(self._plan.partition)
         kept = [
             (name, values)
@@ -498,6 +552,8 @@ class FileImport:
 
         With ``fail_fast``, raise JobKilled for the first failed row, or in a transaction its own error.
         """
+        # A transaction cannot skip a row that has failed because of a lock, a limit or a lost node, and not by its
+        # values.
         if self._context.transaction_id:
             for row, error in sorted(outcome.errors.items()):
                 if self._options.fail_fast or not error.is_fault_of_data:

@@ -7,8 +7,8 @@ file is cut only where the statistics of a key column prove that no value is on 
 A helper first compares the file's size, its footer, and its time of change or ETag. If they differ, or if it cannot
 open the file, the reader imports that range. ``sys.jobs`` counts the helpers' rows only at the end of the file.
 
-Other Parquet files are shared like text if they have nested columns. Flat batches cost as much to send as to convert,
-so the reader imports those alone.
+If a file cannot be divided and has nested columns, the reader decodes it and sends batches to the helpers, as it sends
+chunks of a text file. Flat batches cost as much to send as to convert, so the reader imports those alone.
 """
 
 from __future__ import annotations
@@ -50,13 +50,16 @@ def divide_file(
         groups = list(map(parquet.metadata.row_group, range(parquet.num_row_groups)))
         # A cut is the number of the row group with which a part begins.
         allowed = set(range(1, len(groups))) if keys is None else set()
+        # Only the statistics of key columns with signed integers are used.
         integers = {field.name for field in schema if pa.types.is_signed_integer(field.type)}.intersection(keys or ())
         for index in range(parquet.metadata.num_columns):
             if parquet.schema.column(index).path in integers:
                 allowed.update(_find_gaps([group.column(index).statistics for group in groups]))
+        # The number of rows before each row group, and finally that of all rows.
         starts = [0, *accumulate(group.num_rows for group in groups)]
     count = min(parts_max, starts[-1] // rows_min) if allowed else 1
     cuts = set()
+    # Take the allowed cut that is nearest to each of the evenly spaced ones.
     for number in range(1, count):
         ideal_start = starts[-1] * number / count
         _, nearest = min((abs(starts[cut] - ideal_start), cut) for cut in allowed)
@@ -69,6 +72,7 @@ def _find_gaps(statistics: list[Any]) -> list[int]:
     """Return the row groups from which on all values are greater than all earlier ones."""
     if not all(known is not None and known.has_min_max for known in statistics):
         return []
+    # For each row group, the greatest value up to it, and the least value from it on.
     highest = list(accumulate((known.max_raw for known in statistics), max))
     lowest = list(accumulate((known.min_raw for known in reversed(statistics)), min))[::-1]
     return [cut for cut in range(1, len(statistics)) if highest[cut - 1] < lowest[cut]]
@@ -92,6 +96,7 @@ def _read_version(file: SourceFile, raw: IO[bytes]) -> str:
 def read_part(file: SourceFile, options: CopyOptions, part: ParquetPart) -> Iterator[Chunk]:
     """Yield the chunks of a part. Raises BadCopyFileFormat if the file was replaced before it was opened."""
     chunks = read_chunks(file, options, row_groups=range(part.start, part.end))
+    # Reading the first chunk opens the file. Checking after that proves that the opened file is the divided one.
     first = list(islice(chunks, 1))
     if has_changed(file):
         raise BadCopyFileFormat("the file has changed while it was read")

@@ -2,6 +2,9 @@
 
 If a table has replicas, its import has to survive the loss of any *helper* node (:mod:`.shared_chunks`). A helper then
 only parses its chunk and *completes* the rows with their defaults, ids and shards, and the *reader* writes them.
+
+A ``RowBlock`` has those rows as one Arrow array for each column, by the column's *oid*, which is its permanent number.
+It travels as a description in MessagePack and one Arrow batch.
 """
 
 from __future__ import annotations
@@ -27,8 +30,12 @@ class _Description(msgspec.Struct, frozen=True, kw_only=True):
     #: The uuid and the version of the definition for which the rows were completed.
     table: tuple[str, int]
     targets: tuple[str, ...]
+    #: The columns in the batch, whose arrays are named by these numbers.
     oids: list[int]
+    #: The class and the message of the error of each failed row.
     errors: dict[int, tuple[str, str]]
+    #: The rows with a value in an object that was kept without a sub-column, by the column's name, the keys within it,
+    #: and the reason.
     conflicts: list[tuple[tuple[str, Keys, str], list[int]]]
     partitions: list[PartitionValues] | None
 
@@ -44,6 +51,8 @@ def encode_block(targets: tuple[str, ...], block: RowBlock) -> tuple[bytes, byte
     if partitioned is None:
         arrays["shards"] = pa.array(block.shards)
     else:
+        # A partition may not exist yet, so the shards are still unknown. A row's code is the index of its partition in
+        # `partitions`, and its hash later chooses the shard.
         arrays["codes"] = pa.array(partitioned.codes)
         if partitioned.hashes is not None:
             arrays["hashes"] = pa.array(partitioned.hashes)

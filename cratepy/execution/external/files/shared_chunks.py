@@ -15,6 +15,9 @@ We rejected repeating a lost helper's writes under their request ids. The reader
 which generated ids, volatile defaults and a resize prevent. A shard also forgets request ids, while a part of a Parquet
 file can take any time. Repeating the rows by key cannot tell the helper's rows from older ones, so counts would be
 wrong.
+
+The module has three parts: :class:`WriteOrder` says when a chunk may write, :class:`Helpers` chooses a node and sends
+it the request, and ``encode_chunk`` and ``decode_chunk`` make the message.
 """
 
 from __future__ import annotations
@@ -53,7 +56,8 @@ log = logging.getLogger(__name__)
 SHARED_CHUNKS_MAX: Final = 32
 #: A larger chunk has a very long record. It is not sent, because a message is copied on the event loop.
 SHARED_CHUNK_BYTES_MAX: Final = 12 * limits.MIB
-#: With so many helpers, cutting and sending the file is a full share of the work. CSV parses faster.
+#: From this many helpers on, the reader parses no chunks itself, because cutting and sending the file is a full share
+#: of the work. CSV is parsed faster, so fewer helpers keep the reader busy.
 _HELPERS_FOR_ALL_CHUNKS: Final = 6
 _HELPERS_FOR_ALL_FAST_CHUNKS: Final = 2
 
@@ -67,10 +71,15 @@ class FileSetup(msgspec.Struct, frozen=True, kw_only=True):
     uri: str
     #: The fields of `CopyOptions` that differ from the statement's.
     options: dict[str, Any]
+    #: The columns for the cells of a CSV file without a header.
     positional: tuple[str, ...]
+    #: Whether names that the table lacks are added, ignored or refused.
     unknown: UnknownNames
+    #: For lines and log records, the table's column for each of their columns.
     line_targets: dict[str, str]
+    #: The values that each row gets from the file's path.
     path_values: dict[str, str | None]
+    #: The CSV parser that is worth trying first.
     csv_mode: str
     #: True if helpers return their rows instead of writing them.
     returns_rows: bool
@@ -121,6 +130,7 @@ class WriteOrder:
 
     def append(self) -> Place:
         """Return the place of the next chunk, which must wait for its turn even if it writes nothing."""
+        # Wait for the previous chunk to begin, and for the one that is `distance` places back to end.
         earlier = [self._last[-1].begun] if self._last else []
         if len(self._last) == self._last.maxlen:
             earlier.append(self._last[0].ended)
@@ -135,8 +145,11 @@ class Helpers:
         self._cluster, self._turns = cluster, turns
         own_id = cluster.node_id
         chosen = list(plan.nodes or (node.id for node in cluster.state.nodes.values() if node.is_data))
+        # `share` is set if several readers divide the files among them. Otherwise this node is the only reader, and
+        # comes first so that it counts towards `readers_max`.
         if plan.share is None:
             chosen = [own_id, *(node for node in chosen if node != own_id)]
+        # Nodes of an older version do not know the request.
         level_of = cluster.transport.message_version
         others = [n for n in chosen[: options.readers_max] if n != own_id and level_of(n) >= Capability.SHARED_FILES]
         #: The nodes in the order in which they get chunks. None stands for this node.
@@ -154,9 +167,11 @@ class Helpers:
 
     def choose(self, chunk: Chunk) -> str | None:
         """Return the node for the next chunk, or None for this one."""
+        # Only CSV has a header.
         is_fast = chunk.header is not None
         enough = _HELPERS_FOR_ALL_FAST_CHUNKS if is_fast else _HELPERS_FOR_ALL_CHUNKS
         skips_reader = self._next[0] is None and len(self._next) > enough
+        # The chosen node moves from the front of the queue to its end.
         self._next.rotate(-2 if skips_reader else -1)
         return self._next[-1]
 
@@ -180,6 +195,7 @@ class Helpers:
                     node_id, IMPORT_CHUNK, request, reply_type=ChunkReply, timeout_s=math.inf
                 )
             except (CrateError, Condition) as error:
+                # A helper that never got its turn has written nothing, so the chunk can safely be imported again.
                 if not self._turns.is_granted(ticket):
                     if node_id in self._next:
                         log.info("job %s continues without node %s: %s", job_id, node_id, type(error).__name__)

@@ -2,9 +2,13 @@
 
 See ``docs/architecture/writes.md#shared-imports-and-exports``.
 
-In a directory, the handler node creates the temporary files, and the others only append to them. That fails on a node
-which sees another directory. The handler node checks their sizes and renames them. For a bucket, each node writes to
-its own disk, and uploads once all nodes have finished.
+This module has the messages of such a COPY TO, and cuts its query into one for each node. The *handler node* is the one
+that runs the statement. In a directory, it creates the temporary files, and the others only append to them, so that a
+node which sees another directory under that path fails. The handler node then checks the files' sizes and renames them.
+For a bucket, each node writes to its own disk, and uploads once all nodes have finished.
+
+A query consists of *phases*, each of which runs on some nodes. One that can be divided has two: the first scans the
+shards, and the second gathers those rows on the handler node, where they arrive through an ``ExchangeInput``.
 """
 
 from __future__ import annotations
@@ -31,7 +35,7 @@ class ExportShards(msgspec.Struct, frozen=True, kw_only=True):
     state_version: int
     #: The names of the files that the node has to write.
     names: frozenset[str]
-    #: Its turn is that to upload the files into a bucket.
+    #: With this, the node asks the handler node for permission to upload its files into a bucket.
     ticket: Ticket
 
 
@@ -44,6 +48,7 @@ class ExportReport(msgspec.Struct, frozen=True, kw_only=True):
 
 def can_divide(query: QueryPlan) -> bool:
     """Return True if a query only gathers rows that each node computes from its own shards."""
+    # Subqueries, rollups, refreshes and reads by primary key need more than a scan of local shards.
     if len(query.phases) != 2 or query.subplans or query.rollups or query.tables_to_refresh or query.by_key:
         return False
     source, last = (phase.relation for phase in query.phases)
@@ -58,6 +63,7 @@ def narrow_to_node(query: QueryPlan, node_id: str) -> QueryPlan:
     """Return the part of such a query that reads the shards of one node, and that runs only there."""
     scan, last = query.phases
     relation: Relation = scan.relation
+    # The second phase only picks columns, which the node now does directly above its scan.
     if isinstance(last.relation, Project):
         relation = with_children(last.relation, [relation])
     shards = tuple(source for source in scan.shards if source.node_id == node_id)

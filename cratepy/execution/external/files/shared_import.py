@@ -9,6 +9,10 @@ one of three kinds of work:
 
 The reader does the work itself if a helper returns no report. See
 ``docs/architecture/writes.md#shared-imports-and-exports``.
+
+The base class ``FileImport`` reads, parses and writes the *chunks* of a file on one node, and explains the attributes
+that are used here. To *complete* rows is to give them their defaults, ids and shards. A *planned* column is one that
+this import will add with its first value, and that the table does not have yet.
 """
 
 from __future__ import annotations
@@ -101,6 +105,7 @@ class SharedImport(FileImport):
             return
         file, summary = opened
         try:
+            # `useful` is the helpers, or None if sending them chunks would gain nothing.
             parts, useful = await self._divide_parquet(file, helpers) if file.format == "parquet" else ([], helpers)
         except CrateError as error:
             summary.record_read_error(error)
@@ -121,9 +126,13 @@ class SharedImport(FileImport):
 
         Sending decoded batches pays only for nested values. Flat ones are converted as fast as they are sent.
         """
+        # Without a version, which is the time of change or the ETag, a helper could not tell that it sees the same
+        # file. The URI has to be fit for a message, too.
         if not file.version or not file.uri.isprintable():
             return [], None
         table, options = self._layout.definition, self._options
+        # The file's statistics can keep equal primary keys in one part only for integer columns whose values really
+        # come from the file.
         replaced = {*self._generated, *dict(self._plan.partition), *self._path_values}
         read = {c.name for c in table.columns if c.type.is_integer and c.name in self._wanted} - replaced
         schema, parts = await self._run_in_thread(
@@ -135,6 +144,8 @@ class SharedImport(FileImport):
                 keys=read.intersection(table.primary_key) if table.primary_key else None,
             )
         )
+        # Parts are written in any order and by the helpers. That is ruled out if the order of the rows matters, or if
+        # only the reader may write.
         needs_reader = options.fail_fast or options.reads_log_records or table.unique_indexes or self._has_replicas()
         if len(parts) > 1 and not needs_reader and self._has_fixed_types([*schema.names, *self._path_values]):
             return parts, helpers
@@ -159,6 +170,7 @@ class SharedImport(FileImport):
 
         async def share(node_id: str, part: ParquetPart) -> None:
             encoded, job_id = (msgspec.msgpack.encode(PartDescription(setup, part)), None), self._context.job_id
+            # Parts are independent, so the turn of each comes at once.
             report = await helpers.send(node_id, encoded, job_id=job_id, wait_turn=trio.lowlevel.checkpoint)
             if report is None:
                 async with reading:
@@ -176,6 +188,7 @@ class SharedImport(FileImport):
     async def import_part(self, file: SourceFile, part: ParquetPart) -> ChunkReport:
         """Import row groups of a Parquet file, and return their outcome."""
         summary = FileSummary(file.uri, is_partial=True)
+        # Unlike a chunk, a part may add columns, so this replaces the _FixedColumns.
         self._early = EarlyColumns(self._early.cluster, self._plan.table_uuid, self._plan.table, self._context.author)
         with self._early.writing():  # Another session may drop a column, which a dynamic table then gets again.
             await self._copy_part(file, part, summary)
@@ -200,8 +213,9 @@ class SharedImport(FileImport):
         setup, node_id = self._describe(summary.uri), helpers.choose(chunk)
         report = None
         if self._early.list_planned():
-            pass  # Only this state knows those columns.
-        elif node_id is None:
+            # Other nodes do not know the planned columns, so the chunk is imported here, below.
+            pass
+        elif node_id is None:  # The chunk has fallen to the reader itself.
             report = await self._fork(setup).import_in_turn(chunk, summary.uri, wait_turn)
         elif encoded := await self._run_in_thread(partial(encode_chunk, chunk, setup)):
             report = await helpers.send(node_id, encoded, job_id=self._context.job_id, wait_turn=wait_turn)
@@ -221,6 +235,7 @@ class SharedImport(FileImport):
         try:
             for part in await self._parse_blocks(chunk):
                 program, block = await self._build(part, may_change_schema=False)
+                # `encode_block` needs at least one valid row.
                 if len(block.errors) == block.count:
                     return None
                 prepared.append(await self._run_in_thread(partial(encode_block, program.targets, block)))
@@ -244,7 +259,8 @@ class SharedImport(FileImport):
         for number, (targets, block) in enumerate(blocks):
             outcome = await self._blocks.write(self._make_program(targets), block, self._context)
             if outcome.errors:
-                # Finding the line of every row would cost the helper more than its parsing.
+                # The errors need line numbers. Finding those for every row would cost the helper more than its parsing,
+                # so the reader parses the chunk again in this rare case.
                 parts = parts or list(await self._parse_blocks(chunk))
                 self._record_outcome(parts[number], outcome, summary)
             else:

@@ -65,6 +65,7 @@ class Turns:
     async def _on_turn(self, _source: str, ticket: Ticket) -> None:
         if ticket in self._waits:
             await self._waits[ticket]()
+        # This is tested again, because the issuer may have given up on the helper during the wait.
         if ticket not in self._waits:
             raise JobKilled("Job killed. The COPY no longer waits for this node")
         self._granted.add(ticket)

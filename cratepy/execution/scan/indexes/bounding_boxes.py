@@ -7,6 +7,11 @@ condition is to keep exactly the rows that pass it, so that the engine need not 
 
 Nothing is stored, so the first search after a restart or a merge reads the whole column. Stored cells, as in CrateDB's
 ``geohash``, would need a new format and a rebuild of existing tables.
+
+A *place* is a point or a shape, and a ``PlaceTest`` compares two of them. ``given.parts`` are the rows of each block
+that earlier indexes have left, and ``given.decided`` has the bits that those have decided. The result is a narrower
+``Selection``, or ``Declined`` with a reason, or None if the scan has no such condition. ``program.analyze`` computes
+something once for a statement, and ``request.remember`` once for an execution.
 """
 
 from __future__ import annotations
@@ -71,6 +76,7 @@ class _Conditions(msgspec.Struct, frozen=True):
 def choose_points(request: ScanRequest, given: Blocks) -> Blocks | Declined | None:
     """Decide the conditions on columns of points."""
     conditions = request.program.analyze(_find_conditions).of_points
+    # Points are cheap to test, so a piece is a whole block.
     return _decide(request, given, list(conditions), limits.SEGMENT_BLOCK_ROWS) if conditions else None
 
 
@@ -85,6 +91,7 @@ def _find_conditions(program: ScanProgram) -> _Conditions:
     for index, condition in enumerate(program.conditions):
         alternatives = disjuncts(condition)
         tests = [test for part in alternatives if (test := _find_column_test(program, part))]
+        # A condition can be decided only if every branch of its OR is such a test.
         if tests and len(tests) == len(alternatives):
             by_bit = found.of_shapes if any(test.has_shapes for test in tests) else found.of_points
             by_bit[1 << index] = tests
@@ -101,10 +108,13 @@ def _find_column_test(program: ScanProgram, condition: Expression) -> _ColumnTes
 
 def _decide(request: ScanRequest, given: Blocks, bits: Sequence[int], piece_rows: int) -> Blocks | Declined:
     """Return the rows that pass the conditions with these bits. Under a LIMIT, stop once there are enough."""
+    # The constants could call such a function, which must not be evaluated on the event loop.
     if request.context.calls_user_functions:
         return Declined("the statement calls a user-defined function")
     if (searches := request.remember(_prepare_searches)) is None:
         return Declined("a constant cannot be computed")
+    # Rows count towards a LIMIT only if nothing can reject them later: no full-text search, and no undecided condition.
+    # `find_limit` returns None otherwise. The sum of distinct bits is their mask.
     has_text_search = request.program.plan.matches or request.text_matches
     limit = None if has_text_search else request.find_limit(given.decided | sum(bits))
     wanted = math.inf if limit is None else limit
@@ -116,10 +126,12 @@ def _decide(request: ScanRequest, given: Blocks, bits: Sequence[int], piece_rows
             if wanted <= 0:
                 break
             try:
+                # Each condition keeps the union of the rows that its branches find. None means that no row is left.
                 for bit in bits:
                     rows = rows and _unite([search(rows) for search in searches[bit]])
             except SQLParseError:
-                return Declined("two shapes cannot be compared")  # Another condition may rule out that row.
+                # Leave the error to the ordinary filter, in which another condition may rule out that row first.
+                return Declined("two shapes cannot be compared")
             found.append(rows)
             wanted -= rows.row_count if rows else 0
         if (united := _unite(found)) is not None:
@@ -156,16 +168,18 @@ def _prepare_search(column: _ColumnTest, context: StatementContext) -> _Search |
     """Return the search for the constants of this execution, or None if one of them is NULL."""
     test, place = column.test, column.test.places[1 - column.side]
     if test.radius is None:
-        leave_event_loop()
+        leave_event_loop()  # A shape can take any time to parse, so this moves the scan to a worker thread.
     value = evaluate_expression(place.value, NO_COLUMNS, context)
     if value is None:
         return None
     if test.radius is None:
+        # The test is `within` or `intersects`. A constant point is a list, and is written as GeoJSON like any shape.
         text = msgspec.json.encode({"coordinates": value, "type": "Point"} if isinstance(value, list) else value)
         shape = load_shape(text.decode(), is_split=place.is_split)
         return partial(_search_shapes if column.has_shapes else _search_area, column, shape)
     if (radius := evaluate_expression(test.radius, NO_COLUMNS, context)) is None:
         return None
+    # `unit_m` converts the radius to metres, as for `distance(a, b) / 1000 < 5`.
     box = tuple(bound_circles(value, radius * test.unit_m).tolist())
     return partial(_search_circle, column, value, radius, box)
 
@@ -173,17 +187,20 @@ def _prepare_search(column: _ColumnTest, context: StatementContext) -> _Search |
 def _search_circle(
     column: _ColumnTest, centre: list[float], radius: float, box: Boxes, rows: BlockRows
 ) -> BlockRows | None:
+    """Return the rows whose point is within a radius of the centre."""
     if (near := find_points(rows, column.source, box)) is None:
         return None
     return near.keep(column.test.is_near(measure_distances(read_points(near, column.source), centre), radius))
 
 
 def _search_area(column: _ColumnTest, shape: Shape, rows: BlockRows) -> BlockRows | None:
+    """Return the rows whose point lies in a constant shape."""
     near = find_points(rows, column.source, shape.box)
     return near and near.keep(shape.planar.covered_points(*read_points(near, column.source)))
 
 
 def _search_shapes(column: _ColumnTest, shape: Shape, rows: BlockRows) -> BlockRows | None:
+    """Return the rows whose shape passes the test with a constant one."""
     is_split = column.test.places[column.side].is_split
     if (near := find_shapes(rows, column.source, shape.box, is_split=is_split)) is None:
         return None

@@ -6,6 +6,19 @@ rows or only some segments have the index. An index may report more rows than pa
 A *stored* index comes from CREATE INDEX. An *adaptive* one is built in memory for a column that scans keep filtering
 by. For ``WHERE customer = 7`` without an index, a sample first has to show that few rows match. Each scan then reports
 the rows that it had to read, until building the index pays. ``lookups.probes`` explains searches and probes.
+
+A shard's rows are in *segments*, which consist of *blocks*. ``given.parts`` are the rows of each block that earlier
+indexes have left. The result is a narrower ``Selection``, or ``Declined`` with a reason, or None if no index applies.
+The other borrowed terms are:
+
+* A *probe* is the keys to look up in one index, and its *domains* are the values that each column may have. A *search*
+  has one probe, or one for each branch of an OR.
+* A condition is *decided* if all remaining rows are known to pass it.
+* ``plan.has_entities`` is True for a table whose primary key has no time, such as one of orders. Other tables hold
+  events or samples, which a *directory* of series or a stored *filter* of a block's values mostly serves.
+* ``is_forced`` is a setting with which tests use indexes whatever the sizes are, and ``is_closed`` one that turns a
+  kind of index off.
+* ``request.remember`` calls a function only once for all shards of an execution.
 """
 
 from __future__ import annotations
@@ -63,6 +76,7 @@ def search_stored(request: ScanRequest, given: Blocks) -> Blocks | Declined | No
 def search_adaptive(request: ScanRequest, given: Blocks) -> Blocks | Declined | None:
     """Narrow the blocks of a shard by the indexes that this node has built in memory."""
     plan = find_lookup_plan(request.program, given.parts[0].block.layout)
+    # No index matches the filter, or another kind of index has served this table of events already.
     if not plan.choices.matches or (given.decided and not plan.has_entities):
         return None
     # Among events and samples, the rows that a directory or a filter has chosen need no other index.
@@ -72,11 +86,13 @@ def search_adaptive(request: ScanRequest, given: Blocks) -> Blocks | Declined | 
     plan, searches = request.remember(_list_adaptive_searches, blocks)
     if not searches or (kept := _narrow(request, given, plan, searches)) is None:
         return _NO_INDEX
+    # This lets `few_rows` try the index in the next execution, unless its use was only forced.
     plan.has_adaptive = not is_forced(request.context)
     return Selection(kept) if row_count(kept) < row_count(given.parts) else _NO_INDEX
 
 
 def _is_indexable(rows: BlockRows) -> bool:
+    """Return False for rows that no sorted index covers: a slice of time that is no block, or series in memory."""
     return rows.block.time_slice is None and type(rows.block.live.segment) is not HeadSegment
 
 
@@ -94,6 +110,7 @@ def _list_stored_searches(request: ScanRequest, given: Blocks) -> _Searches:
 def _list_adaptive_searches(request: ScanRequest, blocks: Sequence[LiveBlock]) -> _Searches:
     """Return the searches that need an adaptive index, without those that a sample shows to find many rows."""
     plan, context = find_lookup_plan(request.program, blocks[0].layout), request.context
+    # Only an occasional execution takes a sample. The others reuse its result, `plan.selective`.
     is_sampled = plan.executions_until_sample <= 0
     plan.executions_until_sample -= 1
     if not (is_sampled or plan.selective or is_forced(context)):
@@ -128,15 +145,18 @@ def _compares_codes(request: ScanRequest, block: LiveBlock) -> bool:
 def _seems_selective(probe: Probe, block: LiveBlock) -> bool:
     """Return True if few rows of a sample of the block have one of the probe's keys."""
     stored = block.stored
-    # An odd step does not fall in with values that alternate.
+    # Take evenly spaced rows. `| 1` makes the step odd, because an even one would see only one of two values that
+    # alternate. It also keeps the step above 0.
     rows: Sequence[int] = range(0, stored.row_count, stored.row_count // _SAMPLE_ROWS | 1)
     matches_max = max(len(rows), _SAMPLE_ROWS) // _SELECTIVE
     for part, domain in zip(probe.spec.parts, probe.domains, strict=False):
+        # This charges the budget of the event loop, in which a byte and a nanosecond count the same.
         spend_bytes(_SAMPLED_VALUE_NS * len(rows))
         try:
             values = list(map(column_reader(stored, part.source, block.layout), rows))
         except SegmentDamaged as error:
             raise block.fail_as_corrupt(error) from error
+        # The column has arrays, of which any element may match.
         if part.has_elements:
             marks = [any(mark_members(array or (), domain)) for array in values]
         else:
@@ -149,6 +169,7 @@ def _narrow(
     request: ScanRequest, given: Blocks, plan: LookupPlan, searches: Sequence[Search]
 ) -> list[BlockRows] | None:
     """Narrow the blocks of each segment by the first search that finds few rows. Return None if none does."""
+    # The plan was made for the first shard, and this one has other columns or indexes.
     if not plan.fits(given.parts[0].block.layout):
         return None
     kept: list[BlockRows] = []
@@ -161,7 +182,9 @@ def _narrow(
             kept += blocks
             continue
         is_answered = True
-        # The found positions count through the whole segment, so they are cut where each of its blocks starts.
+        # The found positions count through the whole segment, so they are cut where each of its blocks starts. With the
+        # starts 0, 100, 200, the positions 5, 7, 130 give the cuts 0, 2, 3. `live_positions` then drops the deleted
+        # rows, and renumbers the others without them.
         starts = blocks[0].block.live.segment.starts
         cuts = np.asarray(found.searchsorted(starts)).tolist()
         for rows in blocks:
@@ -182,7 +205,8 @@ def _search_segment(
     block, at_once = blocks[0].block, is_forced(request.context)
     stored_rows = sum([rows.block.stored.row_count for rows in blocks])
     segment, found = block.live.segment, []
-    # Testing a row for lexemes costs so much that each row which the index rules out pays.
+    # Lexemes are the words of a tsvector. Testing a row for them costs so much that the index pays however many rows it
+    # finds.
     is_unlimited = at_once or any(probe.spec.parts[0].has_lexemes for probe in search.probes)
     rows_max = math.inf if is_unlimited else max(stored_rows, _SAMPLE_ROWS) // _SELECTIVE
     for probe in search.probes:
@@ -197,6 +221,8 @@ def _search_segment(
                 return None
             found.append(positions)
         elif probe.path is AccessPath.ADAPTIVE_INDEXES and (plan.has_entities or _is_untouched(blocks[0])):
+            # The index is missing. Report the rows that are scanned for lack of it, which gets it built once they add
+            # up.
             is_list = probe.domains[0].values is not None  # A filter does not help with ranges.
             is_filtered = is_list and not plan.has_entities and block.has_value_filter(probe.spec.parts[0].source)
             scanned_rows = stored_rows // _FILTERED_LOOKUPS_PER_SCAN if is_filtered else stored_rows

@@ -11,6 +11,19 @@ the same indexes narrow the blocks (:mod:`cratepy.execution.scan.indexes.sorted_
 A *probe* is the keys to search one index for (:mod:`.probes`), and a *walk* reads an index in order. A set of
 conditions is a mask of bits, and ``decided`` has those that the found rows are known to pass. Start at
 ``look_up_rows``.
+
+A shard's rows are in *segments*, which consist of *blocks*. A *position* is a row's number in its segment, and a *live*
+row is one that is not deleted. The other borrowed terms are:
+
+* A *search* has one probe, or one for each branch of an OR. An index is *exact* if it finds only rows that have the
+  keys.
+* An *access path* is a way to read that a session can *close*. Here it is the *stored* indexes of CREATE INDEX, the
+  *adaptive* ones that a node builds in memory, or ``LEADING_ROWS`` for walks.
+* The ``LookupPlan`` lists the indexes that match the filter (``choices``) or the ORDER BY (``orders``). It also
+  remembers what earlier executions found worthwhile (``has_adaptive`` and ``walks``).
+* ``RowTests`` tests the undecided conditions: ``compare`` the simple comparisons, and ``evaluate`` the rest.
+* ``spend_work`` and ``leave_event_loop`` move the scan to a worker thread if it is too long for the event loop. The
+  unit is a nanosecond, which is also about what a byte costs.
 """
 
 from __future__ import annotations
@@ -87,18 +100,23 @@ def look_up_rows(program: ScanProgram, shards: Sequence[Shard], context: Stateme
     if not shards or not program.analyze(_may_need_few_rows):
         return None
     plan = find_lookup_plan(program, shards[0].layout)
+    # `can_fetch` is False if a column cannot be read for single rows.
     if not (plan.can_fetch and (plan.has_stored or plan.has_adaptive or plan.orders)):
         return None
     paths = [path for path in (AccessPath.STORED_INDEXES, AccessPath.ADAPTIVE_INDEXES) if not is_closed(path, context)]
     segments = _list_segments(shards, plan) if paths else None
     found = _Lookup(program, plan, segments, paths, context).find_rows() if segments else None
     if found is None:
+        # Later executions skip the adaptive indexes, until an ordinary scan finds one useful again.
         plan.has_adaptive = False
         return None
+    # An expensive condition, such as a regular expression, is still to be evaluated.
     if program.costly_conditions & ~found.decided:
         leave_event_loop()
+    # This is the scan without the decided conditions, and without the columns that only they read.
     rest = program.narrow(found.decided)
     columns = [fetch_column(found.rows, column.source) for column in rest.plan.columns]
+    # EXPLAIN ANALYZE shows the number of different blocks. A located row's first field is its block.
     blocks = len({id(row[0]) for row in found.rows}) if context.is_profiled else None
     for path in (*found.paths, AccessPath.ROW_SELECTION):
         note_path(path, context, rows=found.examined, blocks=blocks)
@@ -115,9 +133,11 @@ def _list_segments(shards: Sequence[Shard], plan: LookupPlan) -> list[tuple[Shar
     """Return the segments in scan order, or None if the rows of one cannot be fetched singly."""
     segments = []
     for shard in shards:
+        # A cold shard has its segments in a repository.
         if shard.cold is not None or not plan.fits((view := shard.open_view()).layout):
             return None
         for live in view.segments:
+            # A head holds the newest rows of time series in memory, and they cannot be fetched by position.
             if type(live.segment) is HeadSegment:
                 return None
             segments.append((view, live))
@@ -144,6 +164,8 @@ class _Lookup:
         count = self._count_wanted(orders[0]) if orders else 0
         # Unless the ordered index serves all conditions, it may have to pass over most of the table.
         is_walk_short = count > 0 and orders[0].conditions == self._program.all_conditions
+        # A short walk reads about `count` rows, so a search is preferred only if it finds hardly more. If the walks
+        # then fail, the search is repeated with the full limit.
         hits = self._search_best(max(2 * count, _FEW_ROWS) if is_walk_short else FETCHED_ROWS_MAX)
         if hits is None and count:
             for order in orders:
@@ -165,6 +187,7 @@ class _Lookup:
 
     def _count_wanted(self, order: OrderMatch) -> int:
         """Return how many first rows the statement needs, or 0 if they are not few."""
+        # An order without a LIMIT operator needs only one row. `limit_end` is LIMIT plus OFFSET.
         count = 1 if order.limit is None else limit_end(order.limit, self._context)
         return count if count is not None and 0 < count <= limits.TOP_ROWS_MAX else 0
 
@@ -178,6 +201,7 @@ class _Lookup:
             keys = sum([probe.key_count for probe in search.probes])
             hits = self._search(search, min(rows_max, worthwhile + _ROWS_PER_KEY * keys))
             if hits is not None:
+                # A further search has to find fewer rows than this one.
                 best, rows_max = hits, hits.row_count - 1
                 if hits.row_count <= _FEW_ROWS:
                     break
@@ -198,6 +222,7 @@ class _Lookup:
                 if found := positions.tolist():
                     count += len(found)
                     is_exact &= index.is_exact
+                    # Two branches of an OR may find the same row.
                     by_segment[number] = sorted({*found, *by_segment[number]}) if number in by_segment else found
         segments = [(*self._segments[number], by_segment[number]) for number in sorted(by_segment)]
         return _Hits(search, segments, count, is_exact)
@@ -206,11 +231,14 @@ class _Lookup:
         """Read an index in order until ``count`` rows have passed the filter. Return None if that takes too long."""
         plan, context, key = self._plan, self._context, order.first_key
         spec, path = plan.indexes[order.key.number]
+        # Recent walks have failed, so some executions do not try.
         if plan.walks.should_skip():
             return None
+        # `bind_order` gives the range of keys to read, or None if this execution's values do not leave them in order.
         if path not in self._paths or (key_range := bind_order(spec, order, context)) is None:
             return None
         tests = RowTests(self._program, 0, context)
+        # None means that some condition cannot be evaluated for single rows.
         if (row_ns := tests.estimate_row()) is None:
             return None
         if (indexes := self._open_indexes(spec, path, requests_missing=True)) is None:
@@ -228,6 +256,7 @@ class _Lookup:
         segments = [self._segments[number] for number in indexes]
         kept: list[LocatedRow] = []
         examined = total_size = 0
+        # Each round has the next rows in order, as pairs of an index into `segments` and positions.
         for found in rounds:
             examined += sum([len(positions) for _, positions in found])
             if examined * row_ns > WALK_WORK_NS_MAX:
@@ -243,11 +272,14 @@ class _Lookup:
             except ShardFailed:
                 raise
             except CrateError:
-                return None  # The scan decides whether the statement gets to that row.
+                # A condition has failed for some row. Leave it to the ordinary scan, which may never have to evaluate
+                # that row.
+                return None
             if len(kept) >= count:
                 break
         if len(kept) > 4 * count + _ROWS_OF_ANY_SCAN:
-            plan.walks.record_failure()  # Many rows have the same key, and a scan ranks them faster.
+            # Far more rows than wanted have been kept, because many have the same key. A scan ranks those faster.
+            plan.walks.record_failure()
             return None
         plan.walks.record_success()
         return _Found(kept, self._program.all_conditions, (path,), examined)
@@ -255,7 +287,10 @@ class _Lookup:
     def _open_indexes(
         self, spec: IndexSpec, path: AccessPath, *, requests_missing: bool = False
     ) -> dict[int, SortedIndex] | None:
-        """Return the index of each segment that may have a row, by the segment's number, or None if one is missing."""
+        """Return the index of each segment that may have a row, by the segment's number, or None if one is missing.
+
+        With ``requests_missing``, a missing index is also requested, so that later executions may have it.
+        """
         indexes: dict[int, SortedIndex] = {}
         missing = []
         try:
@@ -266,8 +301,9 @@ class _Lookup:
                     missing.append(number)
             if not missing:
                 return indexes
-            # A small segment is indexed at once if the index is in use. Any other may lack it only if its bounds rule
-            # out all of its rows.
+            # An index is in use if it is declared, or if some segment has it. A small segment is then indexed at once.
+            # Any other segment may lack the index only if the statistics of its blocks rule out all of its rows
+            # (`matching_blocks`).
             is_in_use = bool(indexes) or path is AccessPath.STORED_INDEXES
             is_complete = True
             if not (is_in_use or requests_missing):
@@ -290,4 +326,5 @@ class _Lookup:
 
     @cached_property
     def _ranges(self) -> Sequence[ColumnRange]:
+        """The ranges of values that the filter allows in each column."""
         return FilterBounds(self._program, self._context).ranges

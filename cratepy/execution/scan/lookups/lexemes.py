@@ -2,6 +2,10 @@
 
 The index knows neither positions nor weights, so it finds the rows that have the lexemes which a query needs. The scan
 then tests those rows. A query such as ``!old`` needs no lexeme, and gets no lookup.
+
+A *lexeme* is a normalized word. ``find_required`` reduces a query to the lexemes that a match must have: ``cat & !dog``
+needs ``cat``. A ``Lookup`` finds the rows in any of its ranges of keys, and those that all lookups of one of its
+``groups`` find. So ``groups=[[a, b]]`` is a AND b, ``groups=[[a], [b]]`` is a OR b, and ``Lookup(())`` finds nothing.
 """
 
 from __future__ import annotations
@@ -31,7 +35,9 @@ def look_up_lexemes(spec: IndexSpec, conditions: Sequence[PartCondition], contex
         try:
             query = read_query(evaluate_expression(condition.query, NO_COLUMNS, context) or "")
         except CrateError:
-            continue  # The error belongs to the rows that reach the condition.
+            # Leave the error to the scan, which raises it only if a row reaches the condition.
+            continue
+        # A query that is NULL or empty matches no row.
         if query is None:
             return Lookup(())
         if (required := find_required(query)) is not None:

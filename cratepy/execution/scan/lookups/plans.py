@@ -3,6 +3,11 @@
 The first kind is called *stored*, and the second *adaptive*. For ``WHERE customer = $1 ORDER BY created LIMIT 10``, a
 :class:`LookupPlan` has the indexes that match the filter in ``choices``, and those that give the order in ``orders``.
 It does not depend on parameters, so all executions of a statement share it.
+
+A ``ScanProgram`` is a compiled scan, with the ``conditions`` of its filter and the operators above it as ``parents``. A
+set of conditions is a mask of bits. A ``Layout`` describes the columns of one version of the table, and a *source* is a
+column's name in storage. An ``IndexSpec`` has one *part* for each column of an index. :mod:`.few_rows` and
+``indexes.sorted_indexes`` call ``find_lookup_plan``.
 """
 
 from __future__ import annotations
@@ -51,6 +56,7 @@ class LookupPlan:
         #: served by the bounds of blocks, by filters and by directories.
         self.has_entities = bool(key) and not any(column.type.is_timestamp for column in key)
         self.indexes = _list_indexes(program, layout, [column.source for column in key] if self.has_entities else [])
+        # This charges the budget of the event loop, in which a byte and a nanosecond count the same.
         spend_bytes(_MATCHED_NODE_NS * len(self.indexes) * sum(map(count_nodes, program.conditions)))
         matcher = IndexMatcher(program.plan, [index.spec.parts for index in self.indexes])
         self.choices = matcher.match_filter()
@@ -64,6 +70,7 @@ class LookupPlan:
         paths = {self.indexes[key.number].path for match in self.choices.matches for key in list_keys(match)}
         #: True if a stored index matches the filter.
         self.has_stored = AccessPath.STORED_INDEXES in paths
+        #: True if all scanned columns can be read for single rows.
         self.can_fetch = all(can_fetch(column.source) for column in program.plan.columns)
 
         # The rest only predicts what is worth trying. No result depends on it.
@@ -84,6 +91,7 @@ class LookupPlan:
 
 def find_lookup_plan(program: ScanProgram, layout: Layout) -> LookupPlan:
     """Return the plan for a shard's layout. Raises StaleRouting if a scanned column has been widened."""
+    # `analyze` calls a function once and keeps its result, so this is the same list in each execution.
     latest = program.analyze(_create_slot)
     plan = latest[0]
     if plan is None or not plan.fits(layout):
@@ -104,6 +112,7 @@ def _list_indexes(program: ScanProgram, layout: Layout, key_sources: Sequence[st
     used = frozenset[int]().union(*map(column_ids, expressions))
     columns = [[column.source] for column in program.plan.columns if column.id in used]
     for sources in (key_sources, *columns[:ADAPTIVE_COLUMNS_MAX]):
+        # Skip a missing key, and columns with INDEX OFF.
         if not sources or not layout.indexed.issuperset(sources):
             continue
         if any(index.spec.parts[0].source == sources[0] for index in indexes):

@@ -5,6 +5,15 @@ indexes gives a probe for each branch.
 
 A *part* is one column of an index, and its *domain* is the values that the conditions leave for it, as a list or a
 range. A set of conditions is a mask of bits. :mod:`.few_rows` and ``indexes.sorted_indexes`` call ``list_searches``.
+
+A ``Domain`` has ``values`` if they can be listed, and otherwise the ends ``low`` and ``high``, perhaps with several
+ranges as ``alternatives``. The ``choices`` of a plan are *matches*, which say what conditions restrict each part of an
+index. To *bind* a match is to compute its keys from the parameters of one execution. A condition is *decided* if every
+row with those keys passes it.
+
+A part's ``form`` says how its values become keys, and ``ORDER_KEY`` is the slow way for numerics and the like. A part
+that ``has_elements`` indexes the elements of an array, and one that ``has_lexemes`` the words of a tsvector.
+``bind_order`` serves reading an index in order, for ORDER BY with LIMIT.
 """
 
 from __future__ import annotations
@@ -30,6 +39,7 @@ from cratepy.storage.index.keys import Form, KeyRange, Lookup
 from cratepy.storage.index.specs import IndexSpec, KeyPart
 from cratepy.types.data_types import TypeKind, innermost
 
+#: In the conditions of a match, a column with this id stands for the part.
 _PART: Final = (PART_ID,)
 _NOTHING: Final = Domain(values=frozenset())
 #: The rough time in nanoseconds for encoding a key.
@@ -88,7 +98,11 @@ def is_scan_faster(spec: IndexSpec, range_count: int, rows: int) -> bool:
 
 
 def bind_order(spec: IndexSpec, order: OrderMatch, context: StatementContext) -> KeyRange | None:
-    """Return one range with all wanted keys, or None unless the parts before the ordered ones have one value each."""
+    """Return one range with all wanted keys, or None unless the parts before the ordered ones have one value each.
+
+    For an index of (shop, created), ``shop = 1 AND created >= 5 ORDER BY created`` has one *fixed* part, and gives the
+    keys of shop 1 from 5 on.
+    """
     equal: list[Any] = []
     for part, conditions in zip(spec.parts[: order.fixed + 1], order.key.parts, strict=False):
         domain, _ = _compute_domain(part, conditions, context)
@@ -96,6 +110,8 @@ def bind_order(spec: IndexSpec, order: OrderMatch, context: StatementContext) ->
             if domain is None or domain.values is None or len(values := _list_values(domain)) != 1:
                 return None
             equal += values
+        # This is the first ordered part, whose ends narrow the range. The ends of a list are valid only if Python
+        # orders its type as the index does.
         elif domain is not None and not domain.allows_null:
             if domain.values is None or part.type.kind in ORDERED_KINDS:
                 return spec.key_range(equal, low=domain.low, high=domain.high)
@@ -113,6 +129,7 @@ def _bind_union(
         if search is None:
             return None
         probes += search.probes
+        # The OR is decided only if each branch is decided entirely.
         if search.decided != branch.all_conditions:
             decided = 0
     return Search(probes, decided)
@@ -121,6 +138,7 @@ def _bind_union(
 def _bind_key(plan: LookupPlan, match: KeyMatch, context: StatementContext, segment_rows: int) -> Search | None:
     """Use lists of values for as many parts as have them, and then a range of the next part."""
     spec, path = plan.indexes[match.number]
+    # Such an index only finds candidates, so it has no domains and decides nothing.
     if spec.parts[0].has_lexemes:
         found = look_up_lexemes(spec, match.parts[0], context)
         return None if found is None else Search((Probe(match.number, spec, path, found, (), 1),), 0)
@@ -135,6 +153,8 @@ def _bind_key(plan: LookupPlan, match: KeyMatch, context: StatementContext, segm
             count = domain.allows_null + (len(domain.alternatives) or 1)  # Each range counts as one key.
         else:
             count = domain.allows_null + len(domain.values)
+        # The keys are all combinations of the values of the parts. If those become too many, use only the earlier
+        # parts.
         if key_count * count > limits.LOOKUP_VALUES_MAX:
             break
         is_one_search = not domains and part.form is Form.INTEGER  # NumPy finds a list of integers all at once.
@@ -144,12 +164,14 @@ def _bind_key(plan: LookupPlan, match: KeyMatch, context: StatementContext, segm
         decided |= exact
         domains.append(domain)
         if domain.values is None:
-            break
+            break  # After a range, the keys for the values of later parts are not adjacent.
         lists.append(_list_values(domain))
-    # A row with an empty array need not be in the index.
+    # A row with an empty array need not be in the index. So a part with elements must have a domain, which such a row
+    # could not satisfy anyway.
     if not domains or (spec.has_elements and any(part.has_elements for part in spec.parts[len(domains) :])):
         return None
     spend_work(_KEY_NS * key_count)
+    # The last domain is a range, which is searched for each combination of the values before it.
     if len(lists) < len(domains):
         lookup = Lookup([found for equal in product(*lists) for found in _list_ranges(spec, equal, domains[-1])])
     elif len(lists) == 1:
@@ -165,6 +187,7 @@ def _list_values(domain: Domain) -> list[Any]:
 
 
 def _list_ranges(spec: IndexSpec, equal: Sequence[Any], domain: Domain) -> Iterator[KeyRange]:
+    """Yield the ranges of keys that begin with the values ``equal``, and go on with a value of the domain."""
     if domain.allows_null:
         yield spec.key_range((*equal, None))
     if not domain.alternatives:
@@ -181,6 +204,7 @@ def _compute_domain(
     """Return the values that a part may have, or None for any, and the conditions that all those values satisfy."""
     each, exact = [], 0
     for condition in conditions:
+        # This is a condition such as `tags @> [1, 2]`.
         if condition.needs_all:
             return _compute_required_element(part, condition, context)
         bounds = compute_bounds(condition.restriction, _PART, context)
@@ -191,6 +215,7 @@ def _compute_domain(
     domain = _NOTHING if bounds.is_empty else bounds.domains.get(PART_ID)
     if domain is not None and domain.values is not None:
         return domain, exact
+    # `compute_bounds` gives ranges only for the types that Python orders as SQL does.
     if part.type.kind not in ORDERED_KINDS:
         return _compute_unordered_domain(conditions, context), 0
     if domain is None or (domain.low is None and domain.high is None and not _has_bounded_alternatives(domain)):
@@ -207,7 +232,11 @@ def _has_bounded_alternatives(domain: Domain) -> bool:
 def _compute_required_element(
     part: KeyPart, condition: PartCondition, context: StatementContext
 ) -> tuple[Domain | None, int]:
-    """Return one of the values that an array must all have. Every array has all values of an empty one."""
+    """Return a domain with one of the values that an array must all have, and the conditions that this decides.
+
+    For ``tags @> [1, 2]``, it is enough to look up 1 and to test the rows that are found. For an empty list, every
+    array passes, so there is no domain.
+    """
     assert isinstance(condition.restriction, Term)
     required = evaluate_values(condition.restriction, context)
     domain, exact = _compute_domain(part, [PartCondition(condition.restriction, condition.bit)], context)
@@ -218,12 +247,16 @@ def _compute_required_element(
 
 
 def _compute_unordered_domain(conditions: Sequence[PartCondition], context: StatementContext) -> Domain | None:
-    """Return a list or a range of a type that an index can order although Python cannot, such as a numeric or UUID."""
+    """Return a list or a range of a type that an index can order although Python cannot, such as a numeric or UUID.
+
+    It may be wider than the conditions, since it takes ``>`` for ``>=``, so it decides none of them.
+    """
     low = high = None
     for term in (term for condition in conditions for term in required_parts(condition.restriction)):
         if not isinstance(term, Term) or term.is_negated or term.column is None or term.column.id != PART_ID:
             continue
         kind = term.column.type
+        # The values are used as keys without a cast, so they must have the part's type, unless that is a numeric.
         is_alike = kind.kind is TypeKind.NUMERIC or all(innermost(value.type) == kind for value in term.values)
         values = evaluate_values(term, context) if is_alike and isinstance(term.operand, Column) else None
         if not values or not all(isinstance(value, str | int | Decimal) for value in values):

@@ -26,12 +26,14 @@ def clear_missing_cells(parsed: ParsedBlock, layout: TableLayout, options: CopyO
         if column is None or column.type.kind in CHARACTER_KINDS:
             continue
         cells = values if isinstance(values, pa.Array) else pa.array(values, pa.string())
+        # The parser has converted this column already.
         if not pa.types.is_string(cells.type):
             continue
         is_word = pc.is_in(pc.ascii_lower(pc.utf8_trim_whitespace(cells)), pa.array(MISSING_WORDS, pa.string()))
         words = [word for word in pc.unique(cells.filter(is_word)).to_pylist() if _is_refused(word, column.type)]
         if words:
             parsed.columns[index] = pc.if_else(pc.is_in(cells, pa.array(words)), None, cells)
+        # Warn of the first word that is not blank. The leading dot marks a subject that is not just a column name.
         if word := next(filter(str.strip, words), None):
             parsed.warnings[f".missing {name}"] = (
                 f"`{word}` in column {name} is read as NULL; say null_string = '' if it is an error"
@@ -39,6 +41,7 @@ def clear_missing_cells(parsed: ParsedBlock, layout: TableLayout, options: CopyO
 
 
 def _is_refused(cell: str, data_type: DataType) -> bool:
+    """Return True if the type accepts a cell neither as it is nor without the spaces around it."""
     for spelling in (cell, cell.strip()):
         try:
             convert_raw(spelling, data_type)
