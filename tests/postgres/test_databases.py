@@ -162,6 +162,8 @@ def test_privileges_hold(runner, connect):
     runner.execute("CREATE TABLE test_shop.orders (id int) CLUSTERED INTO 1 SHARDS")
     with pytest.raises(psycopg.Error, match="GRANT ALL ON SCHEMA other TO tester"):
         runner.execute("CREATE DATABASE other")
+    may_create = "has_database_privilege(oid, 'create'), has_database_privilege(datname, 'connect')"
+    assert fetch(runner, f"SELECT {may_create} FROM pg_database ORDER BY datname") == [(False, True), (True, True)]
     stranger = connect(user="stranger", dbname="postgres")
     assert fetch(stranger, DATABASES) == [("crate",)]
     with pytest.raises(psycopg.Error, match="Missing 'DDL' privilege"):

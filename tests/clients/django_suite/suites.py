@@ -20,7 +20,7 @@ KNOWN_FAILURES = {
     "COLLATE has no effect, so the catalogs do not show it.": """
         test_add_field_db_collation test_alter_field_db_collation test_alter_field_type_and_db_collation
         test_alter_field_type_preserve_db_collation test_alter_primary_key_db_collation test_db_collation_charfield
-        test_db_collation_textfield""",
+        test_db_collation_textfield test_alter_field_pk_fk_db_collation test_create_fk_models_to_pk_field_db_collation""",
     "CREATE COLLATION is refused.": """
         test_ci_cs_db_collation test_db_collation_arrayfield test_relation_to_collation_charfield
         test_unique_with_collation_charfield""",
@@ -30,7 +30,10 @@ KNOWN_FAILURES = {
         test_unique_constraint_index_nulls_distinct test_unique_constraint_nulls_distinct
         test_unique_constraint_nulls_distinct_condition""",
     "A unique constraint cannot be deferred.": """
-        test_initially_deferred_database_constraint test_initially_immediate_database_constraint""",
+        test_initially_deferred_database_constraint test_initially_immediate_database_constraint
+        test_add_deferred_unique_constraint test_create_model_with_deferred_unique_constraint
+        test_remove_deferred_unique_constraint""",
+    "The sequence of a column is renamed with it.": "test_alter_serial_auto_field_to_bigautofield",
     "A database has only one schema.": "test_namespaced_db_table_foreign_key_reference",
     "EXPLAIN has neither XML nor YAML.": "ExplainTests.test_basic",
 }

@@ -187,7 +187,7 @@ def _adapt_rounding(calls: _Calls, name: str, arguments: list[Expression]) -> Ex
 def _adapt_arithmetic(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``+``, ``-``, ``*`` and ``/``."""
     left, right = arguments
-    if name == "op_-" and DATE in (left.type, right.type) and all(_may_be_date(calls, one) for one in arguments):
+    if name == "op_-" and DATE in (left.type, right.type) and _may_be_date(calls, left) and _may_be_date(calls, right):
         ticks = calls.call(name, *(Cast(calls.cast(argument, DATE), BIGINT) for argument in arguments))
         return Cast(calls.call("op_/", ticks, Literal(TICKS_PER_DAY, BIGINT)), INTEGER)
     if (left.type == REAL) != (right.type == REAL) and left.type.is_numeric and right.type.is_numeric:
