@@ -44,7 +44,9 @@ _UNRECORDED: Final = (
 def is_recorded(command: Command) -> bool:
     """Return True if a command belongs into the undo log of the statement that submits it."""
     if isinstance(command, commands.AddColumns):
-        return not command.is_inferred
+        return not command.is_inferred  # Inferred columns come from a write, and not from ALTER TABLE.
+    # The check of the rows against a new constraint, and the refresh of a materialized view, count only if they
+    # succeed.
     if isinstance(command, commands.EndVerification):
         return command.is_verified
     if isinstance(command, commands.EndRefresh):

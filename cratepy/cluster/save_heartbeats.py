@@ -3,6 +3,10 @@
 The coordinator gets no event until its state is durable. A node whose sync takes four seconds would thus look dead,
 and a cluster of slow disks would remove all its nodes. Checks change nothing that has to be durable, so they are
 answered and sent here meanwhile. Whether a disk is too slow is decided in :mod:`cratepy.cluster.health` alone.
+
+The *coordinator* (``core``) is the state machine of elections. Its *leader* is the master, which sends a
+``FollowerCheck`` to each member, and gets a ``LeaderCheck`` from each. Answered checks renew a node's *lease*, the time
+for which it may count on its role. The node's driver calls this class while it saves the cluster state.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Checks wait behind such a state, because the messages of coordination keep their order. Its arriving bytes prove as well
 as an answer that both nodes are alive. They do not renew a lease.
+
+The *coordinator* is the state machine of elections, and its *leader* is the master. It asks for a timer with
+``SetTimer``. The timer's *generation* lets it recognize one that it has since set again.
 """
 
 from __future__ import annotations
@@ -42,6 +45,8 @@ class Timers:
         while self.due_at <= now:
             _, generation, set_at, timer = heapq.heappop(self._heap)
             waited_s = max(now - set_at, timer.delay_s)
+            # The silence is the part of the wait since the node's bytes last arrived. A timer that awaits no node
+            # always fires.
             if all(
                 self._transport.measure_silence(node_id, waited_s, is_coordination=True) >= timer.delay_s
                 for node_id in self._list_awaited_nodes(timer, leader_id)
@@ -52,6 +57,7 @@ class Timers:
 
     def _list_awaited_nodes(self, timer: SetTimer, leader_id: str | None) -> list[str]:
         """Return the nodes for whose answers a timer is the timeout."""
+        # The name of a timer for one node ends in its id, as in "follower_timeout:<node id>".
         match timer.name.partition(":"):
             case ("follower_timeout" | "lag", _, node_id):
                 return [node_id]

@@ -2,6 +2,8 @@
 
 A client gets its error as soon as its statement is cancelled, but a thread or the engine stops only at its next check.
 That usually takes milliseconds. If it does not, the operator must be able to see what keeps the node busy.
+
+A *job* is a running statement, and an *operation* is one phase of its plan on this node.
 """
 
 from __future__ import annotations

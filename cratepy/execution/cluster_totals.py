@@ -1,6 +1,9 @@
 """Collects and resets the totals of statements on all nodes, for ``pg_stat_statements``.
 
 The view is needed most when a cluster is in trouble, so a node that cannot answer causes a warning and no error.
+
+A *shape* is a statement without its constants, and ``query_id`` identifies it. Its *totals* are the sums over its
+executions, such as their number and time. AL is the privilege to administer the cluster.
 """
 
 from __future__ import annotations

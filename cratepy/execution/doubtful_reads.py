@@ -3,6 +3,9 @@
 For example, a node that is cut off answers from its own copies, while the others may have newer rows. They may go on
 without it once its lease has ended. A short stall ends a lease too, so a query first waits a little for the renewal. In
 a healthy cluster, no plan is examined.
+
+A node's *lease* is the time for which its last contact with the master lets it count on being a member. The three
+warnings below are the three doubts: a node that is cut off, a primary that may be an old copy, and a moving primary.
 """
 
 from __future__ import annotations
@@ -42,6 +45,7 @@ class DoubtfulReads:
         self._cluster = cluster
         self._state: ClusterState | None = None
         #: A primary is *uncompared* if it was opened while the other in-sync copies, which may be newer, were away.
+        #: ``TableFindings.update`` returns the uuids of the tables that pass a test, and tests only those that changed.
         self._uncompared = TableFindings(_has_uncompared_primary)
         self._moving = TableFindings(_has_moving_primary)
         self._uncompared_names: set[RelationName] = set()
@@ -76,6 +80,7 @@ class DoubtfulReads:
         tables = filter(None, map(state.tables.get, query.tables))
         if any(table.definition.name in self._uncompared_names for table in tables):
             yield OLD_COPY
+        # `derive` calls the function once for each plan, and keeps the result.
         if self._is_moving and derive(query, _reads_primaries):
             yield MOVING_PRIMARY
         for subplan in query.subplans:
@@ -88,6 +93,8 @@ def _has_uncompared_primary(table: TableState) -> bool:
 
 def _has_moving_primary(table: TableState) -> bool:
     """Return True from the start of a relocation to its end, because other nodes may be a state ahead or behind."""
+    # A relocation adds an extra copy: first the target, which replaces the first copy if it is the primary that moves,
+    # and afterwards the source, which is leaving.
     return any(
         copy.state == "leaving" or copy.replaces == shard.copies[0].allocation_id
         for shard in table.routing

@@ -7,7 +7,8 @@ Every node watches its own clock for jumps (``jumps``) and reports it in its ans
 compares the reports (``majority``) and sends its verdict with the next checks. Between verdicts, both times advance by
 the monotonic clock, so a jump has no effect even before it is noticed. The delay of a message only makes them earlier.
 
-See docs/operations/clocks.md.
+A jump is *unproven* until the node has run with it for a while. A clock's *proven* time leaves such jumps out, and only
+proven time counts for deleting. See docs/operations/clocks.md.
 
 Earlier versions ignore the reports and abstain, so no capability is needed. Waiting for an operator after every jump
 would not do, because a laptop jumps every night. Always keeping a few snapshots instead would break ``keep_for`` for
@@ -71,7 +72,8 @@ class ClusterTime:
         self._read_at_ms = self._read_monotonic_ms()
         #: The last report of each node, and the monotonic time of its arrival.
         self._reports: dict[str, tuple[ClockReport | None, int]] = {}
-        #: The last verdict, as it would have read at the monotonic time 0.
+        #: The last verdict, moved back to the monotonic time 0. Adding the monotonic clock to its times gives the
+        #: present ones.
         self._verdict: Verdict | None = None
 
     def wall_ms(self) -> int:
@@ -127,6 +129,7 @@ class ClusterTime:
             if (age_ms := self._read_at_ms - arrived_ms) > CLOCK_REPORT_KEPT_MS:
                 del self._reports[node_id]
             else:
+                # The reported clock has run on since. A report of None, from an earlier version, stays None.
                 reports[node_id] = report and ClockReport(report.wall_ms + age_ms, report.unproven_ms)
         if state.master_id == self._directory.node_id:
             if (verdict := judge_clocks(state, reports, own_report.verdict)) is not None:
@@ -145,7 +148,7 @@ class ClusterTime:
         self._verdict = verdict.advance(-self._read_at_ms)
         _log_changes(before, self.find_problems())
         if verdict.is_alone:
-            return
+            return  # A verdict from a single clock can neither confirm nor refute this one.
         self._history = note_lead(self._history, wall_ms - verdict.wall_ms)
         if self._history.unproven_ms and abs(wall_ms - verdict.expiry_ms) <= CLOCK_TOLERANCE_MS:
             self._history = ClockHistory(wall_ms)  # The others have seen this time pass.

@@ -3,6 +3,8 @@
 A clock that was set to a wrong date looks like that of a laptop that has slept. Only time tells them apart: a wrong
 date gets corrected. So a jump is *unproven* until the node has run for a while with it. After a jump of ten hours,
 the proven time is ten hours behind the clock for one hour, and then catches up.
+
+A *lead* is a second reason for doubt: the amount by which the clock was ahead of those of the other machines.
 """
 
 from __future__ import annotations
@@ -50,6 +52,7 @@ def add_reading(history: ClockHistory, *, wall_ms: int, elapsed_ms: int, toleran
     lead = history.lead and _count_down(history.lead, elapsed_ms)
     # The step is what the wall clock has advanced beyond the time that has really passed.
     step_ms = wall_ms - history.wall_ms - elapsed_ms
+    # The other clocks have not made this step, so it changes the lead by as much.
     if lead is not None and abs(step_ms) > tolerance_ms:
         lead = _make_lead(lead.size_ms + step_ms)
     # A step cancels the latest jumps in the other direction: +10 h and then -9 h leave one jump of +1 h.

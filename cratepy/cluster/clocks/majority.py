@@ -3,6 +3,9 @@
 The time of the cluster is the latest one that a majority of the voting machines has reached. If three clocks show
 12:00, 12:01 and next year, that is 12:01. So a minority of wrong clocks can neither make data expire early, nor keep it
 from expiring.
+
+A machine may run several nodes, but has one vote. A clock's *proven* time leaves out its recent jumps (``jumps``). The
+verdict has the time of the cluster, and the ``expiry_ms`` for deleting by age, which follows the proven times.
 """
 
 from __future__ import annotations
@@ -33,6 +36,7 @@ def judge_clocks(
     machines = {node.id: get_machine_id(node) for node in state.nodes.values()}
     heard = _choose_machine_reports(reports, machines)
     clocks = {machine: report for machine, report in heard.items() if report is not None}
+    # `committed_config` has the ids of the nodes that vote in elections. An absent one counts as a machine of its own.
     voters = {machines.get(node_id, node_id) for node_id in state.coordination.committed_config}
     if len(voters) < _VOTERS_MIN:
         voters.update(machines.values())

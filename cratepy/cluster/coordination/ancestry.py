@@ -23,7 +23,10 @@ ELECTIONS_KEPT: Final = 16
 
 
 def record_election(base: ClusterState, term: int, ephemeral_id: str) -> tuple[Election, ...]:
-    """Return the elections of the state that the process with this id publishes after ``base``."""
+    """Return the elections of the state that the process with this id publishes after ``base``.
+
+    An election is identified by a checksum of its term and its winner, so two masters of one term are told apart.
+    """
     elections = base.coordination.elections
     if term == base.coordination.term:
         return elections
@@ -49,8 +52,10 @@ def drops_committed_states(old: ClusterState, new: ClusterState, *, applied_vers
     if old.coordination.elections == new.coordination.elections:
         return False
     ours, theirs = _find_last_versions(old), _find_last_versions(new)
+    # In the module's example, `ours` is {A: 10, B: 14}, `shared` is [10], and `committed` is [9, 13].
     shared = [min(last, theirs[election]) for election, last in ours.items() if election in theirs]
     committed = [last - 1 for election, last in ours.items() if last > election.first_version]
+    # Without a shared election, nothing can be told: the common one may be older than those that are kept.
     return bool(shared) and max([applied_version, *committed]) > max(shared)
 
 

@@ -4,6 +4,9 @@ Normally any majority has every committed state. A node on an older image of its
 and neither can tell. They therefore wait for the third. The wait is limited, because that one may be gone for good.
 
 A cluster of two machines has a single voter. That one waits for the other machine, and votes for it if it is ahead.
+
+A *pre-vote* is the poll that a node takes before it starts an election. Each answer tells the term and the version of
+the last state that its sender has accepted. The coordinator passes those to ``record_answer``.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ class RestartWait:
         voters = accepted.coordination.accepted_config if accepted.version else ()
         # A state that an operator has forced on the node names no master, and must not give way to any other.
         self._is_only_voter = voters == (node_id,) and accepted.master_id is not None
+        # The only voter waits for the nodes that could become the master, although they have no vote.
         if self._is_only_voter:
             voters = tuple(node.id for node in accepted.nodes.values() if node.is_master_eligible)
         #: The term and version of the state that each other voter has accepted, or None before its first answer.

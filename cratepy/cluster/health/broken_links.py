@@ -61,7 +61,11 @@ class BrokenLinks:
             self._complaints[source, node_id] = first, now
 
     def decide(self, state: ClusterState, now: float, is_responsive: Callable[[str], bool]) -> dict[str, LinkDecision]:
-        """Return the decisions to send, by node id. A node that does not answer the master is left to its checks."""
+        """Return the decisions to send, by node id.
+
+        Complaints that involve a node which does not answer the master are dropped, because the master's ordinary
+        checks remove such a node.
+        """
         self._complaints = {
             link: (first, latest)
             for link, (first, latest) in self._complaints.items()
@@ -74,8 +78,10 @@ class BrokenLinks:
         for source, target in self._complaints:
             unreachable[source].add(target)
             unreachable[target].add(source)
+        # Choose a node if none has been chosen yet, or if the chosen one has left.
         if self._leaving not in state.nodes:
             self._leaving = choose_node_to_leave(state, unreachable)
+        # If a node has to leave, it alone is told. If none can, each is told which of its links are broken.
         return {
             node_id: LinkDecision(tuple(sorted(others)), must_leave=node_id == self._leaving)
             for node_id, others in unreachable.items()
@@ -91,6 +97,7 @@ def choose_node_to_leave(state: ClusterState, unreachable: Mapping[str, Collecti
     """
     with_only_copies = find_nodes_with_only_copies(state)
     other_machines = count_machines(state.nodes.values()) - 1
+    # The number of machines that each node cannot reach.
     broken = {node_id: count_machines(state.nodes[n] for n in others) for node_id, others in unreachable.items()}
     # A candidate has to understand the decision, and the others must still be able to elect a master.
     candidates = [
@@ -104,4 +111,5 @@ def choose_node_to_leave(state: ClusterState, unreachable: Mapping[str, Collecti
 
 
 def _understands(state: ClusterState, node_id: str) -> bool:
+    """Return True if the node's version knows the message ``LinkDecision``."""
     return state.nodes[node_id].protocol_level >= Capability.HEALTH_REPORTS

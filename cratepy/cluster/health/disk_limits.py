@@ -30,5 +30,6 @@ def find_sync_limit_s(me: NodeInfo, reports: Iterable[HealthReport]) -> float:
     """
     others = [report for report in reports if report.machine_id != get_machine_id(me) and not report.has_withdrawn]
     comparable = [report for report in others if report.is_data == me.is_data]
+    # Without a machine of the same kind any other counts, and without any the limit is SYNC_SLOW_S.
     typical_s = statistics.median_high([report.sync_s for report in comparable or others] or [0.0])
     return min(max(SYNC_SLOW_S, SYNC_RATIO_MAX * typical_s), SYNC_HUNG_S)

@@ -13,6 +13,10 @@ A node whose probe has taken a second asks its peers, which then probe their own
 decide, it knows whether they are as slow. A primary asks a late replica's node in the same way, and waits longer if a
 disk explains the delay. A member whose syncs take two seconds or more also restarts the timeouts of requests and
 writes, as a slow transfer does, because the first row of a new partition waits for about 15 syncs in a row.
+
+``Driver`` runs the coordinator. It tells whether the node has a lease, and for how long the running write of the
+cluster state has lasted (``saving_s``). A *sync* is an fsync, and a *probe* a small test write that times one.
+*Probation* is the time for which a node that has withdrawn must be free of faults before it returns.
 """
 
 from __future__ import annotations
@@ -85,12 +89,15 @@ class HealthMonitor:
         self._driver = driver
         self._directory = directory
         self._state = state
+        # Tells whether these nodes are enough to elect a master.
         self._is_quorum = is_quorum
+        # Makes the address of a node known, so that messages can be sent to it.
         self._learn = learn
         self._on_change = on_change
         #: Followers are as patient with each other as the master is with them.
         self._unreachable_after_s = settings.follower_check_retries * settings.follower_check_timeout_s
         self._check_period_s = settings.follower_check_interval_s + settings.follower_check_timeout_s
+        #: The monitor's own clock in seconds, which only ``_check`` advances.
         self._now = 0.0
         self._round_at = 0.0
         self._without_lease_s = 0.0
@@ -144,10 +151,11 @@ class HealthMonitor:
         return None
 
     def find_extra_patience_s(self, node_id: str) -> float:
-        """Return how much longer than usual this node should wait for a late replica before it gives it up.
+        """Return how much longer than usual this primary should wait for a late replica before it fails that replica.
 
-        A member with a slow disk either leaves by itself or is needed. If the link is broken, the master may choose
-        this node to leave, and the replica then has to take over. Asking makes both nodes probe their disks.
+        There are two reasons to wait. One is a slow disk on either node: such a node leaves by itself, unless the
+        cluster needs it. The other is a broken link: the master may choose this node to leave, and the replica must
+        then still be in sync to take over. The call also makes both nodes probe their disks in the next round.
         """
         self._late_peers.add(node_id)
         if self.is_cut_off:
@@ -157,6 +165,7 @@ class HealthMonitor:
         for_disks_s = SYNCS_PER_REPLICA_WAIT_MAX * min(sync_s, SYNC_HUNG_S) if sync_s >= SYNC_SUSPECT_S else 0.0
         silent_s = self._silence.silent_s.get(node_id, 0.0)
         is_overdue = silent_s >= self._unreachable_after_s + LINK_RESOLUTION_S
+        # The master has had its time and has made neither node leave, so waiting for the link is of no more use.
         do_both_stay = is_overdue and node_id in self.verdict.unreachable_ids
         return for_disks_s + (LINK_RESOLUTION_S if silent_s and not do_both_stay else 0.0)
 
@@ -171,11 +180,13 @@ class HealthMonitor:
         """Advance the monitor's own clock by one check, take the measurements that are due, and update the verdict."""
         self._now += limits.ISOLATION_WATCH_S
         state = self._state()
+        # A node with the state of version 0 has never joined, and so had no lease to lose.
         has_lost_lease = state.version > 0 and not self._driver.has_lease
         self._without_lease_s = self._without_lease_s + limits.ISOLATION_WATCH_S if has_lost_lease else 0.0
         if self._driver.saving_s:
             self._disk.probe_soon()
         if has_lost_lease:
+            # While the node still knows a master, it only measures the silence and closes no connection.
             limit_s = SILENT_PEER_S if state.master_id is None else math.inf
             self._silence.ping(self._transport.connected_peers, self._now, disconnect_after_s=limit_s)
         if self._now - self._round_at >= HEALTH_ROUND_S:
@@ -185,6 +196,7 @@ class HealthMonitor:
             self._ask_peers_if_in_doubt()
         self._update_verdict()
         if self._sync_s >= SYNC_DELAYING_S and self._driver.has_lease:
+            # This restarts the timeouts of the requests that the slow disk holds up.
             self._transport.report_delay()
 
     def _watch_links(self, state: ClusterState) -> None:
@@ -223,6 +235,7 @@ class HealthMonitor:
     # --- messages ----------------------------------------------------------------------------------------------------
 
     def _make_report(self, query: HealthQuery) -> HealthReport:
+        # The address of a node that has left is forgotten, and is needed for the answer.
         if not self._transport.is_reachable(query.sender.id):
             self._learn(query.sender)
         if query.wants_probe:
@@ -265,6 +278,7 @@ class HealthMonitor:
             self._on_change()
 
     def _form_verdict(self, reports: Mapping[str, HealthReport]) -> NodeHealth:
+        """Return the gravest finding. ``is_outdated`` says that the cluster is known to go on without this node."""
         if self._withdrawal is not None:
             impairment, detail = self._withdrawal
             do_others_go_on = impairment is Impairment.BROKEN_LINK or not self._is_vote_needed(reports)
@@ -283,6 +297,7 @@ class HealthMonitor:
 
     def _consider_returning(self, reports: Mapping[str, HealthReport]) -> None:
         """End the withdrawal once the probation is over, or at once if the others have no master without this node."""
+        # The broken links are no fault any more once each lost peer answers again or has left the cluster.
         is_linked = all(self._reports.is_in_contact(n) or self._is_no_member(n, reports) for n in self._cut_from)
         # A disk that is only just within the limit would soon exceed it again.
         if not is_linked or self._is_disk_unfit(reports, share_of_limit=0.5):
@@ -299,6 +314,7 @@ class HealthMonitor:
             return False
         peers = self._transport.connected_peers
         has_heard = not peers or any(map(self._reports.is_in_contact, peers))
+        # A peer reports members only while it has a lease.
         return has_heard and all(report.members is None for report in reports.values())
 
     def _is_disk_unfit(self, reports: Mapping[str, HealthReport], *, share_of_limit: float = 1.0) -> bool:

@@ -23,7 +23,7 @@ HEALTH_REPORT_VALID_S: Final = 2.5
 class HealthQuery(msgspec.Struct, frozen=True):
     """Asks for a report, which also says which of the nodes ``node_ids`` are members."""
 
-    #: The receiver forgets the address of a node that has left.
+    #: This includes the address for the answer, because the receiver forgets that of a node which has left.
     sender: NodeInfo
     node_ids: tuple[str, ...]
     #: Makes the receiver probe its disk now, so that its next report has a fresh measurement.
@@ -51,6 +51,7 @@ class PeerReports:
         self._transport = transport
         self._answer = answer
         self._now = now
+        #: The time of arrival and the latest report of each node.
         self._reports: dict[str, tuple[float, HealthReport]] = {}
         transport.register(QUERY_ACTION, HealthQuery, self._on_query)
         transport.register(REPORT_ACTION, HealthReport, self._on_report)

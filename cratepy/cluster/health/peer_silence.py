@@ -26,6 +26,7 @@ class PeerSilence:
         elapsed_s = now - self._pinged_at
         self._pinged_at, self.silent_s = now, {}
         for node_id in node_ids:
+            # `ping` sends a ping, and returns how many earlier ones are still unanswered.
             if not transport.is_reachable(node_id) or transport.ping(node_id):
                 silent_s = self.silent_s[node_id] = before.get(node_id, 0.0) + elapsed_s
                 if silent_s >= disconnect_after_s:

@@ -2,6 +2,9 @@
 
 The first index of the newest version keeps older nodes from joining (:mod:`cratepy.cluster.state.features`). An agent
 may create one at any moment, so the master waits with that version while such a node may only be restarting.
+
+An *analyzer* splits text into the terms of an index, and its versions may split the same text differently. An *agent*
+is a program that writes to the cluster and creates its tables by itself.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ def version_new_indexes(state: ClusterState, table: TableDefinition, before: Tab
 
 
 def limit_versions(state: ClusterState, published: TableDefinition) -> TableDefinition:
-    """Return the table of another cluster without versions that this one lacks."""
+    """Return a table that another cluster publishes, without the analyzer versions that this one lacks."""
     later = [index.oid for index in published.text_indexes if index.analyzer_version > FIRST_ANALYZER_VERSION]
     return _choose_version(state, published, later)
 
@@ -47,7 +50,10 @@ def _choose_version(state: ClusterState, table: TableDefinition, oids: Collectio
 
 
 def _may_await_older_node(state: ClusterState) -> bool:
-    """Return True if a node is absent from a cluster that an earlier release has run, and could still join."""
+    """Return True if a node is absent from a cluster that an earlier release has run, and could still join.
+
+    It could not if some index has the newest version already.
+    """
     tables = (table.definition for table in state.tables.values() if table.definition.is_relation)
     has_older_table = any(table.has_named_shards is None for table in tables)  # Earlier releases leave it unset.
     return has_older_table and not has_all_members(state) and not has_newest_analyzers(state)

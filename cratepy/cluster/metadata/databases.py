@@ -29,7 +29,8 @@ def create_database(state: ClusterState, name: str) -> ClusterState:
     if name in state.databases or name in _STANDARD_DATABASES:
         raise DatabaseAlreadyExists(f'database "{name}" already exists')
     if name in _STANDARD_SCHEMAS or name.startswith(PG_TEMP) or _has_schema(state, name):
-        # On DatabaseAlreadyExists, a test runner would go on to empty the schema's tables.
+        # This must not be DatabaseAlreadyExists. A test runner such as Django's would then take the schema for its own
+        # old test database, and empty its tables.
         raise SchemaAlreadyExists(f'Cannot create the database "{name}", because a schema has that name')
     schemas, databases = sorted({*state.schemas, name}), sorted({*state.databases, name})
     return replace(state, schemas=tuple(schemas), databases=tuple(databases))
@@ -47,6 +48,7 @@ def check_droppable(state: ClusterState, name: str) -> None:
     if any(dependent.name.schema != name for dependent in dependents):
         raise DependentObjects(f'Cannot drop the database "{name}", because objects in other schemas depend on it')
     others = {uuid: table for uuid, table in state.tables.items() if table.definition.name.schema != name}
+    # This is called only for its error, which it raises if an enforced foreign key refers to a table of the database.
     update_foreign_keys(state, replace(state, tables=others), cascade=False)
 
 

@@ -6,6 +6,10 @@ master does not know what the user may see, so an error about an existing key na
 
 The *child* is the table that has the key, and the *parent* is the one that it refers to. A *reference* is the key with
 both tables.
+
+A *rewrite* copies all rows of a table to a new definition, as a change of a column's type does. While one runs, the
+rules apply to the definition that the table will have. A *subscribed* table copies its rows from another cluster, and a
+*cold* partition is kept in a repository.
 """
 
 from __future__ import annotations
@@ -53,6 +57,7 @@ def check_enforced_keys(before: ClusterState, after: ClusterState, command: comm
                         f"refers to it. {_ADVICE}"
                     )
         case commands.DropPartitions() if after is not before:
+            # Any key that refers to the table forbids this, so the loop raises for the first.
             for reference in find_references(before, command.table_uuid).from_children:
                 raise DependentObjects(
                     f"Cannot drop partitions of {reference.parent.name}, because an enforced foreign key refers to "
@@ -92,6 +97,7 @@ def _check_reference(before: ClusterState, after: ClusterState, reference: Refer
         check_key_columns(child, key, parent)
     else:
         _check_columns(reference, changed)
+    # An older key refuses only the obstacles in a table that this command has changed.
     for table, obstacle in _list_obstacles(after, reference):
         if is_new:
             raise UnsupportedFeature(
@@ -99,6 +105,7 @@ def _check_reference(before: ClusterState, after: ClusterState, reference: Refer
             )
         if table.uuid in changed:
             raise UnsupportedFeature(f"An enforced foreign key cannot be checked if {table.name} {obstacle}. {_ADVICE}")
+    # `unverified` lists the constraints against which a statement is still checking the old rows.
     if child.rewrite is not None and any(running.constraint == key.name for running in child.unverified):
         raise VersionConflict(f"Another statement is validating a foreign key of '{child.name}'")
 
@@ -131,6 +138,7 @@ def _list_obstacles(state: ClusterState, reference: Reference) -> Iterator[tuple
             yield table, "is closed or has a closed partition"
         if any(str(entry.settings.get("translog.durability")).lower() == "async" for entry in entries):
             yield table, "has translog.durability = ASYNC"
+        # The table is judged as it will be after its running rewrite or resize.
         if list_scattered_indexes(replace(_get_future(table), shards=(table.running_resize or table).shards)):
             yield table, "has a unique key that is spread over several shards"
         if altered := next((name for name in columns if _is_altered(table, name)), None):
@@ -162,6 +170,6 @@ def _is_altered(table: TableDefinition, name: str) -> bool:
         return False
     if table.rewrite.changes_values:
         return True
-    # A cast that the statement has not written fails unless the value stays, except that it may cut trailing spaces.
+    # Without USING, the cast to the new type fails unless it keeps the value, except that it may cut trailing spaces.
     is_exact = old.type.kind == new.type.kind and old.type.kind not in CHARACTER_KINDS
     return not (old.type == new.type or is_exact or (old.type.is_integer and new.type.is_integer))

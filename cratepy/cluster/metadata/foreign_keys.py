@@ -3,6 +3,10 @@
 A key names its target, so the master compares the states before and after a command. It looks the name up in the
 earlier state, and finds the same table and columns in the later one by their oids. After ``ALTER TABLE a RENAME TO b``,
 ``REFERENCES a (id)`` thus becomes ``REFERENCES b (id)``.
+
+An *oid* is the number of a table or column, which survives a rename. A key that is not *enforced* is only recorded, and
+is dropped silently with its target. ``doubt_keys`` serves another case: it marks keys as not validated after a loss of
+data.
 """
 
 from __future__ import annotations

@@ -31,6 +31,7 @@ def rename_type(state: ClusterState, command: RenameType) -> ClusterState:
     oids = {
         kind.named.name: kind.named.oid for kind in state.user_types() if kind.named and kind.named.schema == schema
     }
+    # The command is a repetition, and its work is done.
     if oids.get(command.new_name) == command.oid:
         return state
     if command.new_name in oids:
@@ -40,6 +41,7 @@ def rename_type(state: ClusterState, command: RenameType) -> ClusterState:
     tables = (entry.definition for entry in skip_partitions(state.tables))
     changed = [new for old in tables if (new := _rename_in_table(old, command)) != old]
     objects = (_rename_within(known, command) if known.types else known for known in state.objects.values())
+    # The type's own entry among the catalog objects also gets the new name, and with it a new key.
     old_key, name = f"type {quoted_name(schema, command.name.name)}", replace(command.name, name=command.new_name)
     renamed = (replace(known, name=name) if known.key == old_key else known for known in objects)
     return replace(with_definitions(state, changed), objects={known.key: known for known in renamed})
@@ -48,7 +50,8 @@ def rename_type(state: ClusterState, command: RenameType) -> ClusterState:
 def _rename_in_table(table: TableDefinition, command: RenameType) -> TableDefinition:
     """Rename the type of a table's columns and indexes, and in a default such as ``'low'::level``."""
     old, new = (quoted_name(command.name.schema, name) for name in (command.name.name, command.new_name))
-    # This matches a cast to the type at the end of a default, where only brackets and parentheses may follow.
+    # This matches a cast to the type at the end of a default, where only "[", "]" and ")" may follow, as in
+    # ``'{low}'::level[]``.
     cast = re.compile(rf"::{re.escape(old)}(?=[][)]*$)")
     columns = tuple(
         replace(column, default_sql=cast.sub(lambda _: f"::{new}", column.default_sql))

@@ -2,6 +2,10 @@
 
 Two histories cannot be merged, so the node adopts the master's. Before it does, it saves its own state for the
 operator, together with the shard copies that the other history has no safe use for.
+
+A shard's *primary term* rises with each new primary. An *allocation id* names one copy of a shard, and ``in_sync``
+lists the copies that have all acknowledged writes. ``applied_version`` is that of the last state which this process has
+applied, or 0 if there is none.
 """
 
 from __future__ import annotations
@@ -59,6 +63,7 @@ def _list_unusable_copies(old: ClusterState, new: ClusterState) -> Iterator[tupl
         # The new state would give the number of a lost column to the next one, which would then show its values.
         is_known = other is not None and _list_columns(definition) <= _list_columns(full_definition(new, other))
         # A copy is usable if the new state has it in sync too, in the same primary term or a later one.
+        # A remote partition is served from a repository, so its local copies hold nothing that could be lost.
         for routing in () if definition.is_remote else table.routing:
             now = other.routing[routing.shard] if other is not None and is_known else None
             usable = now.in_sync if now is not None and now.primary_term >= routing.primary_term else ()

@@ -3,6 +3,14 @@
 The opening side sends a Hello (protocol version, cluster name, node ids), and gets a Welcome or a refusal. Both sides
 log the reason for a refusal. With a :class:`TransportSecurity`, TLS comes first, so an unauthenticated peer can send
 nothing else. Once the first socket is welcomed, the connection's other sockets follow, each with its own handshake.
+
+Each socket is a *wire*, and has a position in its connection, from 0 (:mod:`.wire_set`). A Hello gives that position as
+``wire``, and the number that all wires of the connection share as ``connection``. That number is 0 from a node of an
+earlier version, which has only one wire.
+
+An *ephemeral id* identifies one run of a node's process. A *legacy* node knows only the transport key of earlier
+versions, and is admitted only for a while after the last one was seen. So both sides tell each other how long ago that
+was (``earlier_node_age_s``), and a legacy node itself sends None.
 """
 
 from __future__ import annotations
@@ -76,6 +84,7 @@ class Handshakes:
         self._batched_actions = batched_actions
         #: Connections that have not finished their handshake.
         self._unauthenticated = UnauthenticatedConnections()
+        # Limits the handshakes that this node opens at a time.
         self._slots = HandshakeSlots()
         self._arriving = ArrivingWires()
         self._last_connection = 0
@@ -167,6 +176,7 @@ class Handshakes:
         hello: Hello | None = None
         wires: WireSet | None = None
         with trio.move_on_after(TRANSPORT_HANDSHAKE_TIMEOUT_S) as scope:
+            # If too many handshakes are pending, the scope of the oldest is cancelled.
             forget = self._unauthenticated.add(scope, at_most=TRANSPORT_STRANGERS_MAX)
             try:
                 if self.security is not None:

@@ -43,7 +43,8 @@ class PacedStream:
         self._recent: deque[tuple[float, int]] = deque()
         self._recent_bytes = 0
         self._round_trip_s = PACING_ROUND_TRIP_MAX_S
-        #: The time of the last write before which no acknowledgement was due.
+        #: The time of the last write that began with too few bytes in flight for an acknowledgement. The shortest time
+        #: from such a write to an acknowledgement is taken as the round trip.
         self._resumed_at = 0.0
         self._changed = trio.Event()
 

@@ -102,6 +102,7 @@ class PeerConnector:
                     await self._serve(peer, connection)
                     connection = None
                 peer.retry_now = trio.Event()
+                # The delay varies by half in both directions, so that the nodes do not all retry at the same moment.
                 with trio.move_on_after(backoff_s * (0.5 + self._clock.random())):
                     await peer.retry_now.wait()
                 backoff_s = min(backoff_s * 2, RECONNECT_MAX_S)

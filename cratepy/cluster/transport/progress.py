@@ -4,6 +4,8 @@ A batch of 100 MB needs 40 seconds on a link of 20 Mbit/s. Only its receiver see
 too, and so do the nodes that wait for either of them. The receiver therefore reports a *slow transfer* several times a
 second, and each report starts their timeouts again. A link that keeps up causes no reports. A node with a slow disk
 restarts the same timeouts.
+
+``TransferMeter`` detects slow transfers, and ``Progress`` keeps the timeouts that they restart.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ class Progress:
     """The time at which a slow transfer last advanced, and the timeouts that depend on it."""
 
     def __init__(self) -> None:
+        # The last restart of the timeouts, the last advance of a slow transfer, and the start of the present backlog.
         self._restarted_at = self._advanced_at = self._busy_since = -math.inf
         #: The start and the length of each running timeout.
         self._timeouts: dict[trio.CancelScope, tuple[float, float]] = {}
@@ -48,7 +51,11 @@ class Progress:
             scope.deadline = min(now, begun + PROGRESS_EXTENSION_MAX_S) + timeout_s
 
     def measure_silence(self, waited_s: float) -> float:
-        """Return how many seconds of a wait that began ``waited_s`` ago count towards its timeout."""
+        """Return how many seconds of a wait that began ``waited_s`` ago count towards its timeout.
+
+        Those are the seconds since the last restart, but at most ``PROGRESS_EXTENSION_MAX_S`` are forgiven. A wait of
+        30 seconds with a restart 2 seconds ago counts as 2, and one of 1,000 seconds as 100.
+        """
         return max(min(waited_s, trio.current_time() - self._restarted_at), waited_s - PROGRESS_EXTENSION_MAX_S)
 
     def measure_backlog(self) -> float:

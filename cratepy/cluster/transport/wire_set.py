@@ -3,6 +3,10 @@
 A check that has one second must not wait behind the megabytes of a recovery, and neither should a lookup by key. The
 three *wires* open and end together, so a peer is either connected or not. A node of an earlier version has one wire
 for everything. docs/architecture/coordination.md#messages-between-nodes says which frames may overtake which.
+
+Three mechanisms keep the wires together. A *barrier* is a numbered frame on two wires, which keeps bulk data from
+overtaking an earlier request. *Heartbeats* find a wire that hangs while the others work. The bulk wire is *paced*
+(:mod:`.pacing`), with acknowledgements on the coordination wire. The *opener* is the end that has connected.
 """
 
 from __future__ import annotations
@@ -40,7 +44,8 @@ class WireSet:
         self.reason = ""
         #: Called with the wire whenever a slow transfer advances on this connection, in either direction.
         self.on_progress: Callable[[Wire], None] = lambda _: None
-        #: The opener expects nothing but the replies to its handshakes until it has sent a frame.
+        #: The accepting end sends no heartbeat until it has received a frame, because the opener expects nothing but
+        #: the replies to its handshakes until then.
         self._may_send_heartbeats = is_opener
         self._missed_heartbeats = dict.fromkeys(wires, 0)
         self._last_barrier = 0
@@ -144,6 +149,8 @@ class ArrivingWires:
     """Collects the accepted wires of each connection until all of them have finished their handshakes."""
 
     def __init__(self) -> None:
+        #: By the id of the opening process and its number for the connection: the wires so far by position, and the
+        #: event that is set once all have arrived.
         self._incomplete: dict[tuple[str, int], tuple[dict[int, Wire], trio.Event]] = {}
 
     async def collect(self, key: tuple[str, int], first: Wire) -> WireSet:

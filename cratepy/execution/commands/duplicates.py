@@ -4,6 +4,10 @@ They compare keys exactly as they do for a write, whereas a query would depend o
 
 Three statements need this: one that adds a unique index (``verify_new_index``), REINDEX (``verify_reindexed``), and
 DROP SUBSCRIPTION, after which a subscriber's tables take writes of their own (``check_promoted``).
+
+A *subscriber* copies its tables from another cluster, so its unique indexes are marked ``may_have_duplicates`` until a
+search has found none. Each shard is searched on its own, which needs equal keys to be on one shard. A table may first
+have to be *resized* to a single shard for that.
 """
 
 from __future__ import annotations
@@ -108,6 +112,7 @@ class DuplicateSearch:
         }
         tables = [table.definition for table in self._cluster.state.tables.values() if table.definition.oid in oids]
         warnings = []
+        # The subscription is gone already, so a failed search can only cause a warning.
         deadline = trio.current_time() + PROMOTED_SEARCH_S
         for table in tables:
             for index in (index for index in table.unique_indexes if index.may_have_duplicates):
@@ -146,6 +151,7 @@ class DuplicateSearch:
                 found = await self._ask_primary(state, request)
                 if found.key is not None:
                     return found.key
+                # The deadline limits only the time without progress.
                 if found.has_searched:
                     searched.add((uuid, shard))
                     deadline = trio.current_time() + limits.ROUTING_WAIT_S
@@ -170,6 +176,7 @@ class DuplicateSearch:
             lambda state: state.version >= request.state_version, timeout_s=limits.ROUTING_WAIT_S
         )
         copy = self._store.shard(request.table_uuid, request.shard)
+        # Unless this copy checks new writes against the index, a duplicate could appear right after the search.
         if copy is None or not request.index.is_ready or request.index not in copy.definition.unique_indexes:
             return FoundDuplicate(has_searched=False)
         try:
@@ -184,9 +191,11 @@ class DuplicateSearch:
 def _get_current(
     state: ClusterState, table: TableDefinition, index: SortedIndexDefinition
 ) -> tuple[TableDefinition, SortedIndexDefinition]:
-    """Return a table and its index as they are now. Raise an error if the table lacks the one shard that it needs.
+    """Return a table and its index as they are now.
 
-    For an index that may scatter, the statement that adds it also compares the shards with each other.
+    Raise an error if the index is gone, or if equal keys may be on different shards because the table's resize to one
+    shard has failed. The latter is allowed for an index that ``may_scatter``, because the statement that adds it also
+    compares the shards with each other.
     """
     entry = state.current(table.uuid)
     indexes = () if entry is None else entry.definition.unique_indexes

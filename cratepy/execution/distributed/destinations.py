@@ -1,4 +1,9 @@
-"""Chooses the receiver of each row of a hash-partitioned exchange: by its hash, by its shard, or where it is."""
+"""Chooses the receiver of each row of a hash-partitioned exchange: by its hash, by its shard, or where it is.
+
+A *phase* is a part of a query's plan, and an *exchange* sends its rows to the nodes of the next phase. Rows go by shard
+(``layout``) if they are to meet the rows of a table on the nodes that read it. They stay where they are
+(``is_in_place``) if they are on the right nodes already. A batch names its columns ``c<id>``.
+"""
 
 from __future__ import annotations
 

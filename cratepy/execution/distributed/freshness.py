@@ -5,6 +5,10 @@ statement that stores its result fails, because a later refresh would not make u
 
 A scan sees a table as of its last *refresh*, whereas a read by primary key always sees the newest row. So
 ``WHERE id = 1`` needs no refresh, unless the query has to fall back to a scan.
+
+A plan has up to two forms: ``by_key`` fetches rows by key and then runs its ``rest``, and the ``phases`` scan instead.
+``tables_to_refresh`` names the tables that must be refreshed before such a scan. A node is *cut off* if it has lost the
+cluster or its master. ``note_path`` records the choice for EXPLAIN ANALYZE.
 """
 
 from __future__ import annotations
@@ -81,9 +85,13 @@ class Freshness:
 
     def _list_stale_tables(self, plan: QueryPlan, context: StatementContext) -> set[str]:
         """Return the tables and partitions of ``tables_to_refresh`` that this execution of the plan scans."""
-        if not plan.tables_to_refresh or context.transaction_id:  # Pinning has refreshed them.
+        # A transaction has refreshed its tables already, when it fixed the snapshots that it reads.
+        if not plan.tables_to_refresh or context.transaction_id:
             return set()
+        # `uncut_phases` may run in place of the phases, and then scan more, so they decide if there are any.
         phases = plan.uncut_phases or plan.phases
+        # Leave out the partitions that the parameters exclude. Phases that read rollups still have placeholders, and
+        # are taken whole.
         phases = phases if plan.rollups else prune_phases(phases, self._cluster.state, context)
         sources = (source for phase in phases for source in phase.shards)
         return {source.table_uuid for source in sources if source.scanned_uuid in plan.tables_to_refresh}

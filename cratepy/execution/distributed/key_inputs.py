@@ -7,6 +7,10 @@ A query that joins one order with its customer first reads the order (``SubPlan`
 (``KeyList``), and then reads by that key. A *page* is the rows of a LIMIT, of which a later join may drop some. The
 steps between ``PageStart`` and ``PageEnd`` are then repeated for more rows: if 10 rows have given only 2 of the wanted
 10, the next *round* reads 100.
+
+Steps pass their results on in numbered slots of two kinds. A ``slot`` of ``materialized`` holds the rows of an input. A
+``value_slot`` of ``context.subquery_values`` holds a list of keys, or the row count of a round, which later inputs read
+like a parameter. If the steps are given up, the caller runs the query with scans instead.
 """
 
 from __future__ import annotations
@@ -78,7 +82,7 @@ class KeyInputs:
     def list_key_values(self, read: KeyRead) -> list[tuple[Any, ...]]:
         """Return the rows of values for which a read evaluates its keys; see ``KeyRead.key_rows``."""
         if read.key_rows is None:
-            return [()]
+            return [()]  # No join supplies the keys, so they are evaluated once, for a row without values.
         slot, indexes = read.key_rows
         return list(zip(*[self._materialized[slot].list_values(str(index)) for index in indexes], strict=True))
 
@@ -98,6 +102,7 @@ class KeyInputs:
         asked: int = self.context.subquery_values[step.value_slot]
         wanted: int = compute_constants([step.count], self.context)[0]
         found = self._materialized[step.page_slot].row_count
+        # An input that has returned fewer rows than were asked for has no more.
         if found >= wanted or self._materialized[step.input_slot].row_count < asked:
             return None
         growth = PAGE_ROUND_GROWTH_MIN * wanted / found if found else _EMPTY_ROUND_GROWTH

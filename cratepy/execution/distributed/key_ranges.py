@@ -2,6 +2,9 @@
 
 The senders exchange samples of their keys, and so all arrive at the same boundaries. With the samples 1, 4, 5, 8, 9 and
 12 and three receivers, those are 5 and 9. Rows with equal keys have the same receiver.
+
+An *ordinal* is a 64-bit integer that sorts as its key does. ``KeyRanges`` gives the id of the key's column, which a
+batch names ``c<id>``, and the direction of the order.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ def split_by_ranges(samples: Sequence[pa.RecordBatch], ranges: KeyRanges, receiv
     order = ordinals.argsort()
     # Each boundary is the sample at which the rows so far exceed the shares of the earlier receivers.
     shares = np.arange(1, receivers) * rows.sum() // receivers
-    boundaries = ordinals
+    boundaries = ordinals  # Without any samples there are no rows, and this empty array remains.
     if len(order):
         rows_so_far = rows[order].cumsum()
         boundaries = ordinals[order[rows_so_far.searchsorted(shares, "right")]]
@@ -58,7 +61,7 @@ def _to_ordinals(keys: pa.Array, ranges: KeyRanges) -> np.ndarray:
     vector = from_array(keys)
     ordinals: np.ndarray = to_ordinals(vector).astype(np.int64, copy=False)
     if ranges.is_descending:
-        ordinals = ~ordinals
+        ordinals = ~ordinals  # This reverses the order, and unlike a negation it cannot overflow.
     if vector.is_valid is None:
         return ordinals
     return np.where(vector.is_valid, ordinals, _INT64.min if ranges.nulls_first else _INT64.max)

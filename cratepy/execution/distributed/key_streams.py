@@ -3,6 +3,10 @@
 :mod:`cratepy.sql.plan.distribute.key_filters` explains those filters. Each node of the source sends the distinct values
 of a column once it has computed all its rows, so no fragment waits while it holds memory in the engine. A node that has
 too many sends a single NULL instead, which stands for all keys. Every receiver then leaves the filter out.
+
+A *key filter* is a semi join with those keys, which drops the rows of the larger side early that would find no partner.
+It is *open* if a sender has sent the NULL. A *phase* is a part of the query's plan, and a *fragment* is what one node
+runs of it in the engine, DataFusion.
 """
 
 from __future__ import annotations
@@ -59,6 +63,7 @@ class KeyCollector:
         (kind,) = self._schema.types
         if self._arrays is None:
             return pa.record_batch([pa.nulls(1, kind)], schema=self._schema)
+        # String views are converted to ordinary strings for the steps below, and back afterwards.
         plain = pa.large_string() if kind == pa.string_view() else kind
         keys = pa.chunked_array([values.cast(plain) for values in self._arrays], plain).drop_null()
         if not pa.types.is_integer(kind) or not len(keys):
@@ -75,11 +80,16 @@ def drop_open_filters(relation: Relation, inputs: Sequence[FragmentInput]) -> tu
 
 
 def _drop_open_filters(operator: Relation, inputs: Iterator[FragmentInput], kept: list[FragmentInput]) -> Relation:
+    """Rebuild a tree without open filters. ``inputs`` has one input for each leaf, from left to right.
+
+    The inputs of the leaves that remain are added to ``kept``.
+    """
     if isinstance(operator, Scan | SystemScan | ExchangeInput):
         kept.append(next(inputs))
         return operator
     operator = with_children(operator, [_drop_open_filters(child, inputs, kept) for child in children(operator)])
     if isinstance(operator, Join) and operator.is_key_filter:
+        # The right side of a key filter reads the keys, and its leaf was the last to be visited.
         keys = kept[-1]
         if any(batch.column(0).null_count for partition in keys.partitions for batch in partition):
             kept.pop()

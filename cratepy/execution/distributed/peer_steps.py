@@ -6,6 +6,10 @@ memory.
 
 For example, a running ``sum(x) OVER (ORDER BY t)`` gives each node one range of ``t``. The third node needs the totals
 of the first two, to add them to its own sums. The other nodes of the phase are its *peers*.
+
+A *phase* is a part of a query's plan, and its *fragment* is what one node runs of it in the engine, DataFusion. A
+*leaf* of the fragment reads received rows, and its ``peer_step`` says what to derive from them first. A batch names its
+columns ``c<id>``.
 """
 
 from __future__ import annotations
@@ -75,6 +79,7 @@ class PeerStepRunner:
         inputs = [FragmentInput(columns, [batches], is_streamed=received.file_bytes > 0)]
         totals = Aggregation(ExchangeInput(0, columns), (), step.aggregates)
         result = await run_operators(totals, inputs, self.context, engine=self.engine, workers=self.workers)
+        # None means that `run_operators` has left the work to a stream of the engine.
         if (found := result.as_batches(output_columns(totals))) is None:
             found = []
             async with self.engine.open(totals, inputs, self.context) as stream:

@@ -10,6 +10,11 @@ out to be many. That path routes rows like any other, so it does not matter for 
 
 A node that has lost its handler node thus starts no further batch. The handler node knows whether any row may have
 been written, and the statement can start again until then.
+
+The *handler node* is the one with the client's session, and a *phase* is a part of the query that runs on several
+nodes. A write is *placed* if those nodes may do it. ``Coordinator`` is the handler node's side of the messages above,
+``_NodeWriter`` is the side of each other node, and ``PlacedWrites`` connects both with the transport. ``note_path``
+records for EXPLAIN ANALYZE whether a write was placed, or why it was ``Declined``.
 """
 
 from __future__ import annotations
@@ -63,8 +68,9 @@ if TYPE_CHECKING:
 READY: Final = "write/ready"
 REPORT: Final = "write/report"
 
-#: A node sends fewer rows than these to the handler node. If its query ends before the first rows are released
-#: (``RESULT_HELD_ROWS``), a write to a table with replicas then outlives this node.
+#: A node with fewer rows sends them to the handler node, which writes them. That lets a small write to a table with
+#: replicas survive the loss of the sending node, as long as the handler node still holds all of the query's rows back
+#: (``RESULT_HELD_ROWS``) and so can start it again.
 PLACED_WRITE_ROWS_MIN: Final = 32_768
 #: The size of a write's plan, and that of its parameters. Both are checked and decoded on the event loop.
 PLACED_WRITE_BYTES_MAX: Final = 256 * limits.KIB
@@ -107,6 +113,7 @@ class Coordinator:
         self._progress = progress
         self._unready = set(nodes)
         self._has_started = False
+        #: False once the query has ended, after which no node may start a batch.
         self.is_open = True
         self.state_version = 0
         self.all_ready = trio.Event()
@@ -136,6 +143,7 @@ class Coordinator:
         if report.is_last:
             progress.writers.discard(node_id)
             self.writer_ended.set()
+            # After an error, the query is stopped only once all nodes have finished their batches.
             if progress.errors and not progress.writers:
                 self._query.stop()
             return False
@@ -166,9 +174,10 @@ class PlacedWrites:
 
     @contextlib.asynccontextmanager
     async def coordinate(self, query: QueryContext) -> AsyncIterator[Coordinator | None]:
-        """Add its write to a query that is about to start, if other nodes can share that, and wait for them at the end.
+        """Let the nodes of a query that is about to start write its rows, and wait for those nodes at the end.
 
-        Raises OutcomeUnknown in place of an error for which the statement would start again after rows were written.
+        Yield None if the query belongs to no write, or if the handler node has to write alone. If rows may have been
+        written, an error that would start the statement again is replaced by OutcomeUnknown.
         """
         progress, context = query.write, query.plan.context
         if progress is None or query.node_ids == {query.handler_id} or not may_try(AccessPath.PLACED_WRITES, context):
@@ -193,6 +202,7 @@ class PlacedWrites:
                     await coordinator.writer_ended.wait()
             del self._coordinators[query.id]
         progress.raise_if_partly_written(query.error)
+        # The client's next statement has to see the columns and partitions that the other nodes have added.
         version = coordinator.state_version
         await wait_for_routing(self._cluster, lambda state: state.version >= version, timeout_s=limits.ROUTING_WAIT_S)
 
@@ -233,6 +243,7 @@ class PlacedWrites:
         """Compute a phase whose inputs are complete, and write its rows or ``send`` them. Return the number written."""
         # These waits end with the query, which fails if one of its nodes is lost.
         await self._cluster.transport.request(query.handler_id, READY, Ready(query.id), timeout_s=math.inf)
+        # The handler node's own rows take the ordinary way, on which it writes them itself.
         if query.handler_id == self._cluster.node_id:
             await compute(send)
             return 0
@@ -282,8 +293,10 @@ class _NodeWriter:
             for batch in self._held:
                 await self._send(0, batch)
             return 0
+        # For CREATE TABLE AS, this marks the task as the statement that fills the new table, and not as another writer.
         FILLED_TABLE.set(self._placed.filled_table)
         try:
+            # This object is the source of the rows: the write path calls `receive` for each batch.
             result = await self._writes.write_rows(self._progress, Result(source=self), self._query.plan.context)
             while (returned := await result.receive()) is not None:
                 for encoded in await run_in_thread(_encode_returned, returned):
@@ -318,7 +331,11 @@ class _NodeWriter:
         self._held.clear()
 
     async def _hand_over(self, ids: Sequence[str]) -> None:
-        """Send the rows of the current batch that have these ids to the handler node."""
+        """Send the rows of the current batch that have these ids to the handler node.
+
+        An UPDATE or DELETE calls this for rows that it has to search for again, which only the handler node can do. Its
+        query returns the ids in the first column.
+        """
         assert self._current is not None
         await self._send(0, await run_in_thread(_take_ids, self._current, self._placed.columns[0], ids))
 

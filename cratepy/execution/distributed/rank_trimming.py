@@ -9,6 +9,10 @@ its first value and a weight. With a band from 40 to 50::
 
 This is selection by regular sampling (Shi and Schaeffer, 1992). The size of a band depends neither on the number of
 values nor on how they are divided among the nodes. All functions here take long, and belong on a worker thread.
+
+A row of a batch is a group. ``step.keys`` has the ids of its key columns, and each of ``step.lists`` the ids of a
+column of lists (``values``) and of the column for their ``weights``. A batch names its columns ``c<id>``. Arrow keeps
+all lists of a column in one array of values, and the *bounds*, or offsets, say where each list starts.
 """
 
 from __future__ import annotations
@@ -38,7 +42,7 @@ class RankTrimmer:
 
     def __init__(self, step: TrimmedLists, context: StatementContext, *, nodes: int) -> None:
         self._step, self._context, self._nodes = step, context, nodes
-        #: The samples of each node, for the lists that are long enough to have some here.
+        #: By the name of each list that is long enough to have samples here: those of this node, and then the others'.
         self._samples: dict[str, list[bytes]] = {}
 
     def sort(self, batch: pa.RecordBatch) -> pa.RecordBatch:
@@ -70,8 +74,9 @@ class RankTrimmer:
                 samples = np.sort(np.frombuffer(b"".join(self._samples[name]), values.dtype))
                 is_kept[start : start + len(values)] = _mark_run_starts(values, samples, fractions, self._nodes)
             kept = np.flatnonzero(is_kept)
-            # Each kept value stands for itself and for those that were dropped after it.
+            # Each list now starts after the kept values of the lists before it.
             bounds = np.asarray(kept.searchsorted(view_numbers(lists.offsets)))
+            # Each kept value stands for itself and for those that were dropped after it.
             weights = from_numpy(np.diff(kept, append=len(is_kept)), pa.int64())
             batch = _replace_lists(batch, ranked.values, bounds, take(lists.values, kept))
             batch = _replace_lists(batch, ranked.weights, bounds, weights)
@@ -86,6 +91,7 @@ class RankTrimmer:
         for row, *key in zip(rows.tolist(), *keys, strict=True):
             end_if_abandoned()
             yield (
+                # The name is the column's id and the group's key, as in "(7, ['north'])".
                 ascii((ranked.values, key)),
                 int(bounds[row]),
                 view_numbers(lists.values)[bounds[row] : bounds[row + 1]],
@@ -105,9 +111,12 @@ class RankTrimmer:
 
 def _mark_run_starts(values: np.ndarray, samples: np.ndarray, fractions: Sequence[float], nodes: int) -> np.ndarray:
     """Return a mask of the sorted values that are in a band, or begin a run between bands."""
-    # Each node has fewer values than one step that its samples do not show. Two more steps cover the ways in which the
+    # A band reaches `margin` samples beyond the sample at the wanted fraction, on both sides. Each sample stands for
+    # 256 values, and each node may have up to 255 that its samples do not show, which makes one sample for each node.
+    # The other two cover the ways in which the functions round a rank.
     # functions round a rank.
     margin = nodes + 2
+    # The extra element takes the marks at the end of the list, and is cut off again.
     is_start: np.ndarray = np.zeros(len(values) + 1, bool)
     is_start[0] = True
     for fraction in fractions:

@@ -6,6 +6,14 @@ safe until somebody lists it.
 Restoring is a three-way merge of the definitions *before* and *after* a change with the *current* one. If a transaction
 has added the check A, and another session has since added B, the undo removes A and keeps B. If both have changed the
 same thing, it raises VersionConflict. `recording` compares, and `rollback` restores.
+
+Columns are identified by their *oids*, which survive a rename. ``WHOLE`` stands for the whole table in place of such an
+oid. An *inverse* (``ChangedTable``) holds the parts of the two definitions that differ. An *entry* is one constraint,
+index or default in a list of a definition. There, ``indexes`` are the full-text indexes, ``sorted_indexes`` those of
+CREATE INDEX and UNIQUE, and *parts* the sub-columns of objects.
+
+The file has three parts: the functions that classify a change, ``describe_change`` and ``omit_own_entries``, which make
+its inverse, and ``restore_definition``, which applies that.
 """
 
 from __future__ import annotations
@@ -38,14 +46,17 @@ _LISTS: Final[Mapping[str, Callable[[Any], object]]] = {
     "part_defaults": lambda part: part.path,
     "required_parts": lambda path: path,
 }
+#: The field of a column that lists its foreign keys. They are restored one by one too, and identified by their names.
 _KEYS: Final = "foreign_keys"
 #: The name of one of these lists, and what identifies an entry in it.
 Entry = tuple[str, object]
+#: The fields that are restored as a whole.
 _PLAIN_FIELDS: Final = ("comment", "primary_key_name")
 #: The fields that may differ only because they name a column that has been renamed.
 _NAMING_FIELDS: Final = ("primary_key", "clustered_by", "partitioned_by", "sort_key")
-#: The fields of a column that say nothing about its rows, and those that do.
+#: The fields of a column that do not restrict its values.
 _COLUMN_LABELS: Final = frozenset({"name", "default_sql", "comment", "is_varchar", "has_written_precision"})
+#: The fields of a column that decide which values it may have.
 _COLUMN_RULES: Final = frozenset({"is_nullable", "type", "generated_sql", "generated_shown", "identity"})
 
 
@@ -63,13 +74,15 @@ def find_destroyed_columns(before: TableDefinition, after: TableDefinition) -> l
     new = {column.oid: column for column in after.columns}
     destroyed = [old.oid for old in before.columns if old.oid not in new or not _is_restorable(old, new[old.oid])]
     has_lost_text_index = not {index.oid for index in before.indexes} <= {index.oid for index in after.indexes}
+    # A full-text index that is gone cannot be restored. If columns were destroyed too, its loss is put down to them.
     if not list_differences(before, after) <= restorable or (has_lost_text_index and not destroyed):
         return [WHOLE]
     return destroyed
 
 
 def _is_restorable(before: ColumnDefinition, after: ColumnDefinition) -> bool:
-    # Only the length of a text is no matter of how the values are stored.
+    """Return True if a column can get its former definition back without a change of its stored values."""
+    # The only change of a type that leaves the stored values alone is that of a text's length, as in varchar(n).
     is_same_text = before.type.kind == TypeKind.TEXT and replace(before.type, length=after.type.length) == after.type
     if before.type != after.type and not is_same_text:
         return False
@@ -103,7 +116,10 @@ def is_loosened(before: TableDefinition, after: TableDefinition) -> bool:
 
 
 def has_lost_key(before: TableDefinition, after: TableDefinition) -> bool:
-    """Return True if a change has removed a unique or foreign key. Primaries, and not statements, check those."""
+    """Return True if a change has removed a unique key or an enforced foreign key.
+
+    Unlike other constraints, these are checked by the primaries of the shards, and not by the statement that writes.
+    """
     numbers = {index.number for index in after.unique_indexes}
     if any(index.number not in numbers for index in before.unique_indexes):
         return True
@@ -126,9 +142,11 @@ def describe_change(before: TableDefinition, after: TableDefinition) -> ChangedT
     same_lists = {name: () for name in _LISTS if getattr(before, name) == getattr(after, name)}
 
     def trim(table: TableDefinition) -> TableDefinition:
+        """Leave out what the change has not touched, to keep the inverse small."""
         columns = tuple(column for column in table.columns if column.oid not in same_columns)
         return replace(table, columns=columns, ordinals=(), analyzers=(), materialized=None, rewrite=None, **same_lists)
 
+    # The undo brings these expressions back, so the columns that they name must still exist then.
     texts = set(list_texts(before)) - set(list_texts(after))
     needed = (column for column in after.columns if any(may_reference(text, column.name) for text in texts))
     return ChangedTable(before=trim(before), after=trim(after), needed_columns=tuple(needed))
@@ -144,7 +162,10 @@ def _as_built(index: SortedIndexDefinition) -> SortedIndexDefinition:
 
 
 def list_texts(table: TableDefinition) -> Iterator[str]:
-    """Yield the expressions, keys and lists of names in a definition. Those of different constraints differ."""
+    """Yield the texts in a definition that may name columns: expressions, keys and lists of names.
+
+    A key ends in a comment with its index or constraint, as in ``"a" /*3*/``, so that equal keys remain distinct.
+    """
     yield from (text for _, text in list_expressions(table) if text)
     for index in table.sorted_indexes:
         yield from (f"{key.sql} /*{index.number}*/" for key in (*index.columns, index.condition) if key is not None)
@@ -156,7 +177,11 @@ def list_texts(table: TableDefinition) -> Iterator[str]:
 def omit_own_entries(change: ChangedTable, added: set[Entry], new_columns: Collection[int]) -> ChangedTable:
     """Return an inverse that does not restore the constraints and indexes which the undo of earlier steps removes.
 
-    Those are in ``added``, which is updated for the next change of the table. They may need what is gone by now.
+    Suppose that a transaction has added a check and dropped it again. Restoring the check is needless, and would fail
+    if its column is gone by now.
+
+    Call this for the changes of one table in their order. ``added`` has the entries that the earlier changes have
+    added, and is updated for the next call. ``new_columns`` has the oids of the columns that the undo removes.
     """
     before, old, new = change.before, _list_entries(change.before), _list_entries(change.after)
     lists = {
@@ -164,7 +189,9 @@ def omit_own_entries(change: ChangedTable, added: set[Entry], new_columns: Colle
         for name, identify in _LISTS.items()
     }
     before = replace(before, **lists).change_foreign_keys(lambda key: None if (_KEYS, key.name) in added else key)
-    is_rename = bool(old - new - added)  # The new entries then stand for older ones.
+    # If an entry from before the transaction has vanished, the new entries may be that one under another name. They
+    # then do not count as added.
+    is_rename = bool(old - new - added)
     added -= old - new
     if not is_rename:
         added |= new - old
@@ -199,9 +226,9 @@ def restore_definition(current: TableDefinition, change: ChangedTable) -> TableD
 
 
 def _restore_value(current: Any, before: Any, after: Any) -> Any:
-    """Return the former value if the change is still in effect. Raise VersionConflict if a third has replaced it."""
+    """Return the former value if the change is still in effect. Raise VersionConflict if a later one replaced it."""
     if before in (after, current):
-        return current
+        return current  # The change has not touched this value, or somebody has taken it back already.
     if current != after:
         raise VersionConflict("a later statement has changed the same thing")
     return before
@@ -215,11 +242,13 @@ def _restore_list(
         return before
     entries, old, new = ({identify(entry): entry for entry in version} for version in (current, before, after))
     for key in new.keys() - old.keys():
-        # It goes even if it has been validated or built since, but not if another has taken its place.
+        # The change has added this entry. It is removed even if it has been validated or built since, but not if an
+        # index of another name has its number now.
         if key in entries and getattr(entries[key], "name", "") == getattr(new[key], "name", ""):
             del entries[key]
         elif key in entries:
             raise VersionConflict("a later statement has changed the same index")
+    # The entries that the change has altered or dropped get their former values. None stands for a missing entry.
     for key, entry in old.items():
         if key in new and key not in entries:
             continue  # It has been dropped since.
@@ -235,13 +264,15 @@ def _restore_columns(
     old, new = ({column.oid: column for column in table.columns} for table in (before, after))
     for column in current.columns:
         if column.oid not in new:
-            yield column
-        elif column.oid in old:
-            versions = column, old[column.oid], new[column.oid]
-            names = sorted(list_differences(*versions[1:]) - {_KEYS})
-            fields = {name: _restore_value(*(getattr(version, name) for version in versions)) for name in names}
-            now, former, later = (version.foreign_keys for version in versions)
-            yield replace(column, foreign_keys=_restore_list(now, former, later, lambda key: key.name), **fields)
+            yield column  # The inverse lists only the columns that the change has touched.
+        elif column.oid in old:  # Otherwise the change has added the column, which is therefore left out.
+            former, changed = old[column.oid], new[column.oid]
+            fields = {
+                name: _restore_value(getattr(column, name), getattr(former, name), getattr(changed, name))
+                for name in sorted(list_differences(former, changed) - {_KEYS})
+            }
+            keys = _restore_list(column.foreign_keys, former.foreign_keys, changed.foreign_keys, lambda key: key.name)
+            yield replace(column, foreign_keys=keys, **fields)
 
 
 def _check_names(current: TableDefinition, restored: TableDefinition) -> None:
@@ -258,6 +289,7 @@ def _check_names(current: TableDefinition, restored: TableDefinition) -> None:
 
 
 def _uses_column(table: TableDefinition, name: str) -> bool:
+    """Return True if a key, an index, a constraint or a stored expression of the table names the column."""
     paths: Collection[str] = (
         *table.primary_key,
         *table.partitioned_by,
@@ -277,7 +309,10 @@ def _uses_column(table: TableDefinition, name: str) -> bool:
 
 
 def _follow_ordinals(current: TableDefinition, restored: TableDefinition) -> tuple[str, ...]:
-    """Return the order of a table's columns and sub-columns under their restored names."""
+    """Return the order of a table's columns and sub-columns under their restored names.
+
+    ``ordinals`` lists their paths in the order that clients see. It is empty if that is the order of ``column_paths``.
+    """
     if not current.ordinals:
         return ()
     kept = {column.oid for column in restored.columns}

@@ -12,6 +12,11 @@ master, and return the next cluster state.
 
 A step *guards* the tables and columns that its undo would harm. If another session writes to a table that the
 transaction has created, the guard is marked as *used*, and the step *stays*: a ROLLBACK keeps the table and reports it.
+
+A guard is a *subject*, which is ``(oid of a table, oid of a column or WHOLE)``. The *commit table* records which
+transactions with rows have committed. A log is *prepared* once that table may decide its fate. If its session is lost,
+the master *closes* the log, asks the table, and then undoes or forgets the log. A command's *stamp* says to which log
+and statement it belongs, and ``apply`` is the master's function that returns the state after an ordinary command.
 """
 
 from __future__ import annotations
@@ -58,11 +63,13 @@ def run_recorded(state: ClusterState, recorded: RecordedCommand, apply: Apply) -
     """Apply a command of a transaction, and add its inverse to the transaction's log."""
     stamp, command = recorded.stamp, recorded.command
     log = _get_open_log(state, stamp)
+    # The command was sent before a ROLLBACK TO, and has arrived after it.
     if stamp.statement < log.first_statement:
         raise TransactionAborted("The statement has been rolled back")
     after = note_uses(state, apply(state, command), command, log_id=log.id)
     blank = UndoStep(log_id=log.id, number=log.change_count, statement=stamp.statement, text=stamp.text)
     if (step := derive_step(state, after, command, blank)) is None:
+        # There is nothing to undo, but a new log is stored anyway, because the session will count on its existence.
         return after if log.id in after.undo_logs else _with_log(after, log)
     if len(state.undo_steps) >= CLUSTER_STEPS_MAX or len(list_steps(state.undo_steps, log.id)) >= LOG_STEPS_MAX:
         raise TransactionTooLarge(
@@ -93,6 +100,7 @@ def change_log(state: ClusterState, command: ChangeUndoLog, apply: Apply) -> Clu
         case "close":
             if log is not None and log.phase == "prepared":
                 return _with_log(state, replace(log, phase="closed"))
+            # A log that was never prepared cannot have committed, so the commit table need not be asked.
             return _undo_all(state, log, apply) if log is not None and log.phase == "open" else state
         case "undo":
             return _undo_all(state, log, apply) if log is not None and log.phase == "closed" else state
@@ -117,13 +125,14 @@ def announce_write(state: ClusterState, command: AnnounceWrite) -> ClusterState:
 def note_uses(before: ClusterState, after: ClusterState, command: Command, *, log_id: str = "") -> ClusterState:
     """Return the state after a command, in which other logs no longer remove what the command has altered."""
     if after.undo_steps and isinstance(command, commands.CreateTable) and command.if_not_exists:
-        # Its session has been told that the table exists.
+        # The session is told that the table exists, so the ROLLBACK of the table's creator must not remove it.
         existing = before.table(command.definition.name)
         return after if existing is None else _mark_used(after, {(existing.definition.oid, WHOLE)}, log_id=log_id)
     if not after.undo_steps or not isinstance(command, _USES_OF_TABLES):
         return after
     if isinstance(command, commands.AddColumns) and command.is_inferred:
-        return after  # A write has announced itself, unless it belongs to the log.
+        # A write has inferred these columns. If it is of another session, `announce_write` has marked the guards.
+        return after
     return _mark_used(after, set(_list_altered(before, after)), log_id=log_id)
 
 
@@ -154,6 +163,7 @@ def _list_altered_columns(old: TableDefinition, new: TableDefinition) -> Iterato
 
 def _mark_used(state: ClusterState, subjects: Collection[Subject], *, log_id: str) -> ClusterState:
     """Mark the guards on some tables and columns as used, except in the log ``log_id`` of the user itself."""
+    # This cached index has the oids of the tables with unused guards. Most commands concern none of them.
     guards = index_guards(state.undo_steps)
     if not any(oid in guards for oid, _ in subjects):
         return state
@@ -168,6 +178,7 @@ def _mark_used(state: ClusterState, subjects: Collection[Subject], *, log_id: st
 def _get_open_log(state: ClusterState, stamp: UndoStamp) -> UndoLog:
     """Return the log of a command, which may be new. Raises TransactionAborted if it has ended."""
     log = state.undo_logs.get(stamp.log_id)
+    # `is_known` says that the master has confirmed the log before. Such a log is missing only if it has been undone.
     if log is None and not stamp.is_known:
         return UndoLog(
             id=stamp.log_id,

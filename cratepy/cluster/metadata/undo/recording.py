@@ -8,7 +8,11 @@ A step lists *inverses*, which take the command back, and *subjects*, each of wh
     ALTER … ADD COLUMN c    the inverse has the former definition; c is created and guarded
     DROP TABLE t            there is no inverse; t is *destroyed*
 
-A *reader* is a view or a materialized view.
+A subject is written ``(oid of the object, oid of the column or WHOLE)``. To be *destroyed* is to be changed in a way
+that a ROLLBACK cannot take back. ``UNKNOWN_SUBJECT`` is the subject of such a change to something without an oid.
+
+A *reader* is a view or a materialized view, and its *sources* are the names that it reads. A *rewrite* copies all rows
+of a table to a new definition, and a *resize* copies them to another number of shards.
 """
 
 from __future__ import annotations
@@ -72,6 +76,8 @@ def derive_step(before: ClusterState, after: ClusterState, command: Command, bla
                 RenamedType(oid=command.oid, before=name, after=replace(name, name=command.new_name))
             )
         case commands.RecordIntent():
+            # This changes no state. The transaction announces that it will commit some of its rows early, or drop a
+            # key. A step for early rows is dated back to the last savepoint before they were written.
             effect.destroyed += command.committed
             effect.guarded += command.guarded
             blank = replace(blank, statement=command.savepoint) if command.committed else blank
@@ -81,6 +87,7 @@ def derive_step(before: ClusterState, after: ClusterState, command: Command, bla
         case commands.BeginResize() if after is not before:
             effect.destroy_table(before.tables[before.current_uuid(command.table_uuid)].definition, before)
         case commands.SetCounter(key=key):
+            # The key is the oid of a sequence, or "<table oid>.<column oid>" for a sequence that a column owns.
             owner, _, column = key.partition(".")
             effect.destroyed.append((int(owner), int(column or WHOLE)))
         case _:
@@ -152,7 +159,8 @@ class _Effect:
             self.inverses.append(ChangedSequence(before=old, after=new, counter=counter))
             if old is None and new is not None:
                 self.created.append((new.oid, WHOLE))
-        # A foreign key can come back only after the unique key that it refers to.
+        # A foreign key can come back only after the unique key that it refers to, so the tables that have lost foreign
+        # keys come last.
         for former, table in sorted(pair_tables(before, after), key=lambda pair: _has_lost_keys(*pair)):
             self._compare_tables(former, table)
         for former_view, view in _pair_entries(before.views, after.views):
@@ -162,6 +170,7 @@ class _Effect:
         self._compare_roles()
 
     def _compare_objects(self) -> None:
+        """Record the changes of catalog objects. Only those of types and functions can be undone."""
         for old, new in _pair_entries(self._before.objects, self._after.objects):
             if isinstance(old, UserType) and new is not None:  # Rows may have the new label of an enum by now.
                 self.destroyed.append((type_oid(old.type), WHOLE))
@@ -173,6 +182,7 @@ class _Effect:
                 self.destroyed.append(UNKNOWN_SUBJECT)
 
     def _compare_roles(self) -> None:
+        """Record the changes of roles. Only those of their privileges can be undone."""
         for old, new in _pair_entries(self._before.roles, self._after.roles):
             if old is None or new is None or definitions.list_differences(old, new) != {"privileges"}:
                 self.destroyed.append(UNKNOWN_SUBJECT)
@@ -224,11 +234,14 @@ class _Effect:
         self.created += [(new.oid, column) for column in added]
         self.guarded += [(new.oid, column) for column in added]
         self.renamed += [(new.oid, column) for column in renamed]
+        # Note the views that used the new names of columns even before this command. They do not hinder its undo.
         if names := {column.name for column in new.columns if column.oid in (*added, *renamed)}:
             for oid, _, sources in list_readers(self._before):
                 if any(source.name == new.name and names.intersection(source.columns) for source in sources):
                     self.earlier_readers.add(oid)
-        # The rename of a column changes the texts of constraints, here and in other tables, but not their meaning.
+        # A loosened constraint can come back only while no other session has written to its tables, so those are
+        # guarded. The rename of a column only seems to loosen constraints, here and in other tables, because it changes
+        # their texts.
         if not self._renames_column() and definitions.is_loosened(old, new):
             parents = (relation_oid(self._before, key.target) for key in definitions.list_loosened_keys(old, new))
             self.guarded += [(oid, WHOLE) for oid in (new.oid, *parents) if oid is not None]
@@ -238,7 +251,7 @@ class _Effect:
         return any(old and new and definitions.list_renamed_columns(old, new) for old, new in pairs)
 
     def name_relation(self, subjects: list[Subject], oid: int, name: RelationName) -> None:
-        """Add a relation to the created or renamed subjects."""
+        """Add a relation to the created or renamed subjects, and note the views that used its name even before."""
         subjects.append((oid, WHOLE))
         readers = list_readers(self._before)
         self.earlier_readers.update(reader for reader, _, sources in readers if name in (s.name for s in sources))
@@ -249,7 +262,10 @@ def _has_lost_keys(old: TableDefinition | None, new: TableDefinition | None) -> 
 
 
 def _list_used_objects(state: ClusterState, table: TableDefinition) -> Iterator[str]:
-    """Yield the keys of the sequences, types and functions that a definition uses."""
+    """Yield the keys of the sequences, types and functions that the expressions of a definition name.
+
+    The types that its columns have are left out.
+    """
     texts = "\n".join(definitions.list_texts(table))
     types = {type_oid(kind) for column in table.columns for kind in user_types_in(column.type)}
     yield from (key for key, sequence in state.sequences.items() if sequence.default_sql in texts)

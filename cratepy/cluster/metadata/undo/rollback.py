@@ -6,6 +6,20 @@ rows. Dropping the type is then refused, so that stays too. `logs` calls :func:`
 
 An *attempt* drops the new tables, and applies the other inverses from the last to the first, mostly as ordinary
 commands. If a step turns out to stay, other steps may have counted on it, so the attempt is made again without it.
+
+These terms come from :mod:`cratepy.model.cluster.undo_logs`:
+
+- An *inverse* takes one change back. Its ``before`` is None if the change created the object, and its ``after`` is None
+  if the change dropped it.
+- A *subject* is ``(oid of an object, oid of one of its columns or WHOLE)``. A step lists the subjects that it has
+  ``created``, ``renamed`` and ``destroyed``, which means changed beyond repair.
+- ``step.guarded`` has the subjects that nobody else may have written or altered if the step is to be undone, and
+  ``step.used`` those of them that somebody has.
+- A *rewrite* copies all rows of a table to a new definition. The copy has the uuid ``step.mirror_uuid``.
+- A *reader* is a view or a materialized view, and its *sources* are the names of the relations and columns it reads.
+
+An inverse that cannot be applied raises an error, whose message becomes the reason why its step stays. `logs` passes
+those reasons through :func:`describe_staying` for the report to the user.
 """
 
 from __future__ import annotations
@@ -50,6 +64,7 @@ from cratepy.model.cluster.undo_logs import (
 )
 from cratepy.types.registry import type_oid
 
+#: The master's function that returns the state after a command, or raises CrateError.
 Apply = Callable[[ClusterState, Command], ClusterState]
 #: The numbers of the steps that stay, each with the reason. A step that has destroyed something needs none.
 Reasons = dict[int, str]
@@ -62,6 +77,7 @@ NAMED_STATEMENTS_MAX: Final = 10
 
 def undo_steps(state: ClusterState, steps: Sequence[UndoStep], apply: Apply) -> tuple[ClusterState, Reasons]:
     """Return the state without the effects of some steps, and the steps whose effects stay."""
+    # Abandon the rewrites that these steps have begun and that are still running.
     for step in steps:
         if step.mirror_uuid:
             failure = "its transaction was rolled back"
@@ -73,6 +89,7 @@ def undo_steps(state: ClusterState, steps: Sequence[UndoStep], apply: Apply) -> 
         if not (obstacles := attempt.run()):
             return attempt.state, attempt.staying
         staying |= obstacles
+    # No attempt has succeeded, so nothing is undone.
     return state, {step.number: staying.get(step.number, "other objects depend on it") for step in steps}
 
 
@@ -94,7 +111,7 @@ def describe_staying(steps: Iterable[UndoStep], staying: Reasons) -> tuple[str, 
 
 
 def _has_taken_effect(state: ClusterState, step: UndoStep) -> bool:
-    """Return False for a rewrite that has not succeeded."""
+    """Return False for a rewrite that has not succeeded, so that no table has or had the uuid of its copy."""
     if not step.mirror_uuid:
         return True
     tables = (entry.definition for entry in skip_partitions(state.tables) if entry.definition.is_relation)
@@ -102,6 +119,7 @@ def _has_taken_effect(state: ClusterState, step: UndoStep) -> bool:
 
 
 def _find_used(steps: Iterable[UndoStep]) -> Reasons:
+    """Return the steps that stay because another session has used what they guard."""
     return {step.number: "another session has written or altered it since" for step in steps if step.used}
 
 
@@ -111,7 +129,12 @@ def _list_vanishing(steps: Iterable[UndoStep], staying: Collection[int]) -> set[
 
 
 def _add_destructive(steps: Sequence[UndoStep], staying: Reasons) -> Reasons:
-    """Return the steps that stay if these do, including those that have destroyed something."""
+    """Return all steps that stay if those in ``staying`` do.
+
+    Two kinds are added: the other steps of a statement that stays as a whole, and the steps that have destroyed
+    something.
+    """
+    # The reason for each statement that stays as a whole, by the statement's number.
     statements = {
         step.statement: staying[step.number] for step in steps if step.number in staying and _decides_statement(step)
     }
@@ -129,7 +152,11 @@ def _decides_statement(step: UndoStep) -> bool:
 
 
 def _simplify(steps: Sequence[UndoStep], staying: Collection[int]) -> Iterator[UndoStep]:
-    """Yield the steps, without the restoration of what the undo of earlier ones removes again."""
+    """Yield the steps, with inverses that do not restore what the undo of an earlier step would remove again.
+
+    If the transaction has added a check and then dropped it, the undo of the drop need not bring the check back.
+    """
+    # By the oid of each table: the constraints and indexes that the steps so far have added, and its new columns.
     added: dict[int, set[Entry]] = {}
     new_columns: dict[int, set[int]] = {}
     for oid, column in _list_vanishing(steps, staying):
@@ -146,6 +173,7 @@ def _simplify(steps: Sequence[UndoStep], staying: Collection[int]) -> Iterator[U
 
 
 def _index_tables(state: ClusterState) -> dict[int, TableDefinition]:
+    """Return the visible tables, without their partitions, by oid."""
     tables = (entry.definition for entry in skip_partitions(state.tables))
     return {table.oid: table for table in tables if table.is_relation}
 
@@ -161,10 +189,13 @@ class _Attempt:
         self._tables = _index_tables(state)
 
     def run(self) -> Reasons:
-        """Undo the steps, and return those that stay against the assumption. If there are any, the result is void."""
+        """Undo the steps, and return the *obstacles*: further steps that stay, and on whose undo others have counted.
+
+        If there are any, ``state`` must be discarded.
+        """
         if obstacles := self._drop_new_tables():
             return obstacles
-        # What has changed for good after the current step.
+        # What the steps after the current one have destroyed, and the undo cannot bring back.
         destroyed: set[Subject] = set()
         for step in reversed(self._steps):
             if step.number in self.staying:
@@ -175,6 +206,8 @@ class _Attempt:
                 self._undo_step(step, destroyed)
             except CrateError as error:
                 self.state, self.staying[step.number] = before, _explain(error)
+                # Other steps were judged on the assumption that these objects vanish, so the attempt has to be
+                # repeated. Any other step can simply stay.
                 if step.created:
                     obstacles[step.number] = self.staying[step.number]
         return obstacles or self._find_stranded_readers()
@@ -193,13 +226,17 @@ class _Attempt:
             return {}
         numbers = {self._tables[oid].name: number for oid, number in created.items()}
         changes = (inverse.after for _, inverse in inverses if isinstance(inverse, ChangedTable))
+        # The foreign keys of the tables that the transaction has altered, as far as its inverses mention them.
         own_keys = {(table.oid, key.name) for table in changes for key in list_foreign_keys(table)}
         obstacles, children = {}, []
         for table in self._tables.values():
             if table.oid in created:
+                # A rollup is a table of aggregates. It is all that remains of the source rows that have expired.
                 if table.rollup is not None and table.rollup.has_expired_rows:
                     obstacles[created[table.oid]] = "rows have expired into it"
             elif keys := [key for key in list_foreign_keys(table) if key.target in numbers]:
+                # An older table refers to a new one, and loses that key. Unless the transaction has added the key
+                # itself, the new table has to stay.
                 children.append(table.change_foreign_keys(lambda key: None if key.target in numbers else key))
                 foreign = (key for key in keys if (table.oid, key.name) not in own_keys)
                 obstacles |= {numbers[key.target]: "a foreign key refers to it" for key in foreign}
@@ -210,13 +247,19 @@ class _Attempt:
         """Apply a step's inverses. ``destroyed`` has what later steps have changed for good. Raises CrateError."""
         for inverse in step.inverses:
             if isinstance(inverse, ChangedTable) and self._find_table(inverse.after.oid) is not None:
+                # A step that has loosened a constraint guards its whole table, and the parent of a foreign key. The
+                # constraint comes back without a check of the rows. So the step stays if a later one has changed the
+                # columns concerned for good, or anything in the parent.
                 columns = {WHOLE, *(column.oid for column in (*inverse.needed_columns, *inverse.after.columns))}
-                watched = [oid for oid, column in step.guarded if column == WHOLE]
-                if any(oid in watched and (column in columns or oid != inverse.after.oid) for oid, column in destroyed):
-                    raise VersionConflict("its rows have been changed for good since")
+                guarded_tables = [oid for oid, column in step.guarded if column == WHOLE]
+                for oid, column in destroyed:
+                    is_parent = oid != inverse.after.oid
+                    if oid in guarded_tables and (column in columns or is_parent):
+                        raise VersionConflict("its rows have been changed for good since")
             self._undo(inverse, step)
 
     def _find_table(self, oid: int) -> TableDefinition | None:
+        """Return a table as the attempt has left it so far, or None if it has been dropped."""
         entry = self.state.tables.get(self._tables[oid].uuid) if oid in self._tables else None
         return None if entry is None else entry.definition
 
@@ -243,6 +286,8 @@ class _Attempt:
                 self._restore_object(inverse, step)
             case ChangedSchema(name=name) if inverse.is_created and not inverse.was_in_use:
                 self._run(commands.DropSchema(names=(name,), if_exists=True))
+            # Only the declaration changes: a dropped schema is declared again, and a schema that had relations before
+            # CREATE SCHEMA keeps them.
             case ChangedSchema(name=name):
                 schemas = set(self.state.schemas) - {name} if inverse.is_created else {*self.state.schemas, name}
                 self.state = replace(self.state, schemas=tuple(sorted(schemas)))
@@ -252,6 +297,7 @@ class _Attempt:
                 assert_never(inverse)
 
     def _restore_table(self, table: TableDefinition, change: ChangedTable) -> None:
+        """Take a change of a table's definition back, unless something that the former definition needs is gone."""
         before, restored = self.state, restore_definition(table, change)
         if restored == table:
             return
@@ -263,14 +309,17 @@ class _Attempt:
         for key in set(list_foreign_keys(restored)) - set(list_foreign_keys(table)):
             self._check_parent(key, restored)
         self._run(commands.ChangeTable(definition=restored))
+        # The command drops the foreign keys of other tables whose target it removes. An undo must not cause that.
         for old, new in pair_tables(before, self.state):
             if old and new and old.oid != table.oid and len(list_foreign_keys(new)) < len(list_foreign_keys(old)):
                 raise VersionConflict("a foreign key refers to it")
+        # A table may have shrunk to one shard for a unique index that the change added. It gets its shards back.
         for verification in change.after.unverified:
             if verification not in change.before.unverified:
                 self.state = grow_back(self.state, table, verification, ())
 
     def _check_parent(self, key: ForeignKey, child: TableDefinition) -> None:
+        """Raise VersionConflict if the table or the columns to which a returning foreign key refers are gone."""
         entry = self.state.table(key.target)
         stored = None if entry is None else entry.definition
         parent = child if key.target == child.name else stored
@@ -291,6 +340,7 @@ class _Attempt:
         return next((view for view in self.state.views.values() if view.oid == oid), None)
 
     def _restore_view(self, change: ChangedView) -> None:
+        """Drop a view that the transaction has created, or bring back one that it has replaced or dropped."""
         if change.after is not None:
             if (current := self._find_view(change.after.oid)) is None:
                 return
@@ -312,6 +362,7 @@ class _Attempt:
         self.state = replace(self.state, views={**self.state.views, str(view.name): view})
 
     def _restore_sequence(self, change: ChangedSequence, step: UndoStep) -> None:
+        """Drop a sequence that the transaction has created, or bring back one that it has altered or dropped."""
         state, old, new = self.state, change.before, change.after
         if new is not None and new.key not in state.sequences:
             return
@@ -331,11 +382,12 @@ class _Attempt:
         self.state = replace(state, sequences={**state.sequences, old.key: old}, counters=counters)
 
     def _restore_object(self, change: ChangedObject, step: UndoStep) -> None:
+        """Drop a type or function that the transaction has created, or bring back the one that it has removed."""
         old, new = change.before, change.after
         if new is not None:
             if (current := self.state.objects.get(new.key)) is None:
                 return
-            # A new enum may have got further labels.
+            # An enum that has only got further labels since is still the type that the step created.
             is_same_type = isinstance(new, UserType) and list(map(type_oid, current.types)) == [type_oid(new.type)]
             if current != new and not is_same_type:
                 raise VersionConflict("a later statement has replaced it")
@@ -350,10 +402,16 @@ class _Attempt:
 
     def _refuse_later_views(self, name: RelationName, step: UndoStep) -> None:
         """Raise VersionConflict if a view that is newer than a sequence, type or function has its name in its text."""
+        # Oids only rise, so a view from ``next_oid`` on was created after the step.
         if any(view.oid >= step.next_oid and may_reference(view.sql, name.name) for view in self.state.views.values()):
             raise VersionConflict("a view uses it")
 
     def _restore_privileges(self, change: ChangedPrivileges) -> None:
+        """Revoke what the step has granted, and grant again what it has revoked.
+
+        A privilege does not return if its relation is gone or a later one has its key. The id tells the role from a
+        later one of the same name.
+        """
         role = self.state.roles.get(change.role)
         if role is None or role.id != change.role_id:
             return
@@ -366,8 +424,13 @@ class _Attempt:
         self.state = replace(self.state, roles={**self.state.roles, role.name: role})
 
     def _find_stranded_readers(self) -> Reasons:
-        """Return the steps that have given a name to something which a later view reads by that name."""
+        """Return the steps that have given a name to something which a later view reads by that name.
+
+        If the transaction has renamed ``a`` to ``b``, and another session has created a view of ``b``, the undo would
+        leave that view *stranded* without its table. The rename therefore stays.
+        """
         steps = [step for step in self._steps if step.number not in self.staying]
+        # These views used the name before the step gave it to anything, so the undo only returns them to that state.
         earlier = {oid for step in steps for oid in step.earlier_readers}
         known = {oid: sources for oid, _, sources in list_readers(self._start) if oid not in earlier}
         stranded: set[Subject] = set()

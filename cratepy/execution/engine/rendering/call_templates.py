@@ -1,6 +1,9 @@
 """Decides when the engine's own LIKE, ``date_trunc`` and ``regexp_replace`` give the same answers as ours.
 
 A template is the SQL of a call with placeholders: ``{0}`` for its first argument, and ``{args}`` for all of them.
+
+The *engine* is DataFusion. A *kernel* is our own implementation of a function, which the engine calls for each batch.
+It is slower, and serves the calls or rows for which the engine's function would differ.
 """
 
 from __future__ import annotations
@@ -43,8 +46,15 @@ _ENGINE_DATE_RANGE: Final = ("1678-01-01", "2262-01-01")
 #: groups.
 _COMMON_PATTERN: Final = re.compile(
     (
-        r"(?>(?:[\w ./:,;=@#%&'-]|\\[.?*+()|\[\]]|\[\^?(?>\w-\w|[\w ./:,;=@#%?])++\])(?:[*+?]\??)?|\((?:\?:)?|\)\??|"
-        r"[|^$])++"
+        r"(?>"  # The pattern is a sequence of these pieces:
+        r"(?:[\w ./:,;=@#%&'-]"  # a plain character,
+        r"|\\[.?*+()|\[\]]"  # an escaped special character,
+        r"|\[\^?(?>\w-\w|[\w ./:,;=@#%?])++\])"  # or a class such as [^a-z/],
+        r"(?:[*+?]\??)?"  # each with an optional repetition, which may be lazy;
+        r"|\((?:\?:)?"  # the start of a group, "(" or "(?:";
+        r"|\)\??"  # the end of a group, which may be optional;
+        r"|[|^$]"  # a bar between alternatives, or an anchor.
+        r")++"
     ),
     re.ASCII,
 )
@@ -116,16 +126,20 @@ def regexp_replace_template(expression: Call, ctx: RenderContext) -> str | None:
     """
     match expression.arguments:
         case (Column(), Literal(str() as pattern), Literal(str() as new)) if len(pattern + new) <= _COMMON_CHARS_MAX:
+            # The replacement may have no backslash, and no dollar sign except in a single $1.
             if not _COMMON_PATTERN.fullmatch(pattern) or not re.fullmatch(r"[^$\\]*(\$1(?!\d))?[^$\\]*", new):
                 return None
         case _:
             return None
     try:
+        # A $1 needs a group to refer to.
         if re.compile(pattern).groups < new.count("$"):
             return None
     except re.error:
         return None
+    # The engine copies the texts, so a batch that would become too large is refused first.
     texts = check_copy("{0}", expression.function, TextCopy(1, len(new)), ctx)
+    # The braces of ${1} keep the engine from reading the letters after it as a part of the group's name.
     native = f"regexp_replace({texts}, {{1}}, {render_literal(new.replace('$1', '${1}'), TEXT, ctx)})"
     ours = render_kernel_call(expression.function, (TEXT,) * 3, TEXT, ["{args}"], ctx)
     return f"CASE WHEN contains({{0}}, chr(10)) THEN {ours} ELSE {arrow_cast(native, TEXT)} END"

@@ -1,4 +1,10 @@
-"""Adapts comparisons to the engine's operators, which treat NaN, unbounded numerics and NULL differently from ours."""
+"""Adapts comparisons to the engine's operators, which treat NaN, unbounded numerics and NULL differently from ours.
+
+The *engine* is DataFusion. It compares NaNs by their bits, whereas all NaNs are equal in SQL. ``canonicalize_nan``
+gives all NaNs the same bits, and ``comparison_key`` does so for all equal values, including -0.0 and 0.0. An
+*unbounded* numeric (``NUMERIC``) is held as a text, which the engine cannot compare as a number. A *decimal* has a
+known number of digits, and the engine can.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +39,7 @@ from cratepy.types.data_types import (
 COMPARISON_SYMBOLS: Final = frozenset({"=", "<>", "<", "<=", ">", ">="})
 EQUALITIES: Final = frozenset({"op_=", "op_<>"})
 NULL_SAFE_COMPARISONS: Final = frozenset({"op_is_distinct_from", "op_is_not_distinct_from"})
+#: The comparisons whose operands may be adapted here, including ``= ANY`` and ``< ALL``.
 DECIMAL_COMPARISONS: Final = frozenset(
     {
         "op_is_distinct_from",
@@ -49,9 +56,11 @@ def comparison_operands(call: Call) -> Sequence[Expression]:
     if call.function not in DECIMAL_COMPARISONS and call.function not in NULL_SAFE_COMPARISONS:
         return call.arguments
     is_equality = call.function in EQUALITIES or call.function in NULL_SAFE_COMPARISONS
-    # The engine's operators take the two zeros for equal by themselves. Its merge joins do not.
+    # The engine's operators take -0.0 and 0.0 for equal, but its merge joins do not. An equality with columns on both
+    # sides may become a join key, so it needs full comparison keys, as one of composite values does.
     if is_equality and (call.arguments[0].type.kind == TypeKind.COMPOSITE or all(map(has_columns, call.arguments))):
         return list(map(comparison_key, call.arguments))
+    # Only NaN differs from itself, so this looks for a literal that is not NaN.
     if is_equality and any(
         isinstance(argument, Literal) and argument.value == argument.value for argument in call.arguments
     ):
@@ -64,17 +73,20 @@ def as_decimals(operands: tuple[Expression, ...], ctx: RenderContext) -> tuple[E
 
     The constants are usually parameters, and may be arrays. Return the operands unchanged if there is no such type.
     """
-    if (
-        operands[0].type != NUMERIC
-        or len(varying := [argument for argument in operands if not is_constant(argument)]) != 1
-    ):
+    if operands[0].type != NUMERIC:
+        return operands
+    varying = [argument for argument in operands if not is_constant(argument)]
+    if len(varying) != 1:
         return operands
     (cast,) = varying
+    # The varying operand must be a decimal or an integer that was widened for the comparison, as `price` is in
+    # `CAST(price AS numeric) > $1`.
     if not isinstance(cast, Cast) or cast.type != NUMERIC or decimal_digits(target := cast.argument.type) is None:
         return operands
     values = [
         None if argument is cast else evaluate_expression(argument, NO_COLUMNS, ctx.context) for argument in operands
     ]
+    # Widen the type until it holds every constant: numeric(5, 2) and 0.125 need six digits, with three after the point.
     for operand, value in zip(operands, values, strict=True):
         numbers = [] if value is None else flatten_levels([value], array_depth(operand.type))
         target = functools.reduce(common_type, {numeric_of(text) for text in numbers if text is not None}, target)

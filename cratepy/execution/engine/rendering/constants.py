@@ -2,6 +2,9 @@
 
 An integer is spelled out, as in ``CAST(5 AS INT)``. Most other values become parameters (``$p1``), so no value is ever
 quoted. A long array or a large value becomes a kernel that returns it.
+
+The SQL is for the *engine*, DataFusion. A *kernel*, or UDF, is a Python function that the engine calls for each batch.
+One without arguments is passed ``ROW_COUNTER``, a dummy column whose length tells it the number of rows.
 """
 
 from __future__ import annotations
@@ -54,6 +57,7 @@ def render_constant(expression: Expression, ctx: RenderContext) -> str:
     ctx.constant_bytes += value_bytes(value)
     if ctx.constant_bytes > row_bytes_max():
         raise CircuitBreaking(f"Constants take more than the limit of {row_bytes_max()} bytes")
+    # A large text that is a whole item of the select list is shared by all rows, instead of being copied.
     if expression is ctx.selected and expression.type == TEXT and len(value or "") >= limits.LARGE_BATCH_BYTES:
         ctx.literal_bytes += value_bytes(value)
         return _render_shared(encode_values([value], TEXT), ctx)
@@ -91,6 +95,7 @@ def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
         return arrow_cast("NULL", data_type)
     if isinstance(value, bool):
         return "TRUE" if value else "FALSE"
+    # The digits of the smallest bigint do not fit the type without their sign, so that value becomes a parameter.
     if data_type.kind == TypeKind.BIGINT and value > -(2**63):
         return f"CAST({value} AS BIGINT)"
     if data_type.kind == TypeKind.INTEGER:
@@ -101,6 +106,8 @@ def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
         ctx.keep_alive.append(value)
         name = ctx.add_kernel(key, lambda: repeat_array_kernel(value, data_type), [pa.float64()], arrow_type(data_type))
         return f"{name}({ROW_COUNTER})"
+    # The engine names columns after their constants, and a name cannot hold U+0000. `expressions.render` sees this
+    # count rise, and hides the constant in a call.
     ctx.nul_constants += "\0" in value if isinstance(value, str) else "\\x00" in repr(value)
     encoded = encode_values([value], data_type)
     # The estimate counts three bytes for every character of a text that is not pure ASCII.

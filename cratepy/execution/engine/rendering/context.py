@@ -1,6 +1,9 @@
 """Holds the state of rendering one fragment as SQL: the parameters and kernels that the SQL refers to.
 
 It also hides values from the engine's optimizer, by calls such as ``greatest(c3)`` that change no value.
+
+The *engine* is DataFusion, and a *fragment* is the part of a plan that one node runs in it. A *kernel*, or UDF, is a
+Python function that the engine calls for each batch of rows.
 """
 
 from __future__ import annotations
@@ -49,6 +52,7 @@ class RenderContext:
     """
 
     context: StatementContext
+    #: The state of the run that all kernels of the fragment share.
     status: FragmentStatus
     #: The memory that a kernel over whole groups may use at a time.
     memory_bytes: int = limits.ENGINE_MEMORY_BYTES
@@ -75,6 +79,7 @@ class RenderContext:
     text_copy: TextCopy | None = None
     #: Objects whose ``id()`` is part of a kernel's key. They are kept alive so that the id is not reused.
     keep_alive: list[Any] = field(default_factory=list)
+    #: Limits how often the SQL repeats an operand, and how deeply it nests.
     repetition: RepetitionTracker = field(default_factory=RepetitionTracker)
     _known_kernels: dict[Any, str] = field(default_factory=dict)
     #: How often each operand has been compared with constants. The empty string counts aggregated constants.
@@ -112,7 +117,8 @@ class RenderContext:
         """
         self._disguise_counts[key] += 1
         number = self._disguise_counts[key]
-        # The calls spell the count in binary, so their depth grows only with its logarithm.
+        # The calls spell the count in binary, so their depth grows only with its logarithm. The counts 1 to 4 give
+        # greatest(x), least(x), greatest(greatest(x)) and greatest(least(x)).
         while number:
             number -= 1
             operand = f"least({operand})" if number % 2 else opaque(operand)

@@ -1,6 +1,13 @@
 """Renders the functions and casts that the engine lacks, or defines differently, as calls of kernels (``k1(…)``).
 
 A kernel uses the function's Arrow implementation if there is one, and falls back to its implementation for one row.
+
+The *engine* is DataFusion, and a *kernel* is a Python function that it calls for each batch. Below, ``fast`` works on
+whole Arrow arrays, and ``slow`` loops over the rows. Three wrappers combine them:
+
+- ``fallback_kernel`` tries ``fast``, and leaves to ``slow`` what that cannot handle.
+- ``once_per_distinct_value`` evaluates a kernel only once for equal values.
+- ``choose_by_repetition`` uses its first kernel if a sample shows few distinct strings, and otherwise its second.
 """
 
 from __future__ import annotations
@@ -63,9 +70,12 @@ def render_kernel_call(
         if declaration.takes_context:
             bound = compute
             compute = lambda *values: bound(ctx.context, *values)  # noqa: E731
+        # A function without arguments gets the dummy column ROW_COUNTER, whose length is the number of rows.
         if not types:
             return lambda counter: encode_values([compute() for _ in range(len(counter))], result)
         slow = row_kernel(name, compute, types, result, ctx.status, takes_null=declaration.takes_null)
+        # Equal arguments can share one evaluation if the function is immutable. This is not done for results that are
+        # arrays.
         shortened = (
             once_per_distinct_value if declaration.is_immutable and result.element is None else lambda same: same
         )
@@ -74,6 +84,7 @@ def render_kernel_call(
         if constants:
             arrays = {at: encode_values([value], types[at]) for at, value in constants.items()}
             return fallback_kernel(bind_constants(fast, arrays), bind_constants(slow, arrays, repeats=True), result)
+        # One call may take over a millisecond, so even the fast kernel is always spared repeated values.
         if declaration.is_costly:
             return shortened(fallback_kernel(fast, slow, result))
         kernel = fallback_kernel(fast, shortened(slow), result)
@@ -81,6 +92,7 @@ def render_kernel_call(
 
     is_changing = declaration.volatility is Volatility.VOLATILE
     is_light = fast is not None and not declaration.is_costly
+    # Such a kernel copies no values, so its batches need no slicing by size. They still get the usual limit of rows.
     if declaration.shares_values:
         ctx.batch_rows_max = min(ctx.batch_rows_max, BATCH_ROWS)
     inputs = arrow_types([kind for at, kind in enumerate(types) if at not in (constants or ())]) or [pa.float64()]

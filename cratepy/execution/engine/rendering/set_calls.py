@@ -1,4 +1,8 @@
-"""Renders the set-returning calls of a select list, such as ``generate_series``, as arrays that the engine unnests."""
+"""Renders the set-returning calls of a select list, such as ``generate_series``, as arrays that the engine unnests.
+
+``generate_series(1, 3)`` becomes a *kernel*, a Python function that the engine (DataFusion) calls for each batch, which
+returns ``[1, 2, 3]`` for each row. In the SQL, ``c<id>`` is a column and ``s<id>`` such an array.
+"""
 
 from __future__ import annotations
 
@@ -41,6 +45,7 @@ def render_set_call(expression: Expression, ctx: RenderContext) -> str:
     A ``FIRST_ROWS`` wrapper cuts the array to its count. At run time, a function other than a plain ``unnest`` raises
     CircuitBreaking if it returns more than ``SET_ROWS_MAX`` values for one row.
     """
+    # One value more than the limit shows that the limit is exceeded.
     count = SET_ROWS_MAX + 1
     match expression:
         case Call(function=name, arguments=(call, Literal(int() as wanted))) if name == FIRST_ROWS:
@@ -48,6 +53,7 @@ def render_set_call(expression: Expression, ctx: RenderContext) -> str:
     assert isinstance(expression, Call)
     name, types = expression.function, tuple(argument.type for argument in expression.arguments)
     result = DataType(TypeKind.ARRAY, element=expression.type)
+    # The argument is the wanted array already.
     if name == "unnest" and types == (result,):
         return render(expression.arguments[0], ctx)
     rows = table_function_of(name).rows
@@ -62,6 +68,7 @@ def render_set_call(expression: Expression, ctx: RenderContext) -> str:
 
     def make() -> Callable[..., Any]:
         if types:
+            # `slow` loops over the rows. `fast` works on whole arrays, and leaves the sets that are too long to `slow`.
             slow = row_kernel(name, values, types, result, ctx.status, takes_null=True)
             fast = None if (choose := table_function_of(name).arrow) is None else choose(types, expression.type)
             return (

@@ -1,4 +1,9 @@
-"""Lets the engine hash the keys of a join that it cannot compare itself, so that it need not test all pairs of rows."""
+"""Lets the engine hash the keys of a join that it cannot compare itself, so that it need not test all pairs of rows.
+
+The *engine* is DataFusion. For jsonb columns, ``a.doc = b.doc`` becomes an equality of two texts that are equal exactly
+when the documents are. ``left`` has the ids of the left side's columns, and ``orient`` returns a comparison of the two
+sides with its left operand first, or None for any other term.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """Counts the rows of a cross join of whole inputs by multiplying their sizes, as in ``SELECT count(*) FROM a, b``.
 
 The engine would do that from its statistics, but not for a join with a cancellation check.
+
+The *engine* is DataFusion. An input is an ``ExchangeInput``, whose ``phase`` is its index in ``input_rows``. The
+example becomes ``SELECT x * y FROM (SELECT count(*) AS x FROM a), (SELECT count(*) AS y FROM b)``.
 """
 
 from __future__ import annotations
@@ -53,6 +56,7 @@ def _count_each(leaves: Sequence[Relation], ids: Iterator[int]) -> tuple[Relatio
     if len(leaves) == 1:
         count = Item(next(ids), "count", _COUNT)
         return Aggregation(leaves[0], (), (count,)), item_reference(count)
+    # Halving the leaves keeps the tree shallow.
     left, left_count = _count_each(leaves[::2], ids)
     right, right_count = _count_each(leaves[1::2], ids)
     return Join("cross", left, right, None), Call("op_*", (left_count, right_count), BIGINT)

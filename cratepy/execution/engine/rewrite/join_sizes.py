@@ -4,6 +4,10 @@
 side. A row's *peers* are the rows of its own side that have its join keys, and they are estimated from a sample. Two
 sides of 100,000 rows with 10 peers each have at most a million pairs, which is too few for 200,000 rows to be indexed
 or searched for. With 1,000 peers each, the search pays.
+
+A *fragment* is the part of a plan that one node runs in the *engine*, DataFusion. Each leaf is an ``ExchangeInput``,
+whose ``phase`` is the index of its input here. ``keys`` are a join's equalities, with the left operand first, and
+``places`` is its test of points or shapes. :mod:`.held_rows` uses ``count_rows`` and ``has_few_values`` too.
 """
 
 from __future__ import annotations
@@ -81,6 +85,7 @@ class JoinSizes:
             if places.has_shapes:
                 return left * right >= _SHAPE_PAIRS_MIN
             enough /= _DISTANCE_COST
+        # Keys only reduce the pairs. So no sample is needed if there are no keys, or if even all pairs are too few.
         if left * right < enough or not keys:
             return left * right >= enough
         left_self_pairs = left * self._count_peers(join.left, [key.arguments[0] for key in keys])
@@ -126,6 +131,7 @@ class JoinSizes:
                 return counts[0]
             case SetOperation():
                 return sum(counts)
+        # This includes a join with a condition, which is assumed to have as many rows as its larger side.
         return max(counts, default=1)
 
     def has_few_values(self, relation: Relation, ids: frozenset[int]) -> bool:
@@ -169,6 +175,8 @@ class JoinSizes:
         """Estimate how many rows have the values of a random row, from the equal pairs in a sample."""
         if (counts := self._sample_counts(given, names)) is None:
             return given.row_count
+        # A value that occurs n times gives n * (n - 1) ordered pairs. The share of equal pairs is the chance that
+        # another row is a peer, and the 1 is the row itself.
         equal_pairs = int(counts @ (counts - 1))
         all_pairs = max(1, int(counts.sum())) ** 2
         return 1 + given.row_count * equal_pairs / all_pairs
@@ -186,7 +194,8 @@ class JoinSizes:
             batch = part if isinstance(part, pa.RecordBatch) else self._status.call_checked(part.read)
             rows = chance.choice(len(batch), min(len(batch), _SAMPLE_ROWS), replace=False)
             samples.append([as_large_string(take(batch.column(name), rows)) for name in names])
-        # Each combination gets one number, whose digits are the dictionary codes of its values.
+        # Each combination gets one number, whose digits are the dictionary codes of its values. The base is at least
+        # the size of the sample, which exceeds every code. It is odd, so that an overflow shifts no digit out.
         codes: np.ndarray = np.zeros(1, np.int64)
         for chunks in zip(*samples, strict=True):
             column = pa.concat_arrays(chunks)

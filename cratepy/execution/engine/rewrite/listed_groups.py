@@ -8,6 +8,10 @@ For example, ``count(DISTINCT name) … GROUP BY customer`` is renamed to ``_lis
 the names of each customer, and the kernel counts the distinct ones of all lists at once.
 
 A branch of the plan for each DISTINCT aggregate would instead read the input once for each, and join the results.
+
+The *engine* is DataFusion, and a *kernel* is our own function on whole arrays. ``HeldRows`` estimates whether the rows
+are many and fit in memory. ``NATIVE_EQUALITY`` and ``NATIVE_ORDER`` are the kinds of types that the engine compares and
+sorts as SQL does.
 """
 
 from __future__ import annotations
@@ -38,6 +42,7 @@ def list_groups(relation: Relation, held: HeldRows) -> Relation:
     def change(node: Relation) -> Relation:
         if not isinstance(node, Aggregation) or not _has_slow_aggregate(node):
             return node
+        # `likely_rows` is the estimated number of groups, or 0 if there is no estimate.
         are_few = 0 < node.likely_rows * _GROUP_ROWS_MAX < held.sizes.count_rows(node.child)
         if are_few or not held.are_many_and_fit(node):
             return node
@@ -69,11 +74,13 @@ def _is_slow(call: Expression) -> bool:
         case "any_value":
             return kind in (TypeKind.ARRAY, TypeKind.INTERVAL) and not call.order_by
         case "sum" | "avg" if call.is_distinct:
+            # A numeric of unlimited size is held as a text, and is left out.
             return value.type.is_integer or (kind == TypeKind.NUMERIC and not is_text(value.type))
         case "count" if call.is_distinct:
             # The engine counts distinct integers for all groups at once.
             return (kind in NATIVE_EQUALITY or is_text(value.type)) and not value.type.is_integer
         case "array_agg" | "string_agg" if call.is_distinct:
+            # Only the values are listed, so they must decide the order, and a separator must be the same for all rows.
             is_sorted_by_value = all(key.expression == value for key in call.order_by)
             return (
                 kind in NATIVE_ORDER - FLOAT_KINDS and is_sorted_by_value and all(map(is_constant, call.arguments[1:]))

@@ -5,6 +5,10 @@ several nodes. The search returns the sum for each row of ``a``, and the engine 
 
 :mod:`.range_joins` calls ``aggregate_by_search``. The *left* side, here ``a``, is streamed, and the *right* side is
 sorted and searched (:mod:`.searched_joins`).
+
+``searched.terms`` divides the join's condition into ``keys`` (equalities, with the left operand first), the filters of
+each side, and ``pair_tests``. The latter give the ``bounds`` (inequalities that a binary search answers), a test of
+points or shapes (``places``), and a ``residual`` that is tested for each pair. ``ids`` yields unused column ids.
 """
 
 from __future__ import annotations
@@ -49,6 +53,7 @@ def aggregate_by_search(aggregation: Aggregation, searched: SearchedJoin, ids: I
     keys = column_ids(*(key.expression for key in aggregation.keys))
     if not keys <= left or any(map(is_volatile, expressions_of(aggregation))):
         return None
+    # An aggregate such as max(a.x) is the same whether a left row comes once or once for each of its matches.
     of_left = [item for item in aggregation.aggregates if _needs_each_row_once(item.expression, left)]
     of_pairs = [item for item in aggregation.aggregates if item not in of_left]
     match [item.expression for item in of_pairs]:
@@ -64,9 +69,11 @@ def aggregate_by_search(aggregation: Aggregation, searched: SearchedJoin, ids: I
     # Each other aggregate has three steps: a partial one in the search, their merge, and a final expression.
     partials: list[Item] = []
     merged = of_left
+    # The columns of the result. That of avg(b.x), for example, becomes the merged sum divided by the merged count.
     shown = {item.id: item for item in identity_items(output_columns(aggregation))}
     for item in of_pairs:
         assert isinstance(item.expression, Aggregate)
+        # The search can aggregate only the values of the right side.
         if column_ids(item.expression) & left:
             return None
         split = split_aggregate(item.expression, ids.__next__)
@@ -104,9 +111,11 @@ def _count_distinct(
     join, terms = searched.join, searched.terms
     grouped = {key.expression.id for key in aggregation.keys if isinstance(key.expression, Column)}
     of_left = column_ids(*terms.left_filters, *(key.arguments[0] for key in terms.keys))
-    # All rows of a group must have the same matches, and equal values must not be told apart.
+    # All left rows of a group must have the same matches, so the condition may read only the left columns that are
+    # grouped. Of the right side, its tests of pairs may read only the counted value.
     if not grouped or not of_left | column_ids(*terms.pair_tests) <= grouped | {value.id}:
         return None
+    # Equal values such as -0.0 and 0.0 are merged below. That is safe only if the condition merely compares them.
     if has_several_forms(value.type) and (
         terms.residual or terms.places or any(bound.right != (value,) for bound in terms.bounds)
     ):

@@ -13,6 +13,15 @@ That side is read twice, so it must have no limit and no volatile call.
 
 ``a.n < b.n AND a.t < 100 / b.n`` must not fail for a row with ``b.n = 0`` that has no partner. The index therefore does
 without a bound that fails, and the written condition raises the error if a pair reaches it.
+
+``JoinTerms`` divides a condition into the *keys* (equalities), the bounds, a test of points or shapes (``places``), and
+the *residual*, which has to be tested for each pair. A search finds *candidates*. An inner join can filter those
+afterwards, but other uses need a search that applies the residual itself (``can_find_matches``). A join that
+``follows_key`` is on a unique key, so it has few pairs and is never searched.
+
+The operator above a join may need less than all pairs: only aggregates, or the first matches of each row. Each
+``_search_…`` method tries one such case, and returns None if it does not apply. ``find_join_below`` returns the join
+under an operator, with the ``values`` of the columns that are computed in between.
 """
 
 from __future__ import annotations
@@ -109,9 +118,11 @@ class _Rewriter:
         """Let the search aggregate the pairs of the join below, or return None if it cannot."""
         if (below := find_join_below(aggregation.child)) is None:
             return None
+        # A join that only tests `a.id <> b.id` gets the bound that neither is NULL, so that it can be searched too.
         join = bound_unequal(below.join)
         if not self._pays(join):
             return None
+        # The same aggregation, written in terms of the join's own columns.
         direct = map_expressions(aggregation, lambda value: substitute(value, below.values))
         assert isinstance(direct, Aggregation)
         for searched in self._list_searches(join):
@@ -120,7 +131,11 @@ class _Rewriter:
         return None
 
     def _search_first_rows(self, relation: Filter) -> Relation | None:
-        """Give a window only the first matches of each left row, among which are the first rows of each partition."""
+        """Give a window only the first matches of each left row, among which are the first rows of each partition.
+
+        For ``row_number() OVER (PARTITION BY a.id ORDER BY b.t) <= 3``, three matches of each row of ``a`` are enough.
+        The window and the filter remain, and choose among those.
+        """
         first = find_first_rows(relation)
         if first is None:
             return None
@@ -151,7 +166,10 @@ class _Rewriter:
     def _search_in_order(
         self, join: Join, order: tuple[SortKey, ...], limit: int, *, is_part: bool = False
     ) -> Relation | None:
-        """Find the first matches of each left row in an order. ``is_part`` is for one direction of a distance."""
+        """Find the first ``limit`` matches of each left row in an order.
+
+        The index must lead to them quickly. ``is_part`` waives that test for the parts of ``_search_by_distance``.
+        """
         searched = SearchedJoin(join, self._ids)
         if (order and searched.terms.places) or not all(is_sortable(key.expression, searched) for key in order):
             return None
@@ -160,7 +178,10 @@ class _Rewriter:
         return searched.build_pairs(order, limit) if is_chosen else None
 
     def _search_by_distance(self, join: Join, order: tuple[SortKey, ...], limit: int) -> Relation | None:
-        """Find the nearest rows in each direction by a search of its own."""
+        """Find the first matches in the order of ``abs(a.t - b.t)``, as a union of several searches.
+
+        One finds the nearest earlier rows, one the nearest later rows, and one the pairs with a NULL.
+        """
         parts = split_by_distance(order, output_ids(join.left))
         if not parts or join.kind != "inner" or not _can_read_twice(join):
             return None
@@ -173,7 +194,10 @@ class _Rewriter:
         return SetOperation(kind="union_all", children=tuple(branches), columns=output_columns(join))
 
     def _search_nearest_points(self, join: Join, order: tuple[SortKey, ...], limit: int) -> Relation | None:
-        """Search around each left point, unless the condition has a radius or a band that leaves few pairs."""
+        """Find the nearest points to each left point.
+
+        This is not done if the condition has a radius, or several bounds, which leave few pairs anyway.
+        """
         left = output_ids(join.left)
         nearest, terms = find_nearest_places(order, left, limit), classify_terms(join.condition, left)
         if nearest is None or terms.places or len(terms.bounds) > 1:
@@ -186,12 +210,13 @@ class _Rewriter:
         """Search by the conditions above a product, which is how a correlated subquery arrives."""
         child = relation.child
         if isinstance(child, Join) and child.kind == "anti" and may_fail(relation.predicate):
-            # The engine would evaluate the filter first, and so also for the rows that have a match.
+            # The engine would push the filter below the join, where it could fail for a row that the join drops.
             rows = self._search_pairs(child)
             return rows and Filter(block_pushdown(rows), relation.predicate)
         while isinstance(child, Filter | Project):
             child = child.child
-        # A sort between the two would be lost.
+        # Only filters and projections may lie above the join. `find_join_below` also skips sorts, whose order would be
+        # lost.
         if not isinstance(child, Join) or (below := find_join_below(relation)) is None:
             return None
         rows = self._search_pairs(below.join)
@@ -211,16 +236,22 @@ class _Rewriter:
         return rows and with_output(rows, output_columns(join))
 
     def _bound_existence(self, join: Join) -> Join:
-        """Give a bound to a semi or anti join that the planner has not reduced. A search stops at the first match."""
+        """Give a bound to a semi or anti join on ``<>``, as in ``EXISTS (… WHERE b.k = a.k AND b.id <> a.id)``.
+
+        A search stops at the first match, whereas the engine tests all pairs. Return the join itself if that gains
+        nothing.
+        """
         if (bounded := bound_unequal(join, allows_several=True)) is join:
             return join
         terms = classify_terms(join.condition, output_ids(join.left))
+        # With a single such test, a search is worth it only if some key has many rows.
         if len(terms.residual) == 1 and not self._sizes.has_frequent_key(join, terms.keys):
             return join
         searched = SearchedJoin(bounded, self._ids)
         return bounded if self._can_index(searched) and searched.can_find_matches else join
 
     def _search_directly(self, join: Join) -> Relation | None:
+        """Return the join's rows from one search, in the first direction that is possible, or None."""
         for searched in self._list_searches(join):
             if searched.join.kind == "inner" or searched.can_find_matches:
                 return searched.build_pairs()
@@ -235,6 +266,8 @@ class _Rewriter:
         if is_volatile(join.condition) or not _can_read_twice(join.left):
             return None
         read = [column for column in output_columns(join.left) if column.id in column_ids(join.condition)]
+        # Values such as -0.0 and 0.0 are equal, but a condition may tell them apart. These extra columns keep them
+        # distinct.
         signs = sign_items(read, self._ids)
         left = with_items(join.left, signs)
         values = [*map(reference, read), *map(item_reference, signs)]
@@ -243,18 +276,20 @@ class _Rewriter:
         distinct: Relation = Aggregation(left, tuple(keys.values()), ())
         equalities: list[Expression] = [not_distinct_from(value, renamed[value.id]) for value in values]
         if join.kind == "full":
-            # A right row without a match must not meet the left rows whose values are NULL.
+            # A right row without a match gets NULL for the left values, and must not meet the left rows whose values
+            # are NULL. So both sides get a column of TRUE, which is NULL in just those right rows.
             markers = [Item(next(self._ids), "", TRUE) for _ in range(2)]
             left, distinct = with_items(left, markers[:1]), with_items(distinct, markers[1:])
             equalities.append(Call("op_=", tuple(map(item_reference, markers)), BOOLEAN))
         kind = "right" if join.kind == "full" else "inner"
         condition = substitute(join.condition, renamed)
         pairs = self._search_directly(Join(kind, distinct, join.right, condition, join.likely_rows))
-        # The pairs may be many, so the hash table is built from the left rows.
+        # The pairs may be many. The made-up sizes (1, 2) make the engine build its hash table from the left rows.
         return pairs and Join(join.kind, left, pairs, conjunction(equalities), likely_rows=(1, 2))
 
     def _pays(self, join: Join, terms: JoinTerms | None = None) -> bool:
         """Return True if the join has bounds and enough pairs for a search, and the session allows one."""
+        # `asof_joins` has chosen already how an ASOF join runs.
         if join.follows_key or join.kind == ASOF:
             return False
         terms = terms or classify_terms(join.condition, output_ids(join.left))
@@ -276,7 +311,10 @@ class _Rewriter:
         return searched.is_possible and self._sizes.can_index_right(searched.join, searched.terms)
 
     def _list_directions(self, join: Join) -> list[Join]:
-        """Return the join and its mirror image, except a right join. The one with the smaller left side comes first."""
+        """Return the ways to write the join, the one with the smaller left side first.
+
+        An inner or full join can be mirrored. A left, semi or anti join cannot, and a right join becomes a left one.
+        """
         if join.kind in ("left", "semi", "anti"):
             return [join]
         kind = {"right": "left", "cross": "inner"}.get(join.kind, join.kind)
