@@ -2,23 +2,30 @@
 
 Values are therefore unique across the cluster and monotonic on each node. They have gaps, and values from different
 nodes do not reflect the order of allocation.
+
+Programs for PostgreSQL rely on that order, for example to find the rows that are newer than one they know. Sessions
+with its profile therefore get all their values from the master's range, at the cost of one request for each batch.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
 
+import msgspec
 import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.errors import NumericOverflow, SequenceExhausted, VersionConflict
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
+from cratepy.errors import NoMaster, NumericOverflow, SequenceExhausted, StaleRouting, VersionConflict
 from cratepy.model.catalog.sequences import Counter, SequenceDefinition, choose_farther
 from cratepy.model.cluster.commands import ReserveNumbers, SetCounter
+from cratepy.model.settings.session_settings import POSTGRES, PROFILE
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.shards.transactions.primaries import PASSING_ERRORS
 
-if TYPE_CHECKING:
-    from cratepy.cluster.service import ClusterService
+DRAW_NUMBERS: Final = "sequences/draw"
 
 #: The first and the largest range of sequence values that a node reserves. Each range doubles, and a restart skips the
 #: unused values.
@@ -33,12 +40,29 @@ SEQUENCE_CONFLICTS_MAX: Final = 100
 FarthestValue = Callable[[SequenceDefinition], Awaitable[int | None]]
 
 
+class DrawNumbers(msgspec.Struct, frozen=True, kw_only=True):
+    """Asks the master for the next values of a sequence."""
+
+    sequence: SequenceDefinition
+    count: int
+    #: The sender's cluster state, which may have a ``setval`` that the master has not applied yet.
+    state_version: int
+
+
+class DrawnNumbers(msgspec.Struct, frozen=True):
+    """The reply to DrawNumbers."""
+
+    numbers: list[int]
+
+
 class _Reservation:
     """The unused part of the range that this node has reserved from one sequence."""
 
     def __init__(self) -> None:
         self.numbers = range(0)
         self.epoch = 0
+        #: The master's term in which the range was reserved.
+        self.term = 0
         self.ahead = SEQUENCE_RANGE_MIN
         self.lock = trio.Lock()
 
@@ -51,24 +75,69 @@ class Sequences:
         self._farthest = farthest
         self._reserved: dict[str, _Reservation] = {}
 
-    async def allocate(self, sequence: SequenceDefinition, count: int, last_values: dict[str, int] | None) -> list[int]:
+    def register(self) -> None:
+        self._cluster.transport.register(DRAW_NUMBERS, DrawNumbers, self._on_draw)
+
+    async def allocate(
+        self,
+        sequence: SequenceDefinition,
+        count: int,
+        last_values: dict[str, int] | None,
+        settings: Mapping[str, object],
+    ) -> list[int]:
         """Return the next ``count`` values of a sequence, and record the last in the session's ``last_values``.
 
-        Values come from a range that this node has reserved, so they are not ordered across nodes and may have gaps.
+        The session's ``settings`` decide whether the values are ordered across nodes. They may have gaps.
         Nothing is recorded if ``last_values`` is None. Raises SequenceExhausted, and the errors of a cluster state
         command.
         """
+        if settings.get(PROFILE) == POSTGRES and lowest_protocol_level(self._cluster) >= Capability.ORDERED_SEQUENCES:
+            numbers = await self._draw_from_master(sequence, count)
+        else:
+            numbers = await self._draw(sequence, count, is_ordered=False)
+        _record_last_value(last_values, sequence, numbers[-1])
+        return numbers
+
+    async def _draw_from_master(self, sequence: SequenceDefinition, count: int) -> list[int]:
+        """Ask the master for values, and its successor if it fails. A lost reply only leaves a gap."""
+        deadline = trio.current_time() + limits.WRITE_RETRY_TIMEOUT_S
+        pause_s = limits.WRITE_RETRY_FIRST_S
+        while True:
+            await self._cluster.require_master()
+            state = self._cluster.state
+            request = DrawNumbers(sequence=sequence, count=count, state_version=state.version)
+            try:
+                reply: DrawnNumbers = await self._cluster.transport.request(
+                    state.master_id or self._cluster.node_id, DRAW_NUMBERS, request, reply_type=DrawnNumbers
+                )
+            except (*PASSING_ERRORS, NoMaster) as error:
+                if trio.current_time() >= deadline:
+                    raise NoMaster(f"No master has given out values of sequence {sequence.name}: {error}") from error
+            else:
+                return reply.numbers
+            await trio.sleep(pause_s)
+            pause_s = min(2 * pause_s, limits.WRITE_RETRY_MAX_S)
+
+    async def _on_draw(self, _source: str, request: DrawNumbers) -> DrawnNumbers:
+        version = request.state_version
+        await self._cluster.wait_for(lambda state: state.version >= version, timeout_s=limits.ROUTING_WAIT_S)
+        if not self._cluster.is_master:
+            raise StaleRouting("this node is not the master")
+        return DrawnNumbers(await self._draw(request.sequence, request.count, is_ordered=True))
+
+    async def _draw(self, sequence: SequenceDefinition, count: int, *, is_ordered: bool) -> list[int]:
+        """Take values from this node's range. If they are ordered, they follow those of all earlier masters."""
         reservation = self._reservation_for(sequence.key)
         async with reservation.lock:
             counter = self._cluster.state.counters.get(sequence.key)
-            if counter is None or counter.epoch != reservation.epoch:
+            is_overtaken = is_ordered and reservation.term != self._cluster.state.coordination.term
+            if counter is None or counter.epoch != reservation.epoch or is_overtaken:
                 reservation.numbers = range(0)
             numbers = list(reservation.numbers[:count])
             if missing := count - len(numbers):
                 await self._reserve(sequence, reservation, missing)
                 numbers += reservation.numbers[:missing]
             reservation.numbers = reservation.numbers[missing or count :]
-        _record_last_value(last_values, sequence, numbers[-1])
         return numbers
 
     async def set(
@@ -113,6 +182,7 @@ class Sequences:
         end = options.maximum if step > 0 else options.minimum
         for _ in range(SEQUENCE_CONFLICTS_MAX):
             seen = self._cluster.state.counters.get(sequence.key)
+            term = self._cluster.state.coordination.term
             counter = await self._find_position(sequence, seen)
             first = counter.last + step * counter.is_taken
             left = (end - first) // step + 1
@@ -125,7 +195,7 @@ class Sequences:
             except VersionConflict:
                 await self._wait_for_counter_change(sequence.key, seen)
                 continue
-            reservation.numbers, reservation.epoch = numbers, counter.epoch
+            reservation.numbers, reservation.epoch, reservation.term = numbers, counter.epoch, term
             reservation.ahead = min(2 * max(reservation.ahead, count), SEQUENCE_RANGE_MAX)
             return
         raise VersionConflict(

@@ -153,6 +153,7 @@ class ExecutionService:
         self._background_copies = 0
         self._batch_inserts: BatchInserter | None = None
         self._cluster = cluster
+        self._sequences = sequences
         self._shards = shards
         self._store = store = shards.store
         self._clock = clock
@@ -328,6 +329,8 @@ class ExecutionService:
             self.killer.start()
             self.cluster_totals.register()
             self.lock_reports.register()
+            if self._sequences is not None:
+                self._sequences.register()
             self.alter_cluster.register()
             self._writes.register()
             self._placed_writes.register()

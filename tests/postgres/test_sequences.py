@@ -39,6 +39,36 @@ def test_no_sequence_value_is_allocated_twice(tmp_path):
     assert len(set().union(*drawn)) == 16 * 148
 
 
+def test_with_the_profile_values_rise_across_nodes_and_masters(tmp_path):
+    def draw(nodes):
+        numbers = []
+        for node in nodes * 2:
+            with psycopg.connect(node.dsn, autocommit=True, user="app", password="secret") as session:
+                for statement in ("INSERT INTO doc.t (n) VALUES (1), (2) RETURNING id", "SELECT nextval('doc.s')"):
+                    numbers += [number for (number,) in session.execute(statement)]
+        return numbers
+
+    with Cluster(tmp_path) as cluster:
+        master = cluster.master()
+        others = [node for node in cluster.nodes if node is not master]
+        master.sql("CREATE USER app WITH (password = 'secret', profile = 'postgres')")
+        master.sql("GRANT ALL TO app")
+        master.sql("CREATE SEQUENCE s")
+        master.sql("CREATE TABLE t (id BIGINT DEFAULT nextval('s'), n INT) CLUSTERED INTO 1 SHARDS")
+        for node in others:  # The next master is left with lower values than the first.
+            node.sql("SELECT nextval('s')")
+        before = draw(cluster.nodes)
+        assert before == list(range(before[0], before[0] + 18))
+        wait_until_green(master)
+        master.kill()
+        after = draw(others)
+        assert after == list(range(after[0], after[0] + 12))
+        assert after[0] > before[-1]
+        others[0].sql("SELECT setval('s', 1000)")
+        assert draw(others) == list(range(1001, 1013))
+        cluster.discard()
+
+
 def test_setval_discards_the_ranges_of_all_nodes_and_needs_a_privilege(connect):
     first, second = connect(0), connect(1)
     first.execute("CREATE SEQUENCE tickets; CREATE USER guest WITH (password = 'p'); GRANT DQL TO guest")

@@ -158,7 +158,7 @@ class BlockWriter:
             for name, sequence in program.numbered:
                 if missing := wanted.pop(name, 0):
                     assert self._sequences is not None
-                    numbers[name] = await self._sequences.allocate(sequence, missing, context.drawn)
+                    numbers[name] = await self._sequences.allocate(sequence, missing, context.drawn, context.settings)
             unnamed = {
                 layout.column(name).oid: frozenset(rows)
                 for name, rows in (absent or {}).items()

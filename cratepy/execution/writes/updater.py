@@ -453,7 +453,7 @@ class Updater:
             return Decision(rows=found, errors=errors)
         for key, sequence in changes.drawn:
             assert self._sequences is not None
-            numbers = await self._sequences.allocate(sequence, len(found.positions), context.drawn)
+            numbers = await self._sequences.allocate(sequence, len(found.positions), context.drawn, context.settings)
             given[key] = pa.array(numbers, pa.int64())
         block, grown = await compute_inline_or_in_thread(
             context,

@@ -135,6 +135,7 @@ class Capability(IntEnum):
     UNDONE_DDL = 31  # Keeps the inverses of a transaction's DDL in the cluster state, and applies them as master.
     TEXT_SEARCH = 31  # Has the types tsvector, tsquery and regconfig, their functions, and those of pg_trgm.
     DATABASES = 31  # Keeps ``ClusterState.databases``, and confines the sessions that connect to one.
+    ORDERED_SEQUENCES = 31  # As master, gives out the values of sequences to other nodes.
     REPLACED_KEYS = 31  # Rewrites a table to remove or replace its primary key.
 
 

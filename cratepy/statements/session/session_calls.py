@@ -79,7 +79,7 @@ async def _call(session: Session, context: StatementContext, name: str, argument
     assert sequences is not None
     Access(session.services.cluster.state.roles, session.user).require("DML", *sequence.privilege_target)
     if name == "nextval":
-        return (await sequences.allocate(sequence, 1, session.sequence_values))[0]
+        return (await sequences.allocate(sequence, 1, session.sequence_values, context.settings))[0]
     await sequences.set(sequence, arguments[1], session.sequence_values, is_taken=all(arguments[2:]))
     return arguments[1]
 
