@@ -181,7 +181,8 @@ def test_raise_has_the_messages_and_codes_of_postgresql(compare, connect):
     session = connect()
     session.execute("DO $$ BEGIN RAISE NOTICE '% %% of %: %', 5, true, NULL; RAISE DEBUG 'hidden'; END $$")
     session.execute("DO $$ BEGIN RAISE 'a'; EXCEPTION WHEN OTHERS THEN RAISE INFO '% %', SQLSTATE, SQLERRM; END $$")
-    assert session.told == ["5 % of t: <NULL>", "P0001 a"]
+    session.execute("DO $$ BEGIN RAISE NOTICE '100% done'; EXCEPTION WHEN SQLSTATE '22p02' THEN NULL; END $$")
+    assert session.told == ["5 % of t: <NULL>", "P0001 a", "100% done"]
 
 
 def test_an_upsert_cannot_meet_a_row_twice(compare, connect):

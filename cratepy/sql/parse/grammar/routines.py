@@ -127,7 +127,7 @@ def _reread(cursor: Cursor) -> Cursor:
 
 
 def _parse_sqlstate(cursor: Cursor) -> str:
-    if not re.fullmatch("[0-9A-Z]{5}", cursor.text):
+    if not re.fullmatch("[0-9A-Za-z]{5}", cursor.text):
         raise cursor.error("expecting a SQLSTATE")
     return cursor.string()
 
@@ -156,6 +156,8 @@ def _parse_raise(cursor: Cursor) -> RaiseStep:
         start = cursor.start
         parse_expression(cursor)
         arguments.append(cursor.snippet(start, cursor.index))
+    if level == "notice" and not arguments:
+        pieces = ["%".join(pieces)]  # Earlier releases accept a single % in such a notice.
     if len(arguments) != len(pieces) - 1:
         raise SQLParseError("RAISE needs one parameter for each % in its message")
     options = dict(cursor.parse_list(_parse_raise_option)) if cursor.take("using") else {}
