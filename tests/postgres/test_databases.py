@@ -1,5 +1,7 @@
 """Tests CREATE DATABASE and DROP DATABASE as test runners use them, beside the tables of a real application."""
 
+import shutil
+import subprocess
 from functools import partial
 
 import psycopg
@@ -138,7 +140,7 @@ def test_a_drop_changes_nothing_in_other_schemas(runner, create, drop):
 def test_a_view_may_name_its_database(runner, connect):
     tests = connect(user="tester", dbname="test_shop")
     tests.execute("CREATE TABLE orders (id int) CLUSTERED INTO 1 SHARDS; INSERT INTO orders VALUES (1)")
-    tests.execute("CREATE VIEW recent AS SELECT id FROM test_shop.test_shop.orders")
+    tests.execute("CREATE VIEW recent AS SELECT test_shop.test_shop.orders.id FROM test_shop.test_shop.orders")
     tests.execute("CREATE MATERIALIZED VIEW kept AS SELECT id FROM test_shop.test_shop.orders")
     tests.execute("CREATE VIEW listed AS SELECT 1 AS id FROM test_shop.information_schema.tables LIMIT 1")
     for session in (tests, runner):
@@ -147,6 +149,19 @@ def test_a_view_may_name_its_database(runner, connect):
         session.execute("SELECT * FROM pg_depend")  # pg_dump reads it, which analyzes all views.
     with pytest.raises(psycopg.Error, match="Unexpected catalog name"):
         runner.execute("SELECT * FROM test_shop.public.real_orders")
+
+
+@pytest.mark.skipif(shutil.which("pg_dump") is None, reason="PostgreSQL is not installed")
+def test_a_dump_of_a_database_restores_into_it_without_errors(runner, connect):
+    tests = connect(user="tester", dbname="test_shop")
+    tests.execute("CREATE TABLE orders (id int) CLUSTERED INTO 1 SHARDS; INSERT INTO orders VALUES (1)")
+    call = partial(subprocess.run, check=True, stdout=subprocess.PIPE, timeout=120)
+    dsn = f"postgresql://tester:secret@127.0.0.1:{tests.info.port}/test_shop"
+    dump = call(["pg_dump", dsn]).stdout
+    runner.execute("DROP DATABASE test_shop")
+    runner.execute("CREATE DATABASE test_shop")
+    call(["psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", dsn], input=dump)
+    assert fetch(runner, "SELECT id FROM test_shop.orders") == [(1,)]
 
 
 def test_the_catalogs_know_the_database_of_a_session(runner, connect):

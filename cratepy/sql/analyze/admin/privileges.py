@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import assert_never
 
 from cratepy.errors import MissingPrivilege
-from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.names import DEFAULT_SCHEMA, SUPERUSER
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import statement_tree, tree
 
@@ -53,6 +53,8 @@ def check_statement_privileges(context: Context, node: statement_tree.Statement)
                 access.require("AL")
         case statement_tree.CreateSchemaNode(name=(name,)) if name == access.database:
             access.require("DDL", name)
+        case statement_tree.CreateSchemaNode(name=(name,)) if name == DEFAULT_SCHEMA and access.database:
+            pass  # The dump of a database has this reserved schema, which is never created.
         case (
             statement_tree.CreateAnalyzerNode()
             | statement_tree.DropAnalyzerNode()

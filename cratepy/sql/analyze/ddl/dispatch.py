@@ -249,7 +249,8 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
 def _create_schema(context: Context, node: statement_tree.CreateSchemaNode) -> tuple[AnalyzedStatement, str]:
     """Analyze CREATE SCHEMA, and return the statement with its command tag."""
     _, name = split_name(node.name)
-    if name == DEFAULT_SCHEMA and context.dump_mode == RESTORE:
+    is_own_database = name == context.catalog.access.database and name in context.catalog.state.schemas
+    if (name == DEFAULT_SCHEMA or is_own_database) and context.dump_mode == RESTORE:
         return wrap_plan(NoOperationPlan(), "CREATE")
     if name in SYSTEM_SCHEMAS or name == DEFAULT_SCHEMA:
         raise SQLParseError(f"Schema '{name}' is reserved")

@@ -516,7 +516,7 @@ def matches_qualifier(source: Source, qualifier: tuple[str, ...]) -> bool:
         return False
     if len(qualifier) > 1 and source.schema != qualifier[-2]:
         return False
-    return len(qualifier) < 3 or qualifier[0] == "crate"
+    return len(qualifier) < 3 or qualifier[0] in ("crate", source.schema)  # A database has its schema's name.
 
 
 def as_outer(expression: Expression) -> Expression:
