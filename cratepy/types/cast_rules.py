@@ -70,6 +70,8 @@ def _can_cast_array(source: DataType, target: DataType, *, explicit: bool) -> bo
     if target.kind == TypeKind.ARRAY:
         assert target.element is not None
         return can_cast(element, target.element, explicit=explicit)
+    if target.kind == TypeKind.OIDVECTOR and element.kind == TypeKind.REGTYPE:
+        return explicit
     if target.kind in (TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, TypeKind.OIDVECTOR):
         return (
             element.kind in NUMERIC_KINDS

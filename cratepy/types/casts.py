@@ -228,10 +228,14 @@ def _to_catalog_id(value: Any, source: DataType, target: DataType) -> int:
 
 
 def _lookup_procedure_oid(text: str) -> int:
-    """Return the oid of the function with this name, or 0 for ``-``. Raise Unparsable if there is no such function."""
+    """Return the oid of the function with this name, or 0 for ``-``. Raise Unparsable if there is no such function.
+
+    A ``regprocedure`` also lists the parameters, as in ``lower(text)``. All overloads have one oid here.
+    """
     if text == "-":
         return 0
-    oid = procedure_oid(text.strip().lower().removeprefix("pg_catalog.").strip('"'))
+    name = text.partition("(")[0] if text.rstrip().endswith(")") else text
+    oid = procedure_oid(name.strip().lower().removeprefix("pg_catalog.").strip('"'))
     if not is_procedure(oid):
         raise Unparsable(text)
     return oid

@@ -6,6 +6,7 @@ It follows PostgreSQL's ``format_type`` and ``to_regtype``, with the oids of Cra
 from __future__ import annotations
 
 import functools
+import re
 from typing import Final
 
 from cratepy.types.data_types import DataType, TypeKind, array_of, innermost
@@ -59,6 +60,10 @@ _ARRAY_OIDS: Final[dict[int, int]] = {
     },
 }
 _TYPMOD_HEADER: Final = 4
+_TYPE_MODIFIER: Final = re.compile(r" ?\( ?\d+ ?(?:, ?\d+ ?)?\)")
+#: The precision of a float chooses its type.
+_FLOAT_WITH_BITS: Final = re.compile(r"float ?\((\d\d?)\)")
+_REAL_BITS_MAX: Final = 24
 
 
 def format_type(oid: int | None, typmod: int | None) -> str | None:
@@ -132,9 +137,14 @@ def _oids_by_type_name() -> dict[str, int]:
 
 
 def type_oid_of_name(name: str) -> int | None:
-    """Return the oid of a type by its PostgreSQL or CrateDB name, or None if it is unknown."""
+    """Return the oid of a type by its PostgreSQL or CrateDB name, or None if it is unknown.
+
+    A length or a precision is ignored, as in ``varchar(30)`` or ``timestamp(3) with time zone``.
+    """
     plain = name.strip().lower().removeprefix("pg_catalog.").removeprefix('"pg_catalog".').strip('"')
-    return _oids_by_type_name().get(plain)
+    if (float_type := _FLOAT_WITH_BITS.fullmatch(plain)) is not None:
+        plain = "real" if int(float_type[1]) <= _REAL_BITS_MAX else "double precision"
+    return _oids_by_type_name().get(_TYPE_MODIFIER.sub("", " ".join(plain.split())))
 
 
 @functools.cache

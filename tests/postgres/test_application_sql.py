@@ -257,6 +257,37 @@ def test_the_operator_of_text_search_needs_no_spaces(compare, connect):
     assert run(connect(), f"SELECT c@@d FROM {source}") == [(1,)]
 
 
+def test_the_catalogs_find_functions_by_their_parameters(compare):
+    takes_type = (
+        "SELECT EXISTS (SELECT FROM pg_proc WHERE proname = 'lower' AND proargtypes = ARRAY['{0}'::regtype]::oidvector)"
+        " OR EXISTS (SELECT FROM pg_proc JOIN pg_cast ON ARRAY[casttarget]::oidvector = proargtypes"
+        " WHERE proname = 'lower' AND castsource = '{0}'::regtype)"
+    )
+    is_array = "typinput = 'array_in(cstring,oid,integer)'::regprocedure"
+    answers = compare(
+        [
+            *map(takes_type.format, ("text", "varchar", "character", "integer", "uuid")),
+            f"SELECT {is_array} FROM pg_type WHERE typname IN ('int4', '_int4') ORDER BY oid",
+        ]
+    )
+    assert answers == [[(True,)]] * 3 + [[(False,)]] * 2 + [[(False,), (True,)]]
+
+
+def test_types_have_their_standard_names_and_modifiers(compare):
+    names = ["nchar(3)", "nchar", "NCHAR VARYING(4)", "national char(2)", "national character varying(5)", "dec(4, 1)"]
+    modified = ["character varying(30)", "numeric(10, 2)", "timestamp(6) with time zone", "varchar (3)[]", "float(24)"]
+    answers = compare(
+        [
+            f"CREATE TABLE names ({', '.join(f'c{number} {name}' for number, name in enumerate(names))})",
+            "SELECT format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = 'names'::regclass"
+            " AND attnum > 0 ORDER BY attnum",
+            "SELECT 'abcd'::nchar(3), 1.25::dec(4, 1)",
+            *(f"SELECT '{name}'::regtype::oid::int" for name in modified),
+        ]
+    )
+    assert all(isinstance(rows, list) for rows in answers[1:])
+
+
 def test_assignments_cast_as_in_postgresql(compare):
     sources = {source: f"s{number}" for number, source in enumerate(VALUES)}
     columns = [f"{name} {source}" for source, name in sources.items()]

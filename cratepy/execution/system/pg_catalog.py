@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cache, partial
+from itertools import permutations
 from typing import Any, Final
 
 from cratepy.execution.system.foreign_keys import describe_for_pg_constraint, list_references
@@ -55,6 +56,10 @@ _INTERNAL_LANGUAGE: Final = 12
 _INTERNAL_TYPE: Final = 2281
 _ANY_ELEMENT_TYPE: Final = 2283
 #: The oid, name, kind and handler function of each access method. All methods of indexes work alike.
+#: The oids of ``text``, ``bpchar`` and ``varchar``. Rails follows their casts to learn what ``lower`` takes.
+_STRING_TYPES: Final = (25, 1042, 1043)
+#: As for PostgreSQL's own casts, the oids are below 16,384, so that pg_dump leaves them out.
+_FIRST_CAST_OID: Final = 10_000
 _ACCESS_METHODS: Final = (
     (2, "heap", "t", "heap_tableam_handler"),
     *((oid, name, "i", "bthandler") for name, oid in INDEX_METHODS.items()),
@@ -385,6 +390,18 @@ def _pg_views(view: SystemView) -> Iterator[Row]:
         }
 
 
+def _pg_cast(_view: SystemView) -> Iterator[Row]:
+    for oid, (source, target) in enumerate(permutations(_STRING_TYPES, 2), _FIRST_CAST_OID):
+        yield {
+            "oid": oid,
+            "castsource": source,
+            "casttarget": target,
+            "castfunc": 0,
+            "castcontext": "i",
+            "castmethod": "b",
+        }
+
+
 def _pg_am(view: SystemView) -> Iterable[Row]:
     for oid, name, kind, handler in _ACCESS_METHODS:
         yield {"oid": oid, "amname": name, "amtype": kind, "amhandler": procedure_oid(handler)}
@@ -504,6 +521,7 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
     "pg_am": _pg_am,
     "pg_attrdef": _pg_attrdef,
     "pg_attribute": _pg_attribute,
+    "pg_cast": _pg_cast,
     "pg_class": _pg_class,
     "pg_collation": _pg_collation,
     "pg_constraint": _pg_constraint,

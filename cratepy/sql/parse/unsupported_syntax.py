@@ -107,7 +107,7 @@ _CONSTRUCTS: Final = (
         "An interval with these fields or this precision",
     ),
     (r"(?:numeric|decimal) \( 0 , §- 0 ", "A negative scale"),
-    (r"(bit §varying|national §char(?:acter)?) ", "The type {}"),
+    (r"(bit §varying) ", "The type {}"),
     # Changes of rows
     (r"§(overriding \w+ value) ", "{} in this place"),
     (r"on conflict \( .* \) §where ", "ON CONFLICT with the predicate of an index"),

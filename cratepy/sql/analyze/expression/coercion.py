@@ -63,7 +63,8 @@ DOUBLE_BITS_MAX: Final = 53
 _LENGTH_MAX: Final = 2**31 - 1
 _WITH_LENGTH: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.BIT, TypeKind.FLOAT_VECTOR})
 
-
+#: Names of the SQL standard that portable schemas use. A user's own type of such a name takes precedence.
+_STANDARD_NAMES: Final = {"nchar": "character", "nchar varying": "character varying", "dec": "numeric"}
 _POSTGRES_ONLY_TYPES: Final = frozenset(
     {"money", "xml", "macaddr", "macaddr8", "cidr", "varbit", "pg_lsn"}
     | {"point", "line", "lseg", "box", "path", "polygon", "circle"}
@@ -91,6 +92,9 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
     if written.name == "vector" and (known is None or written.arguments):  # A user's own type has no length.
         context.require_in_definition("pgvector's spelling of a vector")
         known = DataType(TypeKind.FLOAT_VECTOR)
+    if known is None and written.name in _STANDARD_NAMES:
+        context.require_in_definition("The type {}", written.name)
+        return _scalar_type(context, msgspec.structs.replace(written, name=_STANDARD_NAMES[written.name]))
     if known is None and written.is_quoted and written.name.lower() in TYPE_NAMES:
         return _scalar_type(context, msgspec.structs.replace(written, name=written.name.lower(), is_quoted=False))
     if known is None and written.name.startswith("_") and written.name[1:] in TYPE_NAMES:

@@ -105,6 +105,8 @@ def _complete_type_name(cursor: Cursor, name: str) -> str:
             return f"{name} without time zone"
     if name == "interval" and cursor.peek() == "to" and cursor.peek(2) == "second":
         cursor.rewind(cursor.index + 3)  # Fields that go down to seconds cut nothing off.
+    if name == "nchar" or (name == "national" and (cursor.take("character") or cursor.take("char"))):
+        return "nchar varying" if cursor.take("varying") else "nchar"
     if name in ("character", "char") and cursor.take("varying"):
         return "character varying"
     return name
