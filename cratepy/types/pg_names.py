@@ -63,7 +63,8 @@ _TYPMOD_HEADER: Final = 4
 _TYPE_MODIFIER: Final = re.compile(r" ?\( ?\d+ ?(?:, ?\d+ ?)?\)")
 #: The precision of a float chooses its type.
 _FLOAT_WITH_BITS: Final = re.compile(r"float ?\((\d\d?)\)")
-_REAL_BITS_MAX: Final = 24
+#: The bits of the mantissa of a real.
+REAL_BITS_MAX: Final = 24
 
 
 def format_type(oid: int | None, typmod: int | None) -> str | None:
@@ -143,7 +144,7 @@ def type_oid_of_name(name: str) -> int | None:
     """
     plain = name.strip().lower().removeprefix("pg_catalog.").removeprefix('"pg_catalog".').strip('"')
     if (float_type := _FLOAT_WITH_BITS.fullmatch(plain)) is not None:
-        plain = "real" if int(float_type[1]) <= _REAL_BITS_MAX else "double precision"
+        plain = "real" if int(float_type[1]) <= REAL_BITS_MAX else "double precision"
     return _oids_by_type_name().get(_TYPE_MODIFIER.sub("", " ".join(plain.split())))
 
 

@@ -275,7 +275,7 @@ def test_the_catalogs_find_functions_by_their_parameters(compare):
 
 def test_types_have_their_standard_names_and_modifiers(compare):
     names = ["nchar(3)", "nchar", "NCHAR VARYING(4)", "national char(2)", "national character varying(5)", "dec(4, 1)"]
-    modified = ["character varying(30)", "numeric(10, 2)", "timestamp(6) with time zone", "varchar (3)[]", "float(24)"]
+    modified = ["character varying(30)", "numeric(10, 2)", "timestamp(6) with time zone", "numeric (3)[]", "float(24)"]
     answers = compare(
         [
             f"CREATE TABLE names ({', '.join(f'c{number} {name}' for number, name in enumerate(names))})",
@@ -286,6 +286,22 @@ def test_types_have_their_standard_names_and_modifiers(compare):
         ]
     )
     assert all(isinstance(rows, list) for rows in answers[1:])
+
+
+def test_constant_defaults_are_shown_with_their_types(compare):
+    defaults = {"varchar(3)": "x", "varchar": "", "text": "it''s", "char(2)": "a", "date": "2020-01-02", "jsonb": "{}"}
+    defaults |= {"mood": "glad", "mood[]": "{glad}", "varchar(5)[]": "{a}", "text[]": "{}", "boolean": "f", "bool": "t"}
+    defaults |= {"timestamp": "2020-01-01 00:00:00", "bigint": "5"}
+    columns = (f"c{number} {kind} DEFAULT '{text}'" for number, (kind, text) in enumerate(defaults.items()))
+    _, *answers = compare(
+        [
+            f"CREATE TABLE defaults ({', '.join(columns)})",
+            "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = 'defaults'::regclass ORDER BY adnum",
+            "SELECT column_default::text FROM information_schema.columns WHERE table_name = 'defaults'"
+            " ORDER BY ordinal_position",
+        ]
+    )
+    assert [len(rows) for rows in answers] == [len(defaults)] * 2
 
 
 def test_assignments_cast_as_in_postgresql(compare):

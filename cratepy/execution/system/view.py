@@ -22,12 +22,16 @@ from cratepy.model.catalog.system_tables import system_tables
 from cratepy.model.cluster.index_names import list_taken_names
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.settings.session_settings import CATALOG_SPELLING, CATALOG_TYPES, COMPATIBILITY, POSTGRES
+from cratepy.model.settings.session_settings import CATALOG_SPELLING, CATALOG_TYPES, COMPATIBILITY, POSTGRES, PROFILE
+from cratepy.model.settings.session_values import TRUE_WORDS
 from cratepy.support.records import dataclass
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.pg_names import format_type
+from cratepy.types.registry import postgres_type_oid
 
 #: Matches a default that calls ``nextval``, as it is stored.
 _NEXTVAL: Final = re.compile(r"nextval\('((?:[^']|'')*)'::regclass\)")
+_STRING: Final = re.compile(r"'(?:[^']|'')*+'")
 #: How PostgreSQL shows the common defaults, in whichever case they were written.
 _SPELLINGS: Final = {
     "null": None,
@@ -129,6 +133,8 @@ class SystemView:
         sql = shown_default(table, column)
         if sql is None or not (self.has_postgres_types or self.has_postgres_spelling) or is_dumping(self.context):
             return sql
+        if self.has_postgres_spelling and self.context.settings.get(PROFILE) == POSTGRES and _STRING.fullmatch(sql):
+            return self._show_constant(sql, column.declared_type)
         if (call := _NEXTVAL.fullmatch(sql)) is None:
             return _SPELLINGS.get(sql.lower(), sql) if self.has_postgres_spelling else sql
         parts, path = split_qualified_name(call[1].replace("''", "'")), self.context.search_path
@@ -137,6 +143,18 @@ class SystemView:
             if not any(parts[1] in list_taken_names(self.state, schema) for schema in earlier):
                 parts = parts[1:]
         return f"nextval({quote_literal(format_identifier(*parts))}::regclass)"
+
+    def _show_constant(self, sql: str, data_type: DataType) -> str:
+        """Return a string constant with the cast to its column's type. Without one, Rails sees no default."""
+        if data_type.kind == TypeKind.BOOLEAN:
+            return "true" if sql.strip("' ").lower() in TRUE_WORDS else "false"
+        element = innermost(data_type)
+        if (named := element.named) is not None:
+            parts = (named.name,) if named.schema in self.context.search_path else (named.schema, named.name)
+            name: str | None = format_identifier(*parts)
+        else:
+            name = "bpchar" if element.kind == TypeKind.CHARACTER else format_type(postgres_type_oid(element), None)
+        return f"{sql}::{name}{'' if data_type.element is None else '[]'}"
 
     def show_query(self, sql: str) -> str:
         """Return the query of a view as the session would have to write it, without secrets."""

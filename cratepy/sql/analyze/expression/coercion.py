@@ -50,6 +50,7 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.literal_format import literal_text
 from cratepy.types.numeric_keys import has_numeric_keys, restore_from_text
+from cratepy.types.pg_names import REAL_BITS_MAX
 from cratepy.types.registry import ADDED_TYPE_NAMES, TYPE_NAMES
 from cratepy.types.vector_measures import EARLIER_DIMENSIONS_MAX, VECTOR_DIMENSIONS_MAX
 from cratepy.types.written_times import explain_ambiguity
@@ -57,8 +58,7 @@ from cratepy.types.zoned_casts import convert_in_zone
 
 #: The maximum precision of a decimal in columns and in the engine.
 NUMERIC_DIGITS_MAX: Final = 38
-#: The mantissa bits of the two floating point types.
-REAL_BITS_MAX: Final = 24
+#: The bits of the mantissa of a double.
 DOUBLE_BITS_MAX: Final = 53
 _LENGTH_MAX: Final = 2**31 - 1
 _WITH_LENGTH: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.BIT, TypeKind.FLOAT_VECTOR})
