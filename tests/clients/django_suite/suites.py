@@ -20,7 +20,8 @@ KNOWN_FAILURES = {
     "COLLATE has no effect, so the catalogs do not show it.": """
         test_add_field_db_collation test_alter_field_db_collation test_alter_field_type_and_db_collation
         test_alter_field_type_preserve_db_collation test_alter_primary_key_db_collation test_db_collation_charfield
-        test_db_collation_textfield test_alter_field_pk_fk_db_collation test_create_fk_models_to_pk_field_db_collation""",
+        test_db_collation_textfield test_alter_field_pk_fk_db_collation
+        test_create_fk_models_to_pk_field_db_collation""",
     "CREATE COLLATION is refused.": """
         test_ci_cs_db_collation test_db_collation_arrayfield test_relation_to_collation_charfield
         test_unique_with_collation_charfield""",
