@@ -55,11 +55,11 @@ _IDENTITIES: Final = {"serial": "", "by default": "d", "always": "a"}
 _INTERNAL_LANGUAGE: Final = 12
 _INTERNAL_TYPE: Final = 2281
 _ANY_ELEMENT_TYPE: Final = 2283
-#: The oid, name, kind and handler function of each access method. All methods of indexes work alike.
 #: The oids of ``text``, ``bpchar`` and ``varchar``. Rails follows their casts to learn what ``lower`` takes.
 _STRING_TYPES: Final = (25, 1042, 1043)
 #: As for PostgreSQL's own casts, the oids are below 16,384, so that pg_dump leaves them out.
 _FIRST_CAST_OID: Final = 10_000
+#: The oid, name, kind and handler function of each access method. All methods of indexes work alike.
 _ACCESS_METHODS: Final = (
     (2, "heap", "t", "heap_tableam_handler"),
     *((oid, name, "i", "bthandler") for name, oid in INDEX_METHODS.items()),
