@@ -27,6 +27,7 @@ import numpy as np
 LIMB_DIGITS: Final = 8
 LIMB_BASE: Final[int] = 10**LIMB_DIGITS
 _POWERS: Final[Any] = 10 ** np.arange(LIMB_DIGITS + 1)
+#: The powers from 10 to 10**7 as a column, for counting the digits or the trailing zeros of many limbs at once.
 _INNER_POWERS: Final[Any] = _POWERS[1:-1, None].astype(np.uint32)
 #: The leading limbs of a divisor are joined up to this value, whose product with a limb fits in 64 bits.
 _LAST_LIMB_MAX: Final = 900 * LIMB_BASE
@@ -184,8 +185,10 @@ def round_to(numbers: DecimalArray, places: Any, mode: str = decimal.ROUND_HALF_
     digits = dropped - LIMB_DIGITS * np.arange(first, first + len(cut))[:, None]
     units = _POWERS.take(digits, mode="clip")
     if mode == decimal.ROUND_HALF_UP:
+        # Half a unit is added only in the limb that has the first dropped digit.
         cut += (units >> 1) * (digits <= LIMB_DIGITS)
     elif mode != decimal.ROUND_DOWN:
+        # ROUND_FLOOR rounds the magnitude of a negative number up, and ROUND_CEILING that of a positive one.
         cut += (units - 1) * (numbers.is_negative == (mode == decimal.ROUND_FLOOR))
     carry(kept)
     cut[:] = (cut / units).astype(np.int64) * units  # Doubles divide faster, and exactly enough for eight digits.
@@ -221,6 +224,7 @@ def _divide_limbs(dividend: Any, divisor: Any) -> Any:
         quotient[index] = _estimate(window) * reciprocal
         window -= divisor * quotient[index]
         carry(window)
+    # Add one if the divisor still fits into the remainder.
     quotient[0] += carry(rest[: len(divisor)] - divisor)[-1] >= 0
     return carry(quotient)
 
@@ -241,6 +245,7 @@ def estimate(numbers: DecimalArray) -> Any:
 
 def divide_to_digits(left: DecimalArray, right: DecimalArray, digits: int) -> DecimalArray:
     """Divide, and round half up to a number of significant digits."""
+    # Enough places are computed that even the smallest quotient has a digit to round by.
     quotient = divide(left, right, digits + 1 - (find_exponents(left) - find_exponents(right)).min())
     return round_to(quotient, digits - 1 - find_exponents(quotient))
 

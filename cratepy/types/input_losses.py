@@ -15,10 +15,12 @@ from cratepy.types.numeric_keys import decode_exactly, find_rounded_fraction
 SEARCHED_BYTES_MAX: Final = 16 * 1024
 SEARCHED_ROWS_MAX: Final = 32
 IGNORED_BOUNDS: Final = "The bounds of an array are ignored: its first index is always 1"
+#: Matches the beginning of an array with a lower bound other than 1 in any dimension, such as ``[1:2][0:``.
 OTHER_BOUNDS: Final = re.compile(r"\s*(?:\[1:\d+\])*\[(?!1:)-?\d+:")
 _ROUNDED_FRACTION: Final = "A long fraction is rounded to a double. Declare its key as NUMERIC to keep all digits"
 #: Turns digits and points into zeros. A search for 19 of those, 18 digits and a point, is cheaper than the pattern.
 _AS_ZEROS: Final = bytes.maketrans(b"123456789.", b"0" * 10)
+#: Matches 18 significant digits of a fraction: either they begin before its point, or after the point and any zeros.
 _LONG_FRACTION: Final = re.compile(rb"[1-9](?=[0-9]{0,40}+\.)[0-9.]{18}|\.0*+[1-9][0-9]{17}")
 
 

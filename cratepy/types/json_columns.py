@@ -7,6 +7,8 @@ empty string and NULL.
 
 A constant key is read by a typed decoder, which skips all other values without building them. Arrow's JSON reader would
 need one type for each key in all rows, and rounds numbers. A regular expression cannot tell the depth of a key.
+
+A *row function* is the general implementation of an SQL function, which handles one value at a time.
 """
 
 from __future__ import annotations
@@ -49,7 +51,9 @@ AS_OBJECT: Final = msgspec.json.Decoder().decode
 _KINDS: Final[np.ndarray] = np.full(256, NUMBER, np.int8)
 _KINDS[list(b'n"tf[{')] = NULL, STRING, BOOLEAN, BOOLEAN, ARRAY, OBJECT
 _ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
+#: Stands for a missing value, and is encoded as the empty string.
 _NOTHING: Final = msgspec.Raw()
+#: Matches a key that needs no escapes in JSON, so that it can name a field of a msgspec struct.
 _FIELD_NAME: Final = re.compile(r'[^"\\\x00-\x1f]{1,200}')
 #: Other threads can run after this many documents.
 _ROWS_PER_CALL: Final = 128
@@ -74,6 +78,7 @@ def can_read_key(key: object) -> bool:
 def read_key(texts: pa.Array, key: str) -> pa.Array:
     """Return the value of a key as it is written. The decoder validates the rest of each text, but builds nothing."""
     documents, unsure = _decode_each(texts, _make_key_decoder((key,)).decode)
+    # The raw values are joined by zero bytes, which JSON cannot contain, and are cut apart again as an Arrow array.
     return null_rows(_split(b"\0".join([*_get_values(documents), b""]), 0), unsure)
 
 
@@ -149,6 +154,7 @@ def _make_key_decoder(keys: tuple[str, ...]) -> msgspec.json.Decoder[Any]:
     kind: Any = msgspec.Raw
     for key in reversed(keys):
         holder: Any = msgspec.defstruct("Holder", [("value", kind, _NOTHING)], rename={"value": key}, gc=False)
+        # Any other JSON value is accepted too. It has no attribute ``value``, so the key counts as missing.
         kind = holder | list[msgspec.Raw] | str | float | bool | None
     return make_json_decoder(kind)
 

@@ -5,6 +5,8 @@ NumPy finds the quotes, brackets and commas of all rows at once, so the shapes o
 
 The texts must be valid, and written as ``jsonb`` or :func:`cratepy.types.json_columns.rewrite` writes them. That module
 also explains what NULL and the empty string mean here.
+
+A *kernel* computes an SQL function for a whole array, and the *row function* does so for one value.
 """
 
 from __future__ import annotations
@@ -58,6 +60,7 @@ class Members:
         depths = steps.cumsum(dtype=np.int32)
         # A member lies between two neighbours among a row's own brackets and commas.
         # The depth is 1 after its opening bracket and its commas, and 0 after its closing bracket.
+        # In ``[1,[2,3]]``, the marks have the depths 1 1 2 2 1 0. The first two and the last one are the row's own.
         outermost = np.flatnonzero(depths == (steps >= 0))
         edges = outside.take(outermost)
         positions = self._marks.take(edges)
@@ -164,6 +167,7 @@ def sort_members(rows: np.ndarray, keys: pa.Array) -> np.ndarray:
     names, codes = unquote(distinct.dictionary), distinct.indices.to_numpy()
     table = pa.record_batch([pc.binary_length(names), names], ["length", "name"])
     ranks = np.argsort(pc.sort_indices(table, [("length", "ascending"), ("name", "ascending")]).to_numpy())
+    # ``jsonb`` sorts keys by length and then by bytes. One integer combines a member's row and the rank of its key.
     places = rows * len(names) + ranks.take(codes)
     order = np.argsort(places, kind="stable")
     is_kept = np.diff(places.take(order), append=-1) != 0

@@ -6,6 +6,9 @@ its type behind is converted here: for a client, for a text, or for a key withou
 
 If the numbers were stored as clients see them, equal objects would have different texts, and every decoder would need
 decimals, or an update of one key would round the others.
+
+A *kept conflict* is a value that does not have its key's type, such as "ok" under a numeric key, and that the table has
+stored anyway. ``LONG_INTEGER`` is the numeric type of integers beyond 64 bits.
 """
 
 from __future__ import annotations
@@ -76,6 +79,7 @@ def write_json_column(objects: pa.Array, data_type: DataType) -> pa.Array:
         return pa.concat_arrays([write_json_column(half, data_type) for half in halves])
     irregular = find_rows(pc.match_substring_regex(texts, _IRREGULAR))
     found = _convert_column(change_rows(texts, irregular, partial(rewrite, decode=AS_OBJECT)), data_type)
+    # The rows that could not be converted as an array have become NULL, and are written one by one.
     left = find_rows(pc.and_(found.is_null(), texts.is_valid()))
     return change_rows(found, left, lambda _: write_each(texts.take(left)))
 
@@ -90,6 +94,7 @@ def _convert_column(texts: pa.Array, source: DataType) -> pa.Array:
         return change_rows(texts, find_rows(pc.match_substring_regex(texts, r"^-?\d+[.eE]")), _shorten_reals)
     members = Members(texts)
     if source.kind != TypeKind.OBJECT:
+        # This is an array, or a vector, whose elements are reals.
         indexes = np.flatnonzero(~members.has_key)
         return members.replace_values(indexes, _convert_column(members.values.take(indexes), source.element or REAL))
     names: dict[DataType, list[str]] = {}

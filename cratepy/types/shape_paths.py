@@ -18,12 +18,14 @@ def passes_date_line(path: Path, *, is_ring: bool) -> bool:
     """Return True if a path gets from one side of the date line to the other when its edges take the shorter way."""
     if not list_long_edges(path):
         return False
+    # A vertex on the date line itself belongs to neither side, so the test is repeated without those.
     apart = [vertex for vertex in path if -180 < vertex[0] < 180]
     return bool(list_long_edges(apart + apart[:1] if is_ring else apart))
 
 
 def count_laps(ring: Path) -> int:
     """Return how often a ring goes round the earth when its edges take the shorter way."""
+    # Each long edge crosses the date line, eastwards or westwards. Opposite crossings cancel out.
     return abs(sum(1 if start > end else -1 for start, end in list_long_edges(ring)))
 
 

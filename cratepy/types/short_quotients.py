@@ -8,6 +8,10 @@ straight to their place in the result::
 
 The division is long division, which finds twelve digits in each *step*. A double estimates them, and the exact
 remainder in integers corrects the estimate. The digits are then spelled in *groups* of four, one 32-bit word each.
+
+*Limbs* are the general and slower form of :mod:`cratepy.types.decimal_arrays`. A sortable string has a *header* of
+three characters for the sign and the exponent, and then the digits without trailing zeros. A negative one has 9 minus
+each digit, and ends in "~". All values here are NumPy arrays with an element for each row.
 """
 
 from __future__ import annotations
@@ -29,6 +33,7 @@ _STEP_DIGITS: Final = 12
 _STEP_BASE: Final[int] = 10**_STEP_DIGITS
 #: Arrow keeps a string of up to this length in its view.
 _INLINE_BYTES_MAX: Final = 12
+#: Row n is a mask of three words that keeps their first n bytes. Arrow wants zeros after a string in its view.
 _INLINE_MASKS: Final[Any] = (np.tri(_INLINE_BYTES_MAX + 1, _INLINE_BYTES_MAX, -1, np.uint8) * 255).view(np.uint32)
 
 
@@ -44,6 +49,9 @@ class ShortNumbers(NamedTuple):
 
     def find_leading_groups(self) -> tuple[Any, Any]:
         """Return the position and the value of each number's first group of four digits that is not zero."""
+        # Groups are counted from the point, so 123456.7 is 12|3456.7 and gives (1, 12). ``>> 2`` divides the exponent
+        # by four, and ``~exponent & 3`` is 3 less the remainder: how many of the first four digits belong to the next
+        # group.
         four_digits = self.digits // 10 ** (_DIGITS - 4)
         return self.exponents >> 2, np.floor(four_digits / _POWERS.take(~self.exponents & 3))
 
@@ -55,6 +63,7 @@ def read_short_numbers(array: pa.Array) -> ShortNumbers | None:
     size = array.type.byte_width // 8
     words = np.frombuffer(array.buffers()[1], np.int64, size * len(array), 8 * size * array.offset).reshape(-1, size)
     is_valid = unpack_validity(array)
+    # Arrow stores a count of the smallest unit, with the lowest 64 bits first. NULL is read as zero.
     units = words[:, 0].copy() if is_valid is None else words[:, 0] * is_valid
     if array.type.precision > _DIGITS:
         # The higher words of a short number only repeat its sign.
@@ -65,6 +74,7 @@ def read_short_numbers(array: pa.Array) -> ShortNumbers | None:
         return None
     magnitudes = np.maximum(np.abs(units), 1)
     # The exponent of a double gives the number of bits, and that leaves two choices for the number of digits.
+    # For example, 999 and 1000 both have 10 bits, which gives the power 3. The comparison lowers that of 999 to 2.
     bits = (magnitudes.astype(np.float64).view(np.int64) >> 52) - 1022
     powers = bits * 1233 >> 12  # 1233 / 4096 is about the decimal logarithm of 2.
     powers -= magnitudes < _POWERS.take(powers)
@@ -83,6 +93,7 @@ def divide_short_numbers(left: ShortNumbers, right: ShortNumbers, digits: Any) -
     The result is NULL for a division by zero, and where rounding gives the next power of ten.
     """
     steps = _divide(left.digits, right.digits, digits)
+    # The first step has 13 digits, unless rounding has turned 9.99... into 10.
     is_known = left.is_valid & (right.signs != 0) & (steps[0] < 10 * _STEP_BASE)
     return _write_sortable(steps, left.signs * right.signs, find_quotient_exponents(left, right), is_known)
 
@@ -90,7 +101,10 @@ def divide_short_numbers(left: ShortNumbers, right: ShortNumbers, digits: Any) -
 def _divide(dividends: Any, divisors: Any, digits: Any) -> list[Any]:
     """Return the first 13 digits of the quotients, and then twelve at a time, with zeros after the last one."""
     reciprocals, rests = 1 / divisors, dividends
+    # 2 / 3 to 15 digits gives the steps 6666666666666 and 660000000000. A step's *unit* is the value of its last wanted
+    # digit, here 1 and 10**10. Rounding adds the unit to the last step, which becomes 670000000000.
     steps, units = [], []
+    # ``done`` counts the digits of the earlier steps and the extra digit of the first one.
     for done in range(1, int(np.max(digits)), _STEP_DIGITS):
         wanted = np.clip(digits - done, 0, _STEP_DIGITS)
         # A smaller dividend is scaled by ten more, so that its quotient does not begin with a zero.
@@ -103,7 +117,8 @@ def _divide(dividends: Any, divisors: Any, digits: Any) -> list[Any]:
         rests -= divisors * is_too_small
         units.append(_POWERS.take(_STEP_DIGITS - wanted))
         steps.append((found + is_too_small) * units[-1])
-    # A step without any digit has the unit 10¹², and so carries the rounding over to the one before it.
+    # Round up if the rest is at least half the divisor, and carry from the last step back to the second. A row that
+    # wants no digit of a step has the unit 10¹² there, and so passes its carry on to the step before.
     carried = 2 * rests >= divisors
     for step, unit in zip(steps[:0:-1], units[:0:-1], strict=True):
         step += carried * unit
@@ -117,11 +132,13 @@ def _write_sortable(steps: list[Any], signs: Any, exponents: Any, is_known: Any)
     """Write each number into a row of 4-byte words, and return views of those rows."""
     count, is_negative = len(signs), signs < 0
     has_negatives = is_negative.any()
+    # A row has a word for the header and the first digit, three for each step, and one for the end marker.
     words: Any = np.empty((count, 3 * len(steps) + 2), np.uint32)
     first = steps[0] // _STEP_BASE
     steps[0] -= first * _STEP_BASE
     least = int(exponents.min())
     span = int(exponents.max()) - least + 1
+    # The headers are looked up in a table of all exponents that occur, for each of the signs -1, 0 and 1.
     first_words = _spell_headers(least, span).take((signs + 1) * span + exponents - least)
     # The first word has the three bytes of the header and the first digit. A negative number has 9 minus each digit.
     first_digits = np.where(is_negative, 9 - first, first) if has_negatives else first
@@ -155,6 +172,7 @@ def _spell_headers(least: int, span: int) -> Any:
 def _count_group_digits() -> Any:
     """Return the length of each text from 0000 to 9999 without its trailing zeros. That of 0000 is far below zero."""
     groups = np.arange(10_000)
+    # 1200 gives 2. The value for 0000 ensures that such a group never lengthens a string.
     return np.where(groups, (groups[:, None] % _POWERS[1:5] != 0).sum(axis=1), -(2**14)).astype(np.int16)
 
 

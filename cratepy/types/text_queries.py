@@ -83,7 +83,10 @@ class Piece(NamedTuple):
     gap_after: int = 0
 
 
+#: Matches a lexeme (group 1) and the weights or the star after its colon (group 2), as in ``cat:AB*``. Without quotes,
+#: a lexeme has no white space, operator or colon unless a backslash escapes it.
 _OPERAND: Final = re.compile(rf"({QUOTED_LEXEME}|(?![':])(?>[^\s!&|()<:\\]++|\\.)++)(?::([a-dA-D*]*+))?", re.DOTALL)
+#: Matches ``&``, ``|``, ``<->`` or ``<N>``, whose distance is group 1.
 _OPERATOR: Final = re.compile(r"[&|]|<(?:-|([0-9]{1,9}))>")
 _SPACE: Final = re.compile(r"\s*")
 #: The codes of the binary format.
@@ -201,6 +204,7 @@ def join_pieces(operator: str, pieces: Sequence[Piece], distances: Sequence[int]
         if piece.query is not None:
             gaps.append(min(gap, DISTANCE_MAX))
             gap = piece.gap_after
+    # The first gap lies before the phrase, the others are its distances, and what is left in ``gap`` follows it.
     return Piece(join_queries(PHRASE, operands, gaps[1:]), gaps[0] if gaps else gap, gap)
 
 

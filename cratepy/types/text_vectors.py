@@ -93,6 +93,7 @@ def find_entries(vector: str, lexeme: str, *, is_prefix: bool) -> list[tuple[str
     found = []
     at = vector.find(sought)
     while at >= 0:
+        # Only a match at the beginning of an entry counts.
         if (at == 0 or vector[at - 1] == " ") and (entry := _ENTRY.match(vector, at)):
             if is_prefix or entry[1] == quoted:
                 found.append((unquote_lexeme(entry[1]), dict(_read_positions(entry[2]))))
@@ -103,6 +104,7 @@ def find_entries(vector: str, lexeme: str, *, is_prefix: bool) -> list[tuple[str
 def count_entries(vector: str) -> tuple[int, int]:
     """Return the number of lexemes in a canonical vector, and that of its positions. A stripped lexeme has one."""
     spend_work(10 * len(vector))
+    # Removing the lexemes counts them, and leaves the lists of positions. Each comma there adds a position.
     positions, lexemes = _QUOTED.subn("", vector)
     return lexemes, lexemes + positions.count(",")
 
@@ -126,6 +128,7 @@ def list_lexemes(vectors: pa.Array) -> pa.Array:
     places = np.flatnonzero((np.arange(len(rows)) - pieces.offsets.to_numpy()[rows]) % 2)
     lexemes, rows = pieces.values.take(places), rows[places]
     if has_escapes.true_count:
+        # The vectors with escapes are parsed one by one, and their lexemes are merged in by row.
         others = pa.array([list(read_vector(vector)) for vector in vectors.filter(has_escapes).to_pylist()])
         other_rows = pc.indices_nonzero(has_escapes).take(pc.list_parent_indices(others))
         rows = np.concatenate([rows, other_rows.to_numpy().astype(rows.dtype)])

@@ -6,6 +6,9 @@ so that the other parts of the key still find its row.
 For an index of ``(owner, tags)``, the rows ``(7, ['a', 'b'])`` and ``(8, [])`` give the entries (7, 'a') and (7, 'b')
 of row 0, and (8, NULL) of row 1. Each of the two columns is a *part* of the key. A part that is an expression is
 computed for whole arrays if ``array_keys`` can do that, and otherwise row by row, within limits on time and size.
+
+A *source* is the name under which a column is stored, and a *leaf* is a key of an object that can be read as a
+sub-column. A ``Meter`` charges the time of expressions to the index's ``allowance``, and raises once that is used up.
 """
 
 from __future__ import annotations
@@ -76,6 +79,7 @@ def read_entries(
     blocks: Iterable[IndexedBlock], spec: IndexSpec, layout: Layout, check: Callable[[], None]
 ) -> Iterator[Entries]:
     """Yield the entries of adjacent blocks in batches, including those of deleted rows. ``check`` may raise."""
+    # ``first`` is the position of the next batch's first row among the rows of all blocks.
     first, room = 0, _Room()
     for block in blocks:
         for piece in split_block(block) if isinstance(block, StoredBlock) else (block,):
@@ -96,8 +100,9 @@ def read_column(block: IndexedBlock | BlockPiece, source: str, layout: Layout) -
         else:
             array = block.column(source) if isinstance(block, BufferedBlock) else block.values(source, None)
     elif leaf is None or not block.has(leaf.base):
-        array = layout.fill_missing(source, block.row_count)
+        array = layout.fill_missing(source, block.row_count)  # The block is older than the column.
     elif isinstance(block, BlockPiece):
+        # The block has the object but not this sub-column, so the key is extracted from the object.
         array = shred(block.values(leaf.base, None), [leaf])[0]
     else:
         array = key_column(block, leaf, None)[0]
@@ -121,6 +126,7 @@ def _read_parts(
         if (array := compute_array(part.expression, arrays, block.row_count)) is not None:
             whole[number] = array
         else:
+            # An index keeps only the beginning of a text. A text that is split into lexemes has to stay whole.
             is_cut = part.type.kind is TypeKind.TEXT and not part.has_lexemes
             computed[number] = _ComputedPart(part.expression, columns, arrays, is_cut=is_cut)
     if not computed:
@@ -154,6 +160,7 @@ class _ComputedPart:
 
     def read_rows(self, start: int, end: int) -> Iterator[dict[int, Any]]:
         inputs = [from_arrow(array[start:end], self._columns[key].type) for key, array in self._arrays.items()]
+        # The range supplies the rows of an expression that reads no column.
         for _, *cells in zip(range(start, end), *inputs, strict=True):
             yield dict(zip(self._columns, cells, strict=True))
 
@@ -162,6 +169,7 @@ class _ComputedPart:
         return _cut_texts(value) if self._is_cut else value
 
     def encode(self, values: list[Any], failed: list[int]) -> pa.Array:
+        """Return computed values as an array. If any does not fit the type, all their rows are added to ``failed``."""
         try:
             return to_arrow(values, self._type, for_storage=True)
         except VALUE_ERRORS:
@@ -185,6 +193,7 @@ def _compute_rows(
     for cells in inputs:
         meter.begin_row()
         end_if_abandoned()
+        # Each row adds its share, and unused shares are saved up to ``run_bytes``.
         room.left_bytes = min(room.left_bytes, run_bytes) + allowed_bytes
         values = []
         for part, row in zip(parts, cells, strict=True):
@@ -222,6 +231,7 @@ def _pair_with_rows(
     if not spec.has_elements:
         yield rows, converted
         return
+    # At most one part has elements. The values of the other parts are repeated for each element of their row.
     lists, part = next(pair for pair in pairs if pair[1].has_elements)
     rows, elements = _list_elements(list_lexemes(lists) if part.has_lexemes else lists, rows, part.type)
     for start in range(0, len(rows), limits.SEGMENT_BLOCK_ROWS):
@@ -241,7 +251,7 @@ def _list_elements(array: pa.Array, rows: np.ndarray, element: DataType) -> tupl
 
 
 def _convert(array: pa.Array, part: KeyPart, rows: np.ndarray, failed: list[int]) -> pa.Array:
-    """Return the sortable form of values. The rows near one that has none, such as a huge JSON number, have failed."""
+    """Return the sortable form of values. If one has none, such as a huge JSON number, its whole batch fails."""
     if part.form is not Form.ORDER_KEY:
         return to_sortable_array(array, part.form, part.type)
     results = []

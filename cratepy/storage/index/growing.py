@@ -5,6 +5,9 @@ latest rows therefore get a small section of their own, which Python sorts in a 
 
 A *range* is some buffered rows that scans read like a segment. After three single inserts into a range of 1,000 rows,
 its index has the old section of 1,000 keys and a new one of three, and a search looks in both.
+
+A key has a *part* for each column, and each part is encoded as a tuple of integers, its *words*
+(:mod:`cratepy.storage.index.keys`). A *section* is one sorted list of keys, which has an array for each word.
 """
 
 from __future__ import annotations
@@ -45,14 +48,17 @@ class GrowingIndex(NamedTuple):
             positions=memoryview(array("I", positions)),
             unknown=memoryview(b""),
         )
+        # The new section includes the rows that were added before, so it replaces their section.
         built = self.whole.sections[:-1] if self.added else self.whole.sections
         return GrowingIndex(SortedIndex([*built, section], has_elements=False), self.row_count + len(keys), added)
 
 
 def _list_columns(values: Sequence[Words]) -> tuple[WordColumn, ...]:
     """Return the words of one part by column. Like any part, one of only NULLs has at least two columns."""
+    # The values (0, 44), (0, 50) and NULL, which is (1,), give the columns 0 0 1 and 44 50 0.
     columns = []
     for words in zip_longest(*values, fillvalue=0):
+        # The arrays are unsigned, so negative words are stored as distances from the smallest.
         base = min(0, *words)
         columns.append(WordColumn(base, memoryview(array("Q", [word - base for word in words] if base else words))))
     return tuple(columns) if len(columns) > 1 else (columns[0], WordColumn(0, None))

@@ -3,6 +3,8 @@
     magic (8) | arrays, each padded to 8 bytes | msgpack: where the arrays of each section are | its size (u64)
 
 The contents come last, so that a writer holds only one section. The manifest has the checksum of the file.
+
+A *section* is one sorted list of keys, which consists of arrays of unsigned integers (see ``sorted_index``).
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ _Array = tuple[int, int, int]
 
 class _StoredSection(msgspec.Struct, frozen=True):
     key_count: int
+    # For each column of the key, and each integer into which its values are encoded: the smallest of those integers,
+    # and the array of the distances from it, or None if all are equal.
     parts: list[list[tuple[int, _Array | None]]]
     are_cut: tuple[bool, ...]
     starts: _Array | None

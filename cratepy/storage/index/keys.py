@@ -45,11 +45,13 @@ KeyRange = tuple[tuple[Words, Words], ...]
 
 NOT_NULL: Final[Words] = (0,)
 NULL: Final[Words] = (1,)
-#: No value has these words.
+#: No value has these words, so a search for them finds nothing.
 NO_VALUE: Final[Words] = (2,)
 
 _LARGEST: Final = 2**63 - 1
+#: A table for ``bytes.translate`` that adds one to each byte. UTF-8 never has the byte 255.
 _RAISE_BYTES: Final = bytes([*range(1, 256), 255])
+#: Entry n unpacks n big-endian words.
 _UNPACK_WORDS: Final = [struct.Struct(f">{count}Q").unpack for count in range(INDEX_TEXT_BYTES_MAX // WORD_BYTES + 2)]
 
 
@@ -59,6 +61,7 @@ class Form(enum.Enum):
     INTEGER = enum.auto()
     FLOAT = enum.auto()
     TEXT = enum.auto()
+    # The value is spelled as a text that sorts as it does.
     ORDER_KEY = enum.auto()
 
 
@@ -82,6 +85,7 @@ def choose_form(data_type: DataType) -> Form:
     kind, definition = stored_type(data_type), DEFINITIONS[data_type.kind]
     if pa.types.is_floating(kind):
         return Form.FLOAT
+    # Such a type, an enum for example, does not sort as its stored values do.
     if definition.sort_key is not None or data_type.named is not None:
         return Form.ORDER_KEY
     if is_fixed_width(kind) or kind == pa.bool_():

@@ -10,6 +10,9 @@ For about four rows from two indexes, every second key is sampled, and the secon
 
 The threshold is 4, so the first *round* has the rows of 1, 2, 3 and 4. The caller sorts within a round, and stops
 asking for rounds once it has enough rows.
+
+An index consists of sorted *sections*. A key has a *part* for each column, and each part is a tuple of integers, its
+*words*, of which the first is 1 for NULL. A section that leaves out the last words of long texts has *cut* that part.
 """
 
 from __future__ import annotations
@@ -40,12 +43,14 @@ class _Cursor:
 
     def sample(self, rows: int, *, is_descending: bool) -> list[Words] | None:
         """Return the key of the last of the next ``rows`` rows, or None if fewer are left."""
+        # If keys repeat, ``starts`` has the index of each key's first row. Otherwise each key has one row.
         starts = self.section.starts
         first, end = (self.first, self.end) if starts is None else (starts[self.first], starts[self.end])
         if rows > end - first:
             return None
         entry = end - rows if is_descending else first + rows - 1
         key = entry if starts is None else bisect_right(starts, entry) - 1
+        # A word is stored as its distance from ``base``, and has no array if it is the same in all keys.
         found = [tuple([base if view is None else base + view[key] for base, view in part]) for part in self.parts]
         # The other words of a NULL mean nothing, and differ between sections.
         return [NULL if words[0] else words for words in found]
@@ -127,6 +132,7 @@ def _choose_threshold(cursors: Sequence[_Cursor], rows: int, *, is_descending: b
 
     If few rows are left, the key is empty, and so equal to all.
     """
+    # Each turn of the loop passes ``step`` rows of the cursor whose sample comes first, and samples that one again.
     step = max(rows // len(cursors), 1)
     choose = max if is_descending else min
     keys = (cursor.sample(step, is_descending=is_descending) for cursor in cursors)

@@ -105,6 +105,7 @@ class SortedIndex:
                     return None
                 found.append(positions)
         if lookup.groups:
+            # A group finds the rows that all its lookups find, each possibly by another element of the row's array.
             found += [self._find_common(group).astype(np.uint32).data for group in lookup.groups]
         if not found:
             return NO_ROWS
@@ -156,10 +157,12 @@ def _find_integers(section: Section, integers: np.ndarray, rows_max: float) -> m
     """Return the rows whose first part is one of some ascending integers, or None if there are too many."""
     spend_work(8 * SEARCH_NS + _INTEGER_NS * len(integers))
     end = narrow(section.parts[0], NOT_NULL, 0, section.key_count)[1]
+    # Word 1 of the first part is the integer itself. The keys before ``end`` are those that are not NULL.
     base, distances = section.parts[0][1]
     highest = base if distances is None or not end else base + distances[end - 1]
     integers = integers[bisect_left(integers.data, base) : bisect_right(integers.data, highest)]
     if distances is None or not len(integers):
+        # Either no wanted integer is within the section's range, or all keys have the one that is.
         return section.read_positions(0, end if len(integers) else 0)
     words = np.asarray(distances[:end])
     # With another type, NumPy would convert all words. A difference beyond 2**63 wraps around to the right bits.

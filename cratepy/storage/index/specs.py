@@ -136,6 +136,7 @@ class IndexSpec:
     def _encode_values(self, values: Collection[Any]) -> Lookup:
         if len(values) >= _MANY_INTEGERS and self.parts[0].form is Form.INTEGER:
             integers = np.array(list(values))
+            # A fraction, a NULL or a huge integer gives another type, and is searched for in the general way.
             if integers.dtype == np.int64:
                 return Lookup((), np.unique(integers))
         return Lookup([self.key_range((value,)) for value in values])
@@ -163,6 +164,7 @@ def list_declared(layout: Layout) -> Mapping[str, IndexSpec]:
 
 def make_spec(layout: Layout, *sources: str) -> IndexSpec | None:
     """Return the specification of an index of columns and sub-columns, or None if one of them is unknown."""
+    # This cache is shared with ``list_declared``, whose result is stored under the key None.
     found: IndexSpec | None = layout.index_specs.get(sources)
     if found is None:
         found = _resolve([IndexKey(sql="", source=source) for source in sources], layout)
@@ -174,6 +176,7 @@ def make_spec(layout: Layout, *sources: str) -> IndexSpec | None:
 def _resolve(
     keys: Sequence[IndexKey], layout: Layout, allowance: Allowance | None = None, method: str = "btree"
 ) -> IndexSpec | None:
+    """Return the specification of an index with these keys, or None if they no longer fit the table."""
     parts = resolve_parts(keys, layout, splits_arrays=True)
     if parts is None:
         return None
@@ -223,6 +226,7 @@ def _read_expression(encoded: bytes, layout: Layout) -> Expression | None:
 
 
 def _find_type(source: str, layout: Layout) -> DataType | None:
+    """Return the current type of a column or sub-column, or None if the table no longer has it."""
     leaf = layout.subcolumns.get(source)
     return leaf.type if leaf is not None and leaf.base in layout.types else layout.types.get(source)
 

@@ -7,6 +7,10 @@ hashes, so a change to them needs a new ``_HASH_FORMAT``.
 For ``UNIQUE (lower(email), team)``, the row ``('Ann@x', 7)`` has the key ``('ann@x', 7)``. Each value becomes a *word*
 of 64 bits, the words are mixed by multiplying and shifting, and the upper 40 bits are the hash. ``hash_row`` does that
 in Python and ``hash_rows`` in NumPy, and the two must agree exactly.
+
+A *source* is the name under which a column is stored. A part's ``form`` says how its values are encoded: as integers,
+floats, texts, or (ORDER_KEY) by Python code for each value. A ``Meter`` charges the time of expressions to the index's
+``allowance``, and raises once that is used up.
 """
 
 from __future__ import annotations
@@ -101,6 +105,7 @@ class _Value:
         part = self.part
         spend_work(_ARRAY_VALUE_NS * count)
         arrays = {key: read_array(column.name) for key, column in self.columns.items()}
+        # A plain column has the id 0. ``compute_array`` returns None if it cannot compute the expression for arrays.
         array = arrays[0] if part.expression is None else compute_array(part.expression, arrays, count)
         if array is None or part.form is Form.ORDER_KEY:
             return self._compute_words(arrays, count)
@@ -120,6 +125,7 @@ class _Value:
         for start in range(0, count, EVALUATED_ROWS):
             inputs = [from_arrow(array.slice(start, EVALUATED_ROWS), kind) for array, kind in arrays]
             with nullcontext() if allowance is None else Meter(allowance, row_bytes=size // count) as meter:
+                # An expression without columns gets an empty tuple for each row.
                 for cells in zip(*inputs, strict=True) if inputs else [()] * min(EVALUATED_ROWS, count - start):
                     if meter is not None:
                         meter.begin_row()
@@ -143,6 +149,7 @@ class UniqueKey(IndexSpec):
     __slots__ = ("_condition", "_values", "index", "is_usable", "sources")
 
     def __init__(self, index: SortedIndexDefinition, layout: Layout) -> None:
+        # The condition of a partial index is resolved as one more part, and is taken off the list again below.
         parts = resolve_parts((*index.keys, *filter(None, [index.condition])), layout, splits_arrays=False)
         allowance = open_allowance(layout.definition, index)
         variant = (_HASH_FORMAT, len(index.keys), index.nulls_are_equal)
@@ -202,6 +209,7 @@ class UniqueKey(IndexSpec):
                     hashes[~is_valid] = NO_KEY
         hashes[[row for _, _, failed in parts for row in failed]] = FAILED
         if self._condition is not None:
+            # A row whose condition is false or NULL has no key, even if its key's expression has failed.
             words, is_valid, failed = self._condition.read_words(read_array, count)
             is_excluded = words == 0 if is_valid is None else (words == 0) | ~is_valid
             hashes[is_excluded] = NO_KEY
@@ -217,6 +225,7 @@ class UniqueKey(IndexSpec):
 
 def list_unique_keys(layout: Layout) -> Sequence[UniqueKey]:
     """Return the keys that a write has to check."""
+    # The class and, below, the function serve only as distinct keys in the layout's cache.
     found: Sequence[UniqueKey] | None = layout.index_specs.get(UniqueKey)
     if found is None:
         found = layout.index_specs[UniqueKey] = tuple(key for key in list_hashed_keys(layout) if key.index.is_ready)

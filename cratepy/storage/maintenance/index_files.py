@@ -1,6 +1,10 @@
 """Gives a segment a file for each index of its table, and takes away those of dropped indexes.
 
 No answer depends on these files, since a scan reads a segment without one as if there were no index.
+
+A segment's *entry* is its record in the shard's manifest, and an index's *signature* is the hash that names its file.
+Unique indexes get files of the hashes of their keys. An index ``has_failed`` if its expressions have exceeded their
+limits, and is then no longer built.
 """
 
 from __future__ import annotations
@@ -70,9 +74,11 @@ def add_to_new_segment(
     Neither a lack of space nor the rows nor a slow expression may keep a flush or a merge from ending. Faults of the
     disk are raised.
     """
+    # Unique keys come first, because writes need their hashes.
     missing = sorted(list_missing(segment, layout), key=lambda spec: not isinstance(spec, UniqueKey))
     expressions = sum(part.expression is not None for spec in missing for part in spec.parts)
     has_unique_key = any(isinstance(spec, UniqueKey) and spec.allowance is not None for spec in missing)
+    # Under these terms, a slow expression raises BuildPostponed instead of making its index invalid.
     terms = PassingTerms(check or (lambda: None), expressions=expressions, has_unique_key=has_unique_key)
     with closing(terms), owning(terms):
         for spec in missing:
@@ -83,7 +89,7 @@ def add_to_new_segment(
                 if isinstance(error, ShardFailed) or (isinstance(error, OSError) and not is_disk_full(error)):
                     raise
                 if check is not None:
-                    check()  # The error may have been its own.
+                    check()  # If the error came from ``check``, this raises it again and ends the work.
                 place = segment.source.locate(segment.number)
                 level = logging.DEBUG if isinstance(error, BuildPostponed) else logging.INFO
                 logger.log(level, "%s gets an index later: %s", place, type(error).__name__)
@@ -113,6 +119,7 @@ def write_index(
             check()
 
     try:
+        # Only a large build that ``check`` can interrupt waits for its memory.
         with account.hold_nowait(size) if check is None or size <= bulk.block_bytes() else account.hold(size, check):
             sections = build_sections(segment.blocks, spec, layout, pause)
             entry = write_file(files, path, name, encode_index(sections, has_elements=spec.has_elements))

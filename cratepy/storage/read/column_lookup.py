@@ -63,6 +63,7 @@ def _group_by_block(holder: RowHolder, rows: np.ndarray) -> Iterator[tuple[Buffe
 def _read_block(
     block: BufferBlock | StoredBlock, rows: np.ndarray, source: str, layout: Layout, budget: ReadBudget
 ) -> pa.Array:
+    """Return a column of some rows of a block, by one take if possible, and otherwise value by value."""
     data_type = layout.type_of(source)
     array = None
     if innermost(data_type).kind not in JSON_KINDS:
@@ -78,4 +79,5 @@ def _read_block(
 
 
 def _may_decode(block: StoredBlock, count: int) -> bool:
+    """Return True if so many rows repay decoding a column, and the block is not too large to decode at once."""
     return block.is_worth_decoding(count) and count_pieces(block) == 1

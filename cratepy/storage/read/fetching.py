@@ -5,6 +5,9 @@ lie in ten blocks, so they are instead read in place, at a fraction of a microse
 
 The caller first turns positions in segments into blocks with :func:`locate_rows`, and then calls :func:`fetch_column`
 for each column. A *source* is the name under which a column is stored.
+
+A segment here may also be a range of buffered rows, but not one of a *head*, in which a buffer keeps samples of time
+series. ``spend_work`` and ``spend_bytes`` announce estimated nanoseconds, so that long work leaves the event loop.
 """
 
 from __future__ import annotations
@@ -65,6 +68,7 @@ def locate_rows(hits: Iterable[SegmentHits]) -> tuple[list[LocatedRow], int]:
         if isinstance(segment, Segment):
             starts, start, end, row_bytes = segment.starts, 0, 0, 0
             for position in positions:
+                # The positions ascend, so the block is searched for only when they leave the current one.
                 if position >= end:
                     index = bisect_right(starts, position) - 1
                     block, start, end = segment.blocks[index], starts[index], starts[index + 1]
@@ -89,6 +93,7 @@ def fetch_column(rows: Sequence[LocatedRow], source: str) -> list[Any]:
     """Return the SQL values of a column in rows whose shards agree about its type. Raises ShardFailed."""
     if not rows:
         return []
+    # Any row's shard can tell the column's type, so this takes that of the first.
     view = rows[0][2]
     layout, is_system = view.layout, source in SYSTEM_TYPES
     spend_work(len(rows) * (_COMPOSED_VALUE_NS if layout.type_of(source).kind in _COMPOSED_KINDS else _VALUE_NS))
@@ -98,6 +103,7 @@ def fetch_column(rows: Sequence[LocatedRow], source: str) -> list[Any]:
     try:
         for block, position, view, buffer, number in rows:
             if is_system and buffer is not None:
+                # The buffer, and not its block, is asked for columns such as ``_version``.
                 values.append(buffer.system_value(number, source))
                 continue
             if block is not current:
@@ -105,10 +111,12 @@ def fetch_column(rows: Sequence[LocatedRow], source: str) -> list[Any]:
             values.append(read(position))
     except SegmentDamaged as error:
         raise view.fail_as_corrupt(error) from error
+    # Older rows may have integers for what is now a double, or fewer digits after the point.
     return layout.widen(source, values)
 
 
 def _open_reader(block: StoredBlock | BufferBlock, source: str, layout: Layout) -> CellReader:
     if isinstance(block, StoredBlock):
+        # The first read of a column verifies its checksum.
         spend_bytes(_COMPOSED_VALUE_NS + block.unchecked_bytes(source) // _CHECKED_BYTES_PER_NS)
     return open_cells(block, source, layout)

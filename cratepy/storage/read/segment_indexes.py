@@ -8,6 +8,17 @@ An adaptive index costs nothing on writes or on disk (Idreos, Kersten and Manego
 
 A scan calls :func:`find_index`. If there is none, it reads the rows, and reports that with :func:`request_index`. The
 second full scan of a segment for ``WHERE code = ?`` thus schedules an index of ``code``, if the cache has room.
+
+An index is *declared* if CREATE INDEX has made it. Its ``spec`` lists the *parts* of its key, which are columns or
+expressions, and its *signature* is the hash that names its files and cache entries. Only an index of expressions has an
+``allowance``, which limits their processor time, and it ``has_failed`` once that is used up.
+
+Scans read a *range* of rows in the write buffer as a BufferedSegment, and fresh samples of time series as a
+HeadSegment. A short range is extended by each refresh, so its index is kept on its block and *grows* with it
+(:mod:`cratepy.storage.index.growing`).
+
+``spend_bytes`` announces work that fills a cache, and raises to move a statement to a worker thread if that is too much
+for the event loop. It counts a byte as a nanosecond, so it is given estimated times here.
 """
 
 from __future__ import annotations
@@ -72,6 +83,7 @@ def find_index(
     Raises SegmentDamaged.
     """
     if isinstance(segment, Segment) and (stored := segment.index_files.get(spec.signature)) is not None:
+        # The first load computes the checksum of the whole file.
         if not stored.is_verified:
             spend_bytes(stored.entry.size // _CHECKED_BYTES_PER_NS)
             stored.file.check_size()
@@ -80,13 +92,15 @@ def find_index(
         return index
     if isinstance(segment, BufferedSegment):
         kept: GrowingIndex | None = segment.block.indexes.get(spec.signature)
+        # An index that was inherited from a shorter range lacks the latest rows, and grows below.
         if kept is not None and kept.row_count == segment.rows:
             return kept.whole
     key = (segment.key, spec.signature)
     found: SortedIndex | None = cache.indexes.find(key)
-    if found is None and not spec.has_failed and (at_once or _is_built_on_demand(segment, spec, layout)):
+    if found is None and not spec.has_failed and (at_once or _is_built_by_first_scan(segment, spec, layout)):
         if isinstance(segment, BufferedSegment) and segment.block.keeps_indexes and _can_grow(spec):
             return _grow_index(segment.block, spec, layout)
+        # If its expressions exceed their limits, the index becomes invalid and the scan does without it.
         with suppress(LimitExceeded):
             found = cache.indexes.get(key, partial(build_in_memory, segment.blocks, spec, layout))
     return found
@@ -99,12 +113,15 @@ def request_index(
     if not _is_declared(spec, layout) and not all(part.source in layout.indexed for part in spec.parts):
         return  # A column has INDEX OFF.
     if spec.allowance is not None:
-        return  # Nobody would own the build, and the segment is about to get its file.
+        # An index of expressions is never adaptive. Their time is charged to whoever causes a build, and a background
+        # build has no such owner. The index is declared, so the segment will get its file anyway.
+        return
     indexes, key = cache.indexes, (segment.key, spec.signature)
     assumed_bytes = _ROW_BYTES * segment.rows * len(spec.parts)
     demand: _Demand = indexes.get((*key, "demand"), lambda: (_Demand(assumed_bytes), _DEMAND_BYTES))
     demand.scanned_rows += scanned_rows
     has_room = indexes.cached_bytes + demand.size_bytes <= indexes.bytes_max
+    # A segment is not mapped if reading it may have to wait for a request, which also makes a build expensive.
     scans = _SCANS_PER_BUILD if has_room and segment.is_mapped else _SCANS_PER_EVICTING_BUILD
     # An index that would take more than half of the cache is never built.
     if demand.scanned_rows < scans * segment.rows or 2 * demand.size_bytes > indexes.bytes_max:
@@ -112,6 +129,7 @@ def request_index(
 
     def build() -> tuple[SortedIndex, int]:
         index, demand.size_bytes = build_in_memory(segment.blocks, spec, layout)
+        # If the index is evicted, scans have to ask for it all over again.
         demand.scanned_rows = 0
         return index, demand.size_bytes
 
@@ -131,7 +149,7 @@ def stores_indexes(rows: int) -> bool:
 def build_in_memory(blocks: Sequence[IndexedBlock], spec: IndexSpec, layout: Layout) -> tuple[SortedIndex, int]:
     """Build the index of adjacent blocks, and return it with its size in bytes."""
     if isinstance(blocks[0], BufferedBlock):
-        blocks[0].has_index = True
+        blocks[0].has_index = True  # The cache entry must be evicted when a refresh replaces this range.
     index = _build(blocks, spec, layout)
     return index, index.size_bytes
 
@@ -154,6 +172,7 @@ def _grow_index(block: BufferedBlock, spec: IndexSpec, layout: Layout) -> Sorted
     index = block.indexes.get(spec.signature) or GrowingIndex(SortedIndex((), has_elements=False), 0)
     if rows := range(block.first + index.row_count, block.end):
         keys = _read_keys(block, rows, spec, layout) if len(index.added) + len(rows) <= ADDED_ROWS_MAX else None
+        # With too many new rows or too long a text, the whole range is sorted again.
         index = index.add_rows(keys) if keys else GrowingIndex(_build([block], spec, layout), block.row_count)
         block.indexes[spec.signature] = index
     return index.whole
@@ -165,6 +184,7 @@ def _read_keys(block: BufferedBlock, rows: range, spec: IndexSpec, layout: Layou
     keys = []
     for holder, position in map(block.buffer.locate, rows):
         values = [open_cells(holder, part.source, layout)(position) for part in spec.parts]
+        # The range of one key has a pair of equal limits for each part. Either is that part's encoded value.
         keys.append(tuple([words for words, _ in spec.key_range(values)]))
     return None if any(len(words) * WORD_BYTES > INDEX_TEXT_BYTES_MAX for key in keys for words in key) else keys
 
@@ -175,15 +195,19 @@ def estimate_build_ns(blocks: Sequence[IndexedBlock], spec: IndexSpec) -> int:
 
 
 def _estimate_part_ns(block: IndexedBlock, part: KeyPart) -> int:
+    """Estimate the time for one part of the keys of a block."""
     is_computed = part.expression is not None or part.form is Form.ORDER_KEY
     row_ns = _COMPUTED_VALUE_NS if is_computed else _SORTED_VALUE_NS
+    # Large values take longer. A TimeSlice, which is the rows of one period, has no estimate of their size.
     if not isinstance(block, TimeSlice) and (is_computed or part.has_elements or part.form is Form.TEXT):
         size = block.value_bytes(part.source) if part.source else block.raw_bytes // block.row_count
+        # An array is assumed to have an element for every eight bytes. Other values cost a nanosecond for each byte.
         row_ns += size * (row_ns // WORD_BYTES if part.has_elements else 1)
     return _BUILD_NS + row_ns * block.row_count
 
 
-def _is_built_on_demand(segment: IndexedSegment, spec: IndexSpec, layout: Layout) -> bool:
+def _is_built_by_first_scan(segment: IndexedSegment, spec: IndexSpec, layout: Layout) -> bool:
+    """Return True for a declared index of buffered rows or of a small segment, which never get a file."""
     return (isinstance(segment, BufferedSegment) or not stores_indexes(segment.rows)) and _is_declared(spec, layout)
 
 

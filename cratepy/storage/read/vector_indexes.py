@@ -75,6 +75,7 @@ def list_graphs(vector_files: Iterable[str], source: str, measure: Measure) -> l
 
     Earlier versions ignore these. Their own are Euclidean, and are called ``c3``, or ``c3-0``, ``c3-1`` and so on.
     """
+    # The part of a name before the hyphen says which column and measure it belongs to.
     stems = (f"{source}_{measure}", source if measure is Measure.EUCLIDEAN else None)
     return [name for name in vector_files if name.partition("-")[0] in stems]
 
@@ -128,10 +129,13 @@ def _measure_bare_graphs(graphs: list[Graph], segment: Segment, source: str, len
         return (matrix for _, matrix in _read_vectors(segment, source, length, Measure.EUCLIDEAN, lambda: None))
 
     # A random sample of the vectors serves as queries. The dict leaves out their duplicates.
+    # Each vector is chosen with the probability ``fraction``, which gives about four times ``PROBES`` of them.
     chance, fraction = np.random.default_rng(0), 4 * PROBES / _count_vectors(segment, source)
     probes = {probe.tobytes(): probe for matrix in read() for probe in matrix[chance.random(len(matrix)) < fraction]}
     effort = measure_effort(graphs, np.array(list(probes.values())), read()) if probes else 0
-    return math.ceil(effort)  # These probes are linked, which makes their neighbours easier to find.
+    # These queries are nodes of the graph, so their neighbours are easier to find than those of a user's query. An
+    # effort of 0.5 is therefore not trusted, and is rounded up.
+    return math.ceil(effort)
 
 
 def _count_vectors(segment: Segment, source: str) -> int:

@@ -2,6 +2,9 @@
 
 An earlier version, or a node with more memory, may have written blocks of 256 MiB. A node of 512 MiB merges, indexes
 and copies such a block as 32 pieces, and decompresses only the pages of strings that each piece needs.
+
+A *chunk* is one stored column of a block. A chunk whose encoding is in ``DERIVATIONS`` is computed from other chunks,
+as ids are from the primary key and objects from their sub-columns.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ def measure_block(block: StoredBlock, *, columns: int = 0) -> int:
 
 def count_pieces(block: StoredBlock, *, columns: int = 0) -> int:
     """Return the number of pieces in which this node reads a block, which is 1 unless it is oversized."""
+    # This is the number of blocks that this node would make of the rows, by the stricter of its two limits on size.
     blocks = max(
         measure_block(block, columns=columns) // bulk.block_bytes(max(columns, len(block.chunks))),
         block.expanded_bytes // bulk.expanded_block_bytes(),
@@ -91,6 +95,7 @@ class BlockPiece:
             return rebuild_rows(self, source, None)
         if chunk.encoding in DERIVATIONS:
             return block.values(source, self._positions)
+        # Only some chunks of strings can be read in part. Any other is decoded whole.
         if (read := block.open_strings(source)) is None:
             array = block.batch_with_dictionaries([source]).column(0).take(self._positions)
             return drop_unused_values(array) if is_dictionary(array) else array
@@ -99,4 +104,5 @@ class BlockPiece:
         step = bulk.count_batch_rows(rows=block.row_count, size_bytes=chunk.raw_size)
         groups = np.split(rows, np.flatnonzero(np.diff(rows // step)) + 1)
         array = pa.concat_arrays([read(int(near[0]), int(near[-1]) + 1).take(near - near[0]) for near in groups])
+        # The rows were read in ascending order, and are put back into the order of the piece.
         return array if np.array_equal(rows, self._positions) else array.take(rows.searchsorted(self._positions))

@@ -63,7 +63,7 @@ class Combiner(NamedTuple):
         return tantivy.Query.boolean_query([(_SHOULD, part) for part in parts], minimum if minimum > 1 else None)
 
     def require_all(self, parts: Sequence[BuiltQuery], optional: Sequence[BuiltQuery] = ()) -> BuiltQuery:
-        """Return a query that matches all parts, and adds their scores and the optional ones. None is a constant."""
+        """Return a query that matches all parts, and adds all scores, also optional ones. No part may be a constant."""
         if len(parts) == 1 and not optional:
             return parts[0]
         if ListedHits in map(type, (*parts, *optional)):
@@ -77,6 +77,7 @@ class Combiner(NamedTuple):
         listed = [self._list(part) for part in (*parts, *optional)]
         merged = {}
         for ordinal in sorted({ordinal for found in listed for ordinal in found}):
+            # These are the hits of each part in this segment, by the part's index. The optional parts come last.
             here = {number: found[ordinal] for number, found in enumerate(listed) if ordinal in found}
             rows = np.concatenate([hits.rows for hits in here.values()])
             # Sorting puts the hits of each row together, and ``reduceat`` then aggregates each such group.
@@ -84,6 +85,7 @@ class Combiner(NamedTuple):
             firsts = np.flatnonzero(np.diff(rows[order], prepend=-1))
             scores = np.concatenate([np.asarray(hits.scores) for hits in here.values()])[order]
             sizes = [len(hits.rows) for hits in here.values()]
+            # A hit counts towards the minimum (1) unless its part is optional (0).
             counted: np.ndarray = np.repeat([int(number < len(parts)) for number in here], sizes)
             best, total = np.maximum.reduceat(scores, firsts), np.add.reduceat(scores, firsts)
             matched_parts = np.add.reduceat(counted[order], firsts)

@@ -3,6 +3,8 @@
 Every row with any of the terms matches, so the result never depends on what else a shard holds. The nearest and most
 frequent terms also rank their rows by BM25, and the rows of the others come last. For ``kettel``, ``kettle`` thus ranks
 its rows as if it had been typed, ahead of those with ``kennel``.
+
+A term's *distance* is its number of edits from the word. Its *idf* is BM25's weight, which is higher for rarer terms.
 """
 
 from __future__ import annotations
@@ -28,10 +30,12 @@ _UNRANKED_SCORE: Final = 1e-6
 
 def expand_fuzzy_word(field: SearchedField, word: str, options: MatchOptions, stems: Collection[str] = ()) -> Any:
     """Return the query for a word with the edits that the options allow. ``stems`` count as one edit away."""
+    # These are the stems that some row has, each with the distance 1.
     corrected = dict.fromkeys(filter(field.count_rows, stems), 1)
     if not (edits := options.edits(word)) and not corrected:
         return field.find_term(word)
     if not field.is_scored and not options.prefix_length:
+        # Without scores or a fixed prefix, tantivy can find the rows itself, and no terms need to be listed.
         rows = tantivy.Query.fuzzy_term_query(field.group.schema, field.source, word, edits, options.has_transpositions)
         return tantivy.Query.disjunction_max_query([rows, field.find_any_term(list(corrected))]) if corrected else rows
     terms = {word, *corrected}
@@ -65,6 +69,8 @@ def expand_pattern(field: SearchedField, pattern: str) -> Any:
     rows = tantivy.Query.regex_query(field.group.schema, field.source, pattern)
     if not field.is_scored or (parts := WORD_PATTERN_PARTS.fullmatch(pattern)) is None:
         return rows
+    # The pattern is a plain word, with ``.*`` or an optional group at either side. The parts "before" and "after" are
+    # set where it has ``.*``, as both are in ``.*ket.*``.
     word = parts["word"]
     terms = field.list_completions(word, limit=EXPANSIONS_DEFAULT)
     # If the pattern has something before the word, terms that have the word in their middle can match too.
@@ -74,6 +80,7 @@ def expand_pattern(field: SearchedField, pattern: str) -> Any:
     distances = {word: 0}
     for term in terms:
         before, _, after = term.partition(word)
+        # On a side without ``.*``, the word must not be continued by a letter or a digit.
         if (parts["before"] or not before[-1:].isalnum()) and (parts["after"] or not after[:1].isalnum()):
             distances.setdefault(term, 1)
     return _rank(field, distances, EXPANSIONS_DEFAULT, rows)

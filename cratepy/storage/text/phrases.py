@@ -9,6 +9,9 @@ depends on their frequencies in the segment and on whether it computes scores. T
 positions we read and check ourselves.
 
 An exact phrase for each placement of the words would need 671 phrases for four words with a slop of 5.
+
+A ``PhraseWord`` has its ``offset`` in the phrase and its alternatives as ``terms``. *Listed hits* are rows and scores
+that were computed here, by the *ordinal* of their segment, which is its index in the shard's list.
 """
 
 from __future__ import annotations
@@ -62,6 +65,7 @@ def build_phrase(field: SearchedField, words: Sequence[PhraseWord], slop: int) -
 
 def needs_positions(words: Sequence[PhraseWord], slop: int) -> bool:
     """Return True if building the query for a phrase of whole words reads their positions, which may take long."""
+    # There are fewer groups than words if two words share a term, as in "very very".
     if slop and (len(words) > 2 or len(group_repeats(words)) < len(words)):
         return True
     return math.prod(len(word.terms) for word in words) > _VARIANTS_MAX
@@ -71,6 +75,7 @@ def _rank_pair(field: SearchedField, words: Sequence[PhraseWord], slop: int) -> 
     """Return a query for two words that scores nearer ones higher, which tantivy's own slop does not."""
     steps = [*range(min(slop, _RANKED_DISTANCES)), slop]
     queries = [_ask_tantivy(field, words, step) for step in steps]
+    # This is BM25's factor for 1 / (1 + step) occurrences in a row of average length. It is 1 for an exact match.
     weights = [(1 + _K1) / (1 + _K1 * (1 + step)) for step in steps]
     return tantivy.Query.disjunction_max_query(list(map(tantivy.Query.boost_query, queries, weights)))
 
@@ -81,7 +86,8 @@ def _ask_tantivy(field: SearchedField, words: Sequence[PhraseWord], slop: int) -
         return None if needs_positions(words, 0) else _spell_variants(field, words, slop, tantivy.Query.phrase_query)
     *before, last = words
     if (completions := _list_few_completions(field, before, last)) is not None:
-        # As with a pattern, which has the weight of an unknown term, a rare completion is worth no more than others.
+        # Each completion gets its own phrase. The boost replaces its weight by that of a term that no row has, which is
+        # what a pattern gets below. A rare completion thus scores no higher than a common one.
         weight, variants = _sum_idfs(field, before), []
         total = weight + compute_idf(0, sum(field.group.rows))
         for end in (PhraseWord(last.offset, (term,)) for term in completions):
@@ -105,6 +111,7 @@ def _spell_variants(field: SearchedField, words: Sequence[PhraseWord], slop: int
 
 def _list_few_completions(field: SearchedField, before: Sequence[PhraseWord], last: PhraseWord) -> list[str] | None:
     """Return all terms that can end a phrase, or None if they are so many that a pattern is faster."""
+    # Each completion needs a phrase for every combination of the alternatives before it.
     allowed = _SPELLED_COMPLETIONS_MAX // math.prod(len(word.terms) for word in before)
     words = tantivy.Query.boolean_query([(tantivy.Occur.Must, field.find_any_term(word.terms)) for word in before])
     indexes = field.open_indexes().values()
@@ -133,6 +140,7 @@ def _cover_prefix(field: SearchedField, prefix: str) -> Iterator[str]:
         if all(dictionary.count_completions(start) <= _COMPLETIONS_MAX for dictionary in large):
             yield f"{escape_regex(start)}(?s:.*)"
         else:
+            # This prefix has too many terms. It is matched as a whole term, and split by its next character.
             yield escape_regex(start)
             pending += sorted({longer for dictionary in dictionaries for longer in dictionary.extend_prefix(start)})
 
@@ -191,6 +199,7 @@ def _count_matches(
             return np.zeros(len(rows))
         read[alternatives] = found
     starts, distances = find_phrase({word: read[alternatives] for word, alternatives in terms.items()}, slop)
-    # A shift can be negative, so it is rounded to the nearest row.
+    # An occurrence is a row in the high bits and a position in the low bits. A match's start is an occurrence less a
+    # word's offset, and can lie just before position 0. It is therefore rounded to the nearest row.
     matched = (starts + (1 << (ROW_SHIFT - 1))) >> ROW_SHIFT
     return np.bincount(rows.searchsorted(matched), 1 / (1 + distances), len(rows))

@@ -9,6 +9,9 @@ are stored as differences. Source: tantivy 0.27, ``postings``, ``positions`` and
 A term at the positions 2 and 7 of row 3, and at position 4 of row 10, thus has the rows 3, 7, the counts 2, 1 and the
 *steps* 2, 5, 4. The *skip list* has the last row of each full block, so that a reader can pass over it. ``phrases``
 calls :meth:`FieldIndex.read_occurrences` for its candidates.
+
+Three files are read: ``.idx`` has each term's *postings* (its rows, and how often it occurs in each), ``.pos`` has its
+positions, and ``.fieldnorm`` has the length of each row. ``term_dictionary`` reads the fourth, ``.term``.
 """
 
 from __future__ import annotations
@@ -36,7 +39,10 @@ _TOKEN_COUNT_BYTES: Final = 8
 _SKIP: Final = np.dtype([("last", "<u4"), ("row_bits", "u1"), ("count_bits", "u1"), ("total", "<u4"), ("best", "V2")])
 #: The number of tokens that each byte of a ``.fieldnorm`` file stands for. Large ones have four significant bits.
 _LENGTHS: Final = np.array([code if code < 32 else 24 + ((8 + code % 8) << (code // 8 - 4)) for code in range(256)])
-#: For each bit width and each number of a full block: the word in which it starts, and its first bit there.
+#: A full block deals its numbers to four *lanes*, and the 32-bit words of the lanes take turns. These tables give, for
+#: each bit width (0 to 32) and each number of a block, the word in which it starts and its first bit there. With 5
+#: bits, number 29 has the index 7 in lane 1. It starts at bit 35 of that lane, which is bit 3 of the lane's word 1, and
+#: that is word 4 * 1 + 1 of the block.
 _LANE_WORDS, _FIRST_BITS = np.divmod(np.outer(np.arange(33), np.arange(_BLOCK) // 4), 32)
 _FIRST_WORDS: Final = 4 * _LANE_WORDS + np.arange(_BLOCK) % 4
 _NONE: Final[np.ndarray] = np.empty(0, np.int64)
@@ -77,12 +83,14 @@ class FieldIndex:
     def read_occurrences(self, term: TermEntry, wanted: np.ndarray) -> np.ndarray:
         """Return the ascending occurrences of a term in some ascending rows. Only their blocks are decoded."""
         rows, counts, ends = self._read_postings(term, wanted)
+        # ``kept`` becomes the indexes of those decoded rows that are wanted.
         kept: np.ndarray = np.asarray(rows.searchsorted(wanted))
         kept = kept[rows.take(kept, mode="clip") == wanted] if len(rows) else _NONE
         if not len(kept):
             return _NONE
         rows, counts = rows[kept], counts[kept]
         # ``ends`` counts the positions of all the term's rows, and ``bounds`` only those of the kept rows.
+        # If the kept rows have the counts 2, 1 and the ends 5, 9, their steps have the indexes 3, 4 and 8.
         bounds = counts.cumsum()
         indexes = np.arange(bounds[-1]) + (ends[kept] - bounds).repeat(counts)
         steps = self._read_steps(term, indexes)
@@ -97,17 +105,22 @@ class FieldIndex:
         data, at = self._postings, term.postings_start
         block_count, rest = divmod(term.row_count, _BLOCK)
         if not block_count:
+            # Such a term has no skip list. The differences of its rows are followed by their counts.
             numbers = _read_numbers(data, at, 2 * rest)
             return numbers[:rest].cumsum(), numbers[rest:], numbers[rest:].cumsum()
         size, at = decode_number(data, at)
         skips = np.frombuffer(data, _SKIP, block_count, at)
         last_rows, totals = skips["last"].astype(np.int64), skips["total"].cumsum(dtype=np.int64)
         # Each entry of the skip list has two packed blocks: that of the rows, and that of the counts.
+        # Only the low five bits of ``row_bits`` are the width.
         packed = _PackedBlocks(data, at + size, np.column_stack([skips["row_bits"] & 31, skips["count_bits"]]).ravel())
+        # These are the distinct numbers of the full blocks in which a wanted row would lie.
         blocks = np.bincount(last_rows.searchsorted(wanted))[:block_count].nonzero()[0]
         parts = []
         if len(blocks):
             # Packed numbers are stored less one. Their running sums are then shifted to end where the skip list says.
+            # Entry n has the packed blocks 2n and 2n + 1. For each chosen entry, ``steps[0]`` gets the 128 differences
+            # of rows, and ``steps[1]`` the 128 counts.
             steps: np.ndarray = packed.read_whole(np.add.outer((0, 1), 2 * blocks)) + 1
             rows, ends = steps.cumsum(axis=2)
             rows += last_rows[blocks, None] - rows[:, -1:]
@@ -126,6 +139,7 @@ class FieldIndex:
         if not block_count:
             return _read_numbers(data, at, int(indexes[-1]) + 1).take(indexes)
         packed = _PackedBlocks(data, at + block_count, np.frombuffer(data, np.uint8, block_count, at))
+        # The indexes before ``split`` lie in full blocks, and the others among the numbers of variable length.
         split = indexes.searchsorted(block_count * _BLOCK)
         steps = packed.read(*np.divmod(indexes[:split], _BLOCK))
         rest: np.ndarray = indexes[split:] - block_count * _BLOCK
@@ -137,6 +151,7 @@ class _PackedBlocks:
 
     def __init__(self, data: memoryview, start: int, widths: np.ndarray) -> None:
         self._widths: np.ndarray = widths.astype(np.int64)
+        # 128 numbers of n bits fill 4n words. ``ends`` and ``_starts`` count words, and ``end`` counts bytes.
         ends = 4 * self._widths.cumsum()
         self._starts = ends - 4 * self._widths
         self.end = start + 4 * int(ends[-1])
@@ -162,11 +177,13 @@ class _PackedBlocks:
 
 def _read_numbers(data: memoryview, start: int, count: int) -> np.ndarray:
     """Decode some numbers with seven bits in each byte, lowest first. The last byte of each has its high bit set."""
+    # For example, 300 is 44 + 2 * 128, and is stored as the bytes 44 and 128 + 2.
     encoded = np.frombuffer(data[start : start + count * _NUMBER_BYTES_MAX], np.uint8)
     ends = (encoded >= 128).nonzero()[0][:count]
     numbers: np.ndarray = encoded[ends].astype(np.int64) - 128
     if ends[-1] >= count:  # Some number has more than one byte.
         sizes = ends - np.append(-1, ends[:-1])
+        # Going back from the last byte, each turn appends seven lower bits to the numbers that have more bytes.
         for back in range(1, sizes.max()):
             numbers = np.where(sizes > back, numbers << 7 | encoded[ends - back], numbers)
     return numbers

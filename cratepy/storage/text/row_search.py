@@ -9,6 +9,10 @@ number 107. Sets of rows are bitmaps of these numbers. All answers are those of 
 
 tantivy cannot search among a given set of rows. Filter columns in its index would make every write slower and cover
 only comparisons, and marking the rejected rows as deleted would make each search write files.
+
+A *group* is the segments that one tantivy searcher covers, and a *part* is the queries as built for one group. A built
+query is tantivy's own, a list of hits that is known already (``ListedHits``), or a constant (``EVERYTHING`` or
+``NOTHING``). A *required* query is one that every row of the result must match. The others only add to scores.
 """
 
 from __future__ import annotations
@@ -138,6 +142,7 @@ class RowSearch:
             elif part.group is not None and not isinstance(part.ranking, Always):
                 hits = self._score_hits(part.group, part.ranking, among)
             if part.required is EVERYTHING:
+                # Every row qualifies, so one that no query has scored gets a zero.
                 by_segment = self._split(among)
                 hits = {ordinal: _pad_with_zeros(hits.get(ordinal), by_segment[ordinal]) for ordinal in part.ordinals}
             for ordinal, of_segment in hits.items():
@@ -155,6 +160,7 @@ class RowSearch:
         if not parts:
             return NO_SCORED_ROWS
         group, query = parts[0].group, parts[0].ranking
+        # tantivy's best hits are the answer only if one searcher computes the whole score and skips deleted rows.
         if len(parts) > 1 or parts[0].constant or isinstance(query, Always) or not (group and group.honours_deletes):
             return None
         with translating_errors("the search failed"):
@@ -192,6 +198,7 @@ class RowSearch:
                 by_segment = matching_rows(group, self._segments, query, count, self._split_if_few(among, count))
         for ordinal, rows in by_segment.items():
             found |= to_bitmap(rows + self._starts[ordinal])
+        # These are all hits of the query, so they also answer later questions about other rows.
         if len(found) == count:
             self._listed[id(query)] = found
         return found

@@ -1,4 +1,8 @@
-"""Gives the builders of queries the terms, statistics and files of one field in a group of segments."""
+"""Gives the builders of queries the terms, statistics and files of one field in a group of segments.
+
+A *group* is the segments that one tantivy searcher covers, and a *view* is all searched segments of the shard. A
+segment's *ordinal* is its index in the view, and a *source* is the name under which a column is stored.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +38,7 @@ class SearchedField(NamedTuple):
 
     def find_prefix(self, prefix: str) -> Any:
         """Return the query for the rows with a term that starts with the prefix. They all score 1."""
+        # The last arguments mean no edits, no transpositions, and a match of the prefix.
         return tantivy.Query.fuzzy_term_query(self.group.schema, self.source, prefix, 0, False, True)
 
     def count_rows(self, term: str) -> int:
@@ -46,7 +51,7 @@ class SearchedField(NamedTuple):
 
     def open_indexes(self) -> dict[int, FieldIndex]:
         """Return the field's index in each segment that has terms in it, by ordinal."""
-        number = 1 + list(self.group.fields).index(self.source)  # Field 0 is the tie-breaker.
+        number = 1 + list(self.group.fields).index(self.source)  # The columns' fields are numbered from 1.
         opened = zip(self.group.ordinals, (files.open_field(number) for files in self.group.files), strict=True)
         return {ordinal: index for ordinal, index in opened if index is not None}
 

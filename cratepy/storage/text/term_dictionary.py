@@ -11,6 +11,10 @@ term's number. A node's address is that of its last byte, and its parts are read
 
 Source: tantivy 0.27, ``termdict/fst_termdict``, and ``raw/node.rs`` of tantivy-fst 0.5. A test compares all that this
 module reads with what tantivy was given.
+
+Besides looking up one term, the module counts and extends prefixes for phrase searches. For fuzzy searches,
+:meth:`TermDictionary.list_terms` follows thousands of paths at once in NumPy. An edge's *label* is its byte, its
+*target* is the node to which it leads, and a node is *final* if a term ends there.
 """
 
 from __future__ import annotations
@@ -61,6 +65,8 @@ class TermDictionary:
     """The terms of one field in one segment."""
 
     def __init__(self, section: memoryview) -> None:
+        # The last 16 bytes begin with the length of the entries. The transducer ends with its count of terms and the
+        # address of its root. ``entries``, ``_headers`` and ``_packed`` are offsets in the section.
         end = len(section) - _TWO_U64.size
         entries = end - _TWO_U64.unpack_from(section, end)[0]
         self._data = section
@@ -79,6 +85,7 @@ class TermDictionary:
         node, count = self._follow(prefix.encode())[0], 1
         if node is None:
             return 0
+        # The last edge of each node leads to the last term, and the outputs add up to its distance from the first.
         while node.edge_count:
             node, output = self._take_edge(node, node.edge_count - 1)
             count += output
@@ -113,10 +120,12 @@ class TermDictionary:
 
     def _take_edge(self, node: _Node, edge: int) -> tuple[_Node, int]:
         """Return the target and the output of a node's edge."""
+        # Read backwards, a node has its labels, then the distance to each edge's target, and then each edge's output.
         data, end = self._data, node.targets_end - edge * node.target_bytes
         distance = int.from_bytes(data[end - node.target_bytes : end], "little") if node.target_bytes else 1
         end = node.targets_end - node.edge_count * node.target_bytes - edge * node.output_bytes
         output = int.from_bytes(data[end - node.output_bytes : end], "little")
+        # A distance of 0 stands for the address 0, which is the final node without edges.
         return _read_node(data.__getitem__, distance and node.start - distance), output
 
     def _read_entry(self, number: int) -> TermEntry:
@@ -126,6 +135,7 @@ class TermDictionary:
         )
         # The first term's entry is in the header. The others have their two starts as distances from its starts.
         if index:
+            # From its lowest bit, an entry has the start of the postings, that of the positions, and the row count.
             width = row_bits + postings_bits + positions_bits
             start, shift = divmod(8 * (self._packed + offset) + (index - 1) * width, 8)
             bits = int.from_bytes(self._data[start : start + width // 8 + 2], "little") >> shift
@@ -140,9 +150,12 @@ class TermDictionary:
         ``costs[i, byte]`` is the cost of a byte in character i, and a character costs as much as its costliest byte.
         Terms with more than ``len(costs)`` characters are left out.
         """
+        # One more row, in which every byte costs too much, ends the paths that get too long.
         costs = np.vstack([costs, np.full(256, cost_max + 1)])
         zero: np.ndarray = np.zeros(1, np.int64)
-        # A path has its node, its bytes, the index of its last character, and its cost without and with that character.
+        # Each item is a batch of paths of equal length, as five arrays: the node at the end of each path, its bytes,
+        # the index of its last character, and its cost without and with that character. The first has only the empty
+        # path.
         pending: list[tuple[np.ndarray, ...]] = [(zero + self._root, np.empty((1, 0), np.uint8), zero - 1, zero, zero)]
         while pending:
             addresses, texts, characters, earlier, total = pending.pop()
@@ -150,6 +163,7 @@ class TermDictionary:
             if (terms := texts[is_final]).size:
                 offsets = np.arange(0, terms.size + 1, terms.shape[1], dtype=np.int32)
                 yield pa.StringArray.from_buffers(len(terms), pa.py_buffer(offsets), pa.py_buffer(terms))
+            # Each edge extends the path ``parents[edge]`` by its label. Paths that then cost too much are dropped.
             starts_character = (labels >> 6) != 2  # The further bytes of a character in UTF-8 begin with the bits 10.
             characters, total = characters[parents] + starts_character, total[parents]
             earlier = np.where(starts_character, total, earlier[parents])
@@ -165,6 +179,7 @@ class TermDictionary:
         data: np.ndarray = np.frombuffer(self._data, np.uint8)
         nodes = _read_node(lambda at: data[at].astype(np.int64), addresses)
         parents: np.ndarray = np.repeat(np.arange(len(addresses)), nodes.edge_count)
+        # The edges of each node are numbered from 1. Nodes with 2 and 3 edges give 1 2 1 2 3.
         edges = np.arange(1, len(parents) + 1) - (nodes.edge_count.cumsum() - nodes.edge_count)[parents]
         common = np.frombuffer(_COMMON_LABELS, np.uint8)[nodes.common_label][parents]
         labels = np.where(common, common, data[nodes.labels_end[parents] - edges])
@@ -184,16 +199,22 @@ def _read_node(read_byte: Callable[[Any], Any], address: Any) -> _Node:
     If they are 0, the byte before them has that value. The address 0 stands for the end of a term without edges.
     """
     # Multiplying by a condition takes the place of an ``if``.
+    # Backwards from its address, a node has those of these parts that its kind needs: the last byte, an extra byte for
+    # the count or the label, a byte of sizes, the table of 256 bytes, the labels, the targets, the outputs, and the
+    # output of a final node.
     last = read_byte(address)
     kind, value = last >> 6, last & 63
     is_single, is_list, has_sizes = kind >= 2, kind < 2, kind != 3
     end = address - (value == 0) - has_sizes
+    # The high four bits are the size of each target, and the low four that of each output.
     sizes = read_byte(end) * has_sizes
     target_bytes, output_bytes = sizes >> 4, sizes & 15
+    # The count is 1 for a single edge, ``value`` or else the extra byte for a list, and 0 for the address 0.
     count = (is_single + is_list * (value + (value == 0) * read_byte(address - 1))) * (address != 0)
     end = end - 256 * (count > _EDGES_WITHOUT_TABLE_MAX)
     targets_end = end - count * is_list
     is_final = (kind == 1) | (address == 0)
     start = targets_end - count * (target_bytes + output_bytes) - is_final * output_bytes
+    # The label of a single edge is the extra byte, just before the address.
     labels_end = address * is_single + end * is_list
     return _Node(is_final, count, value * is_single, labels_end, targets_end, target_bytes, output_bytes, start)

@@ -43,11 +43,13 @@ def list_near_terms(
     if longest <= _TERM_CHARS_MAX and (vocabulary := _load(segment, source, dictionary)) is not None:
         first, wanted = vocabulary.starts[max(len(word) - edits, 0)], _sign(word)
         signatures = vocabulary.signatures[first : vocabulary.starts[longest + 1]]
+        # Of the terms of a suitable length, keep those with few extra characters, and then those that lack few.
         near = np.flatnonzero(np.bitwise_count(signatures & ~wanted) <= edits)
         near = near[np.bitwise_count(wanted & ~signatures[near]) <= edits]
         yield vocabulary.terms.take(first + near).to_pylist() if len(near) else []
         return
     # A character that the word does not have at about the same place takes an edit.
+    # ``costs[i, byte]`` is the cost of that byte in a term's character i. In the prefix, any mismatch is too much.
     costs: np.ndarray = np.ones((longest, 256), np.int64)
     costs[:prefix_length] = edits + 1
     for at in range(longest):

@@ -6,6 +6,10 @@ holds its new keys, and has freed its old ones.
 
 If the stored row 1 has the key 'a', a write that changes it to 'b' and then gives 'a' to row 2 passes. In the other
 order, row 2 is refused, and row 1 is named as the *owner* of the key.
+
+A statement's ``ConflictRule`` *handles* a conflict in the indexes that its ON CONFLICT clause names. Those are its
+*arbiters*: None means all, and () means that there is no such clause. A *claim* is a key that an accepted row has
+taken. An index's *signature* is a hash of its definition.
 """
 
 from __future__ import annotations
@@ -43,6 +47,7 @@ class UniqueCheck:
         self._block, self._layout = as_block(rows), layout
         #: The signatures of the indexes whose keys the write is known to leave as they are.
         self._unchanged = unchanged
+        # For each index: its key, its stored rows, the hash of each new row, and the numbers of the suspect rows.
         self._indexes = []
         self.has_suspects = False
         for key in keys:
@@ -96,6 +101,7 @@ class UniqueCheck:
         """Return the id of a row that has a key, apart from the row that is being replaced."""
         if (claim := self._claims.get((key.index.number, values))) is not None:
             owner, row = claim
+            # A claim lapses once a later row of this write has replaced the row that made it.
             if owner != replaced_id and self._latest[owner] == row:
                 return owner
         for owner, read_cell in stored.find(key_hash):
@@ -112,6 +118,7 @@ class UniqueCheck:
     def changes_keys(self, ids: Sequence[str]) -> bool:
         """Return True if a row differs from the stored one with its id in a key to which a foreign key could refer."""
         for key, stored, _, _ in self._indexes:
+            # A foreign key cannot refer to a partial index.
             if key.signature in self._unchanged or key.index.condition is not None:
                 continue
             for row, row_id in enumerate(ids):
@@ -125,6 +132,7 @@ class UniqueCheck:
 
     def list_claims(self, accepted: Sequence[int] | None) -> list[tuple[str, int]]:
         """Return the signature and the hash of each key of these rows, or else of all."""
+        # A row without a key has the hash 0, and claims nothing.
         rows = range(self._block.row_count) if accepted is None else accepted
         return [(key.signature, int(hashes[row])) for key, _, hashes, _ in self._indexes for row in rows if hashes[row]]
 

@@ -5,6 +5,9 @@ in their latest versions. Writes that the index has checked add no duplicate, so
 
 A *run* is one sorted list of hashes. A slice takes at most an equal share of ``MERGED_HASHES_MAX`` from each run, which
 bounds the memory. The runs 3 5 9 and 4 5 8 make 5 a *suspect*, whose rows may still turn out to have different keys.
+
+``FAILED`` is the smallest hash, and stands for a row whose key could not be computed. Reading such a row raises its
+error. A *dead* row has been deleted or replaced.
 """
 
 from __future__ import annotations
@@ -36,9 +39,9 @@ def find_duplicate(core: ShardCore, index: SortedIndexDefinition) -> str | None:
         state = core.state
         buffered = [(buffer, rows, buffer.dead.copy()) for buffer, rows in list_buffered_rows(state) if rows]
     runs: list[_Run] = [
-        (words, positions, live.deletes)
+        (run_hashes, positions, live.deletes)
         for live in state.segments
-        for words, positions in open_sections(key, live.segment, layout, core.cache)
+        for run_hashes, positions in open_sections(key, live.segment, layout, core.cache)
     ]
     for buffer, rows, dead in buffered:
         hashes = np.concatenate([np.asarray(part, np.uint64) for part in hash_buffered_rows(key, buffer, rows, layout)])
@@ -57,16 +60,18 @@ def find_duplicate(core: ShardCore, index: SortedIndexDefinition) -> str | None:
 
 def _list_suspects(runs: list[_Run]) -> Iterator[int]:
     """Yield ``FAILED``, each hash that two live rows have, and the hashes between the slices."""
-    step, passed = MERGED_HASHES_MAX // (len(runs) + 1) + 1, FAILED
-    while runs and passed < 2**HASH_BITS:
-        yield passed  # Any number of rows may have this hash, so it belongs to no slice.
+    step, boundary = MERGED_HASHES_MAX // (len(runs) + 1) + 1, FAILED
+    while runs and boundary < 2**HASH_BITS:
+        yield boundary  # Any number of rows may have this hash, so it belongs to no slice.
         # Each run continues after that hash. The slice ends at the lowest hash that any has ``step`` entries later.
-        rests = [(bisect_right(run[0], passed), *run) for run in runs]
-        passed = min(words[at + step] if at + step < len(words) else 2**HASH_BITS for at, words, _, _ in rests)
+        rests = [(bisect_right(run[0], boundary), *run) for run in runs]
+        boundary = min(
+            run_hashes[at + step] if at + step < len(run_hashes) else 2**HASH_BITS for at, run_hashes, _, _ in rests
+        )
         slices = []
-        for at, words, positions, dead in rests:
-            end = bisect_left(words, passed)
-            hashes = np.asarray(words[at:end])
+        for at, run_hashes, positions, dead in rests:
+            end = bisect_left(run_hashes, boundary)
+            hashes = np.asarray(run_hashes[at:end])
             slices.append(hashes[[row not in dead for row in positions[at:end]]] if dead else hashes)
         merged = np.sort(np.concatenate(slices))
         is_repeat = merged[1:] == merged[:-1]

@@ -6,6 +6,10 @@ a shard whose table gets a new index. The caller holds the write lock, so that n
 A buffer keeps its hashes in memory. A segment has them sorted, in one or more *sections*, and is searched by bisection.
 For a large write, a *filter* with one bit for each prefix of a hash first rules out most hashes, as a Bloom filter
 does. A *suspect* is a new row whose hash is not ruled out, so that the caller has to compare its key.
+
+Two hashes are special: ``NO_KEY`` (0) for a row that is not in the index, and ``FAILED`` for one whose key could not be
+computed. A *dead* row has been deleted or replaced. ``spend_work`` and ``spend_bytes`` both announce estimated
+nanoseconds, so that long work leaves the event loop. The latter is for work whose result is kept.
 """
 
 from __future__ import annotations
@@ -72,6 +76,7 @@ class StoredKeys:
         # Searches in ascending order find more of their pages in the processor's caches.
         order = hashes.argsort()
         ascending = hashes[order]
+        # This mask collects the suspects: failed hashes, repeated ones, and those in a buffer or a segment.
         are_known = ascending == FAILED
         repeats = ascending[1:] == ascending[:-1]
         are_known[1:] |= repeats
@@ -82,8 +87,8 @@ class StoredKeys:
             passed = self._filter(live.segment, sections, ascending)
             spend_work(_SEARCH_NS * len(passed) * len(sections))
             wanted = ascending[passed]
-            for words, _ in sections:
-                stored = np.asarray(words)
+            for sorted_hashes, _ in sections:
+                stored = np.asarray(sorted_hashes)
                 is_stored = stored.take(stored.searchsorted(wanted), mode="clip") == wanted
                 are_known[passed[is_stored]] = True
         suspects: list[int] = order[are_known & (ascending != NO_KEY)].tolist()
@@ -92,13 +97,14 @@ class StoredKeys:
     def _filter(self, segment: Segment, sections: Sections, hashes: np.ndarray) -> np.ndarray:
         """Return the indexes of the hashes that a segment may have. Without room for its filter, that is all."""
         cache, name = self._cache.indexes, (segment.key, self._signature, "filter")
+        # The filter has 2**width bits. Building it takes too long for the event loop.
         width = (segment.rows * _FILTER_ROW_BITS).bit_length()
         if (bits := cache.find(name)) is None:
             if is_on_event_loop() or cache.cached_bytes + 2**width // 8 > cache.bytes_max:
                 return np.arange(len(hashes))
             bits = cache.put(name, _build_filter(sections, width), size=2**width // 8)
-        places, masks = _locate_bits(hashes, width)
-        passed: np.ndarray = (bits[places] & masks).nonzero()[0]
+        byte_indexes, masks = _locate_bits(hashes, width)
+        passed: np.ndarray = (bits[byte_indexes] & masks).nonzero()[0]
         return passed
 
     def open_stored_row(self, row_id: str) -> ReadCell | None:
@@ -131,9 +137,9 @@ class StoredKeys:
                 if row not in buffer.dead:
                     yield buffer, row
         for live, sections in self._segments:
-            for words, positions in sections:
-                at = bisect_left(words, key_hash)
-                while at < len(words) and words[at] == key_hash:
+            for sorted_hashes, positions in sections:
+                at = bisect_left(sorted_hashes, key_hash)
+                while at < len(sorted_hashes) and sorted_hashes[at] == key_hash:
                     spend_work(_DEAD_ROW_NS)
                     if not live.is_dead(positions[at]):
                         yield live, positions[at]
@@ -149,9 +155,11 @@ class StoredKeys:
 
 def list_buffered_rows(state: ShardState) -> Iterator[tuple[WriteBuffer, range]]:
     """Yield the numbers of all buffered rows, beginning with the ordinary rows of the buffer that is written."""
+    # These are the transaction's own rows, the buffer that takes other writes, and the one that is being flushed.
     for buffer in (state.draft, state.active, state.frozen):
         if buffer is not None:
             yield buffer, range(buffer.row_count)
+            # The head holds samples of time series, whose rows are numbered separately.
             if buffer.head is not None:
                 yield buffer, range(FIRST_HEAD_ROW, FIRST_HEAD_ROW + buffer.head_row_count)
 
@@ -195,8 +203,11 @@ def open_sections(key: UniqueKey, segment: Segment, layout: Layout, cache: Colum
     if key.signature not in kept:
         index = find_index(segment, key, layout, cache)
         sections = _hash_segment(key, segment, layout) if index is None else index.sections
+        # The index has one part, whose word 0 marks NULL and whose word 1 is the hash.
         pairs = ((section.parts[0][1].distances, section.positions) for section in sections)
-        kept[key.signature] = [(words, positions) for words, positions in pairs if words is not None]
+        kept[key.signature] = [
+            (sorted_hashes, positions) for sorted_hashes, positions in pairs if sorted_hashes is not None
+        ]
     return kept[key.signature]
 
 
@@ -231,11 +242,14 @@ def _read_slice(read: Callable[[str], pa.Array], rows: range, source: str) -> pa
 def _build_filter(sections: Sections, width: int) -> np.ndarray:
     """Return a bitmap with a bit for the uppermost ``width`` bits of each hash."""
     bits: np.ndarray = np.zeros(2**width // 8, np.uint8)
-    for words, _ in sections:
-        for start in range(0, len(words), limits.SEGMENT_BLOCK_ROWS):
-            places, masks = _locate_bits(np.asarray(words[start : start + limits.SEGMENT_BLOCK_ROWS]), width)
-            firsts = np.diff(places, prepend=-1).nonzero()[0]
-            bits[places[firsts]] |= np.bitwise_or.reduceat(masks, firsts)
+    for sorted_hashes, _ in sections:
+        for start in range(0, len(sorted_hashes), limits.SEGMENT_BLOCK_ROWS):
+            byte_indexes, masks = _locate_bits(
+                np.asarray(sorted_hashes[start : start + limits.SEGMENT_BLOCK_ROWS]), width
+            )
+            # The hashes ascend, so those of one byte are adjacent. Their masks are joined before the byte is written.
+            firsts = np.diff(byte_indexes, prepend=-1).nonzero()[0]
+            bits[byte_indexes[firsts]] |= np.bitwise_or.reduceat(masks, firsts)
     return bits
 
 

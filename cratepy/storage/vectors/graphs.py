@@ -68,6 +68,7 @@ class Graph(NamedTuple):
     def search(self, target: np.ndarray, count: int, candidates: int, is_allowed: RowTest) -> Found:
         """Return up to ``count`` allowed rows near ``target``, whose length may exceed 1 only in a Euclidean search."""
         rows, distances, horizon = self._walk(target, candidates)
+        # The unlinked rows before the first group follow no leader, so every search compares them.
         compared = slice(self.groups["start"][0] if len(self.groups) else None)
         rows = np.concatenate([rows, self.rows[compared]])
         distances = np.concatenate([distances, compare_all(self.vectors[compared], target, self.measure)])
@@ -108,10 +109,11 @@ class Graph(NamedTuple):
         sizes = groups["size"]
         # List the position of each follower of these groups, with the index of its group.
         owners: np.ndarray = np.repeat(np.arange(len(groups)), sizes)
+        # Groups with the starts 10, 20 and the sizes 2, 1 give the owners 0 0 1 and the positions 10 11 20.
         positions = np.arange(len(owners)) + (groups["start"] + sizes - sizes.cumsum())[owners]
         is_kept = is_allowed(self.rows[positions])
         positions, owners = positions[is_kept], owners[is_kept]
-        # Of exact duplicates, the first are as good as any.
+        # A group with the radius 0 has only exact duplicates, so its first ``count`` allowed rows are enough.
         ranks = np.arange(len(owners)) - owners.searchsorted(np.arange(len(groups)))[owners]
         return positions[(ranks < count) | (groups["radius"] > 0)[owners]]
 

@@ -6,6 +6,14 @@ accepted nor refused: :func:`check_locks` raises RowLocked, and the statement wa
 :func:`decide_committed` selects the draft's changes that the shard still has to write.
 
 The caller holds the write lock.
+
+A decision's ``failures`` pair each refused row with its reason: "missing" if its id has no row, "conflict" if the row
+no longer has the version that the statement read, "duplicate" if its id exists, or a ``KeyRefusal`` if another row, the
+*owner*, has its key in a unique index. A batch of the kind "index" replaces rows, as an UPDATE does.
+
+``core.drafts`` has all drafts of the shard, and ``writer`` is the write's own, or None outside a transaction. A draft's
+``bases`` are the committed versions of the ids that it has written, and its *claims* are the unique keys that it has
+taken. A RowLocked carries a ``Blocker``, which says what to wait for.
 """
 
 from __future__ import annotations
@@ -59,10 +67,12 @@ def check_locks(
     """Raise RowLocked if the outcome of any row depends on another transaction."""
     drafts = core.drafts
     if drafts.is_recovering:
+        # A new primary must first apply the commits that its predecessor may have missed.
         raise RowLocked(Blocker())
     ids = list(batch.ids)
     if batch.kind == "insert":
-        # A row that meets another in the index of its ON CONFLICT is not inserted, whoever has its id.
+        # The arbiters are the unique indexes that ON CONFLICT names. A row that one of them has refused will not be
+        # inserted, so it need not wait for a transaction that has written its id.
         arbiters = () if batch.rule is None else batch.rule.arbiters or ()
         met = {row for row, reason in decision.failures if isinstance(reason, KeyRefusal) and reason.number in arbiters}
         drafts.check_keys([row_id for row, row_id in enumerate(ids) if row not in met] if met else ids, (), writer)
@@ -70,18 +80,20 @@ def check_locks(
         # As in PostgreSQL, a row that is not committed yet does not exist for an UPDATE or a DELETE.
         missing = {row for row, reason in decision.failures if reason == "missing"}
         if missing:
-            # Once its commit has begun, the statement may have seen it.
+            # But once the other transaction has begun to commit, the statement may have seen its row, and must wait.
             for draft in drafts.list_committing([ids[row] for row in missing]):
                 raise RowLocked(Blocker(None, draft.transaction_id, draft.revision))
             ids = [row_id for row, row_id in enumerate(ids) if row not in missing]
         drafts.check_rows(ids, mode, writer)
     if batch.kind == "delete":
+        # A delete waits while a new primary could still repeat the commit that inserted the row.
         drafts.check_deletes(ids)
     if unique is not None:
         owners = [reason.owner for _, reason in decision.failures if isinstance(reason, KeyRefusal)]
         drafts.check_keys(owners, unique.list_claims(decision.accepted), writer)
     if writer is None and not (batch.rule and batch.rule.is_trial):
-        # The statement reads the rows with a conflict again, and then needs them once more.
+        # A waiting writer reserves its rows, and has now had its turn unless this was only a trial. It keeps the
+        # reservation of the rows that have changed meanwhile, because it will read and write those again.
         drafts.end_reservations(
             set(ids) - {batch.ids[row] for row, reason in decision.failures if reason == "conflict"}
         )
@@ -101,7 +113,7 @@ def add_to_draft(
     ids, rows, versions = list(batch.ids), batch.rows, decision.versions
     if decision.accepted is not None:
         if batch.kind != "insert":
-            # The statement reads these rows again. With their locks, it cannot lose a second time.
+            # The statement reads the changed rows again. They are locked now, so that they cannot change a second time.
             draft.add(step, [ids[row] for row, reason in decision.failures if reason == "conflict"], mode)
         if not decision.accepted:
             return
@@ -123,6 +135,7 @@ def add_to_draft(
     draft.add(step, ids, mode, write)
     core.drafts.next_seq_no += len(ids)
     if rows is not None:
+        # For ``check_new_rules``, remember the unique indexes against which every row of the draft was checked.
         signatures = {key.signature for key in list_unique_keys(core.layout)}
         draft.checked_keys = signatures if draft.checked_keys is None else signatures & draft.checked_keys
         draft.first_layout = draft.first_layout or core.layout

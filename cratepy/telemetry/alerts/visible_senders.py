@@ -9,6 +9,15 @@ if the view shows any series that has stopped together with the sender. That is 
 For example, a tenant's view shows only its own hosts, and the agent of another tenant stops. The view gives the same
 result with and without that agent's series, so the sender is *hidden*, and the tenant's rules do not wait for it. They
 wait for a *visible* sender, and for a *suspected* one, whose name is withheld. A *finding* remembers that outcome.
+
+A *sender* is an agent that writes metrics, and it is *late* if its samples are overdue. Alerting rules wait for late
+senders, so that they do not judge incomplete data. A ``Progress`` says up to what time, the *watermark*, a table or a
+sender has delivered everything, and lists the *silent* senders by user and address. A sender's ``stopped_ms`` is the
+time after which it has no samples, or 0 if it is still sending. ``LOOKBACK_MS`` is the five minutes for which PromQL
+counts a sample as current, and DQL is the privilege to read.
+
+:func:`find_viewed_table` chooses the views to run, :meth:`VisibleSenders.update` examines the senders, and
+:meth:`VisibleSenders.restrict` removes the hidden ones from the table's progress.
 """
 
 from __future__ import annotations
@@ -35,14 +44,14 @@ from cratepy.support.stored_times import is_recent
 from cratepy.telemetry.alerts.queries import open_session
 from cratepy.telemetry.alerts.senders import LateSender, Progress, Sender, combine_progress
 
-#: The late senders that are examined for one table before the rules get their turn. They wait for the others meanwhile.
+#: The most senders that one update examines. Rules wait for the unexamined ones until a later update gets to them.
 SENDERS_EXAMINED_MAX: Final = 8
 #: The rows of a view that are compared if their number says nothing, as with an aggregate or an outer join.
 VIEW_ROWS_COMPARED_MAX: Final = 10_000
 #: How long a finding about a stopped sender lasts: one without proof, and any other.
 SUSPICION_KEPT_MS: Final = 15_000
 FINDING_KEPT_MS: Final = 600_000
-#: The requests of one second share a receipt, so a sender may have samples that are this much newer than is known.
+#: A node records the requests of one second together, so a sender's samples may be this much newer than is known.
 _RECEIPT_MS: Final = 1_000
 
 
@@ -58,7 +67,8 @@ class _Finding(NamedTuple):
     found_ms: int
 
     def holds_for(self, sender: LateSender, now_ms: int) -> bool:
-        """Return False if the sender has to be examined again. One that catches up has no stopped series to show."""
+        """Return False if the sender has to be examined again."""
+        # A sender that is catching up has no stopped series, so another examination would show nothing new.
         if not sender.stopped_ms:
             return True
         # A series that seemed to have stopped may only have a slower pace.
@@ -84,9 +94,10 @@ class ViewedTable(NamedTuple):
 def find_viewed_table(
     state: ClusterState, owner: str, name: RelationName, named: Iterable[RelationName]
 ) -> ViewedTable:
-    """Return a table with the views that restrict it for a rule. If it has ``named`` none, as in PromQL, all count.
+    """Return a table with the views that restrict it for a rule. ``named`` are the relations that the rule names.
 
-    The views on top of those are left out, because the owner may have written them.
+    A view *restricts* the table if the owner may read the view, but not its source that leads to the table. Views on
+    top of such a view are left out, because the owner may have written them.
     """
     access = Access(state.roles, owner)
 
@@ -100,8 +111,10 @@ def find_viewed_table(
 
     used = sorted({source for view in named for source in _list_sources(state, view)})
     views = tuple(filter(is_restricting, used))
+    # If the rule names no such view, as in PromQL, all that restrict the table count.
     views = views or tuple(view.name for view in state.views.values() if is_restricting(view.name))
-    # The sources of a view lack the tables that it reads through promql().
+    # A view's sources lack the tables that it reads through promql(). So if no view was found, all used views count
+    # that the owner may read and that belong to another user.
     definitions = filter(None, (state.views.get(str(view)) for view in used))
     granted = (view.name for view in definitions if view.owner != owner)
     return ViewedTable(name, views or tuple(view for view in granted if access.may("DQL", view.schema, view.name)))
@@ -142,20 +155,24 @@ class VisibleSenders:
             for sender in progress.late
             if sender.key in known and not known[sender.key].holds_for(sender, now_ms)
         ]
+        # Senders without a finding go first, beginning with the one that is furthest behind.
         for sender in (new + outdated)[:SENDERS_EXAMINED_MAX]:
             try:
                 visibility = await self._examine(group, sender)
             except (CrateError, Condition):
+                # A failed query proves nothing, so the earlier finding stays, or else the sender is suspected.
                 visibility = known[sender.key].visibility if sender.key in known else _Visibility.SUSPECTED
             self._findings[sender.key] = _Finding(visibility, sender.stopped_ms, now_ms)
 
     def restrict(self, progress: Progress) -> Progress:
         """Return the progress of the table without the late senders that the owner cannot see."""
         if not progress.late:
-            return _remove_names(progress)  # The cluster may refuse all rows of the table.
+            # There is no sender to leave out. The table can still be late, if the cluster refuses all its rows.
+            return _remove_names(progress)
         parts = list(progress.punctual)
         for sender in progress.late:
             if (finding := self._findings.get(sender.key)) is None:
+                # It has not been examined yet, so the rule waits for it without reporting it.
                 parts.append(sender.progress._replace(silent=()))
             elif finding.visibility is _Visibility.VISIBLE:
                 parts.append(sender.progress)
@@ -170,18 +187,21 @@ class VisibleSenders:
         end_ms = max(sender.stopped_ms, sender.newest_ms) + _RECEIPT_MS
         window = f"time > {sender.newest_ms - LOOKBACK_MS} AND time <= {end_ms}"
         known = f"{SERIES_ID} IN ({', '.join(map(str, sender.series_ids)) or 'NULL'})"
+        # This selects all series that had samples shortly before the sender stopped, and have none after that.
         stopped = (
             f"{SERIES_ID} IN (SELECT {SERIES_ID} FROM {quoted_name(self._table.name.schema, self._table.name.name)} "
             f"WHERE time >= {sender.newest_ms - sender.usual_age_ms} AND time <= {end_ms + LOOKBACK_MS} "
             f"GROUP BY 1 HAVING max(time) <= {end_ms})"
         )
-        # At a later time, a view of the last seconds would show nothing of a sender that lags.
+        # The queries run as of the sender's newest sample. A view of the last few seconds would otherwise show nothing
+        # of a sender that lags.
         async with aclosing(open_session(self._services, group, sender.newest_ms + _RECEIPT_MS)) as session:
             without = await self._summarize(session, window, "false")
             shown = await self._summarize(session, window, known, without)
             if shown != without:
                 if all(new == old or new.row_count is None for new, old in zip(shown, without, strict=True)):
-                    return _Visibility.SUSPECTED  # A view can fail on a row that it would not show.
+                    # The only difference is a division by zero, which a row can cause even if the view would hide it.
+                    return _Visibility.SUSPECTED
                 # A view may also change by itself, as with random().
                 is_stable = await self._summarize(session, window, "false") == without
                 return _Visibility.VISIBLE if is_stable else _Visibility.SUSPECTED
@@ -203,7 +223,7 @@ class VisibleSenders:
         state = self._services.cluster.state
         summaries = []
         for index, view in enumerate(self._table.views):
-            # The other tables of metrics must not grow between two runs.
+            # All tables of metrics are limited to the window, so that new samples cannot make two runs differ.
             tables = filter(None, map(state.table, sorted(_list_sources(state, view))))
             conditions = {table.definition.name: window for table in tables if table.definition.column(SERIES_ID)}
             conditions[self._table.name] = f"{window} AND {series}"
@@ -239,6 +259,6 @@ async def _select(session: Session, text: str, conditions: dict[RelationName, st
         view=SessionView(user=session.user, table_conditions=conditions),
         view_key=(session.user, *conditions.items()),
     )
-    # Another compilation would lack the conditions.
+    # The statement must not be compiled again after a change of the schema, because that would drop the conditions.
     async with aclosing(await session.execute(replace(compiled, may_recompile=False), is_refreshed=True)) as result:
         return await collect_rows(result)
