@@ -105,7 +105,7 @@ class SortedIndex:
                     return None
                 found.append(positions)
         if lookup.groups:
-            # A group finds the rows that all its lookups find, each possibly by another element of the row's array.
+            # For the tsquery 'fat & cat', a group has a lookup for each lexeme, and both must find the row.
             found += [self._find_common(group).astype(np.uint32).data for group in lookup.groups]
         if not found:
             return NO_ROWS
