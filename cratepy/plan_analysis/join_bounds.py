@@ -6,6 +6,10 @@ bounds, of which the second is *open* for some rows. Its last term has to be tes
 A *key* is an equality between the sides. A bound is *open* for a row if it holds whatever the partner is, as for a
 NULL in ``s.ends``. The engine sorts one side and searches it for the rows within the bounds, instead of testing all
 pairs. Start at ``classify_terms``.
+
+A term is *mixed* if it reads both sides. ``orient`` returns a comparison of the sides with the left one first, or None.
+``restate`` rewrites a term towards plain comparisons, such as ``NOT a < b`` to ``a >= b``. The result is *exact* if it
+is equivalent, and not merely implied. *Places* are points or shapes.
 """
 
 from __future__ import annotations
@@ -41,6 +45,8 @@ class Bound(msgspec.Struct, frozen=True):
     """The condition ``left <function> right OR left_open OR right_open``.
 
     If there are several comparisons, the first with unequal values decides, or else the last.
+
+    For example, ``(a.x, a.y) <= (b.x, b.y)`` has the functions ``("op_<", "op_<=")``, with ``(a.x, a.y)`` on the left.
     """
 
     functions: tuple[str, ...]
@@ -61,7 +67,7 @@ class JoinTerms:
     right_filters: list[Expression] = field(default_factory=list)
     #: All other terms, as they are written.
     pair_tests: list[Expression] = field(default_factory=list)
-    #: What ``pair_tests`` imply, and those of them that say more than that.
+    #: The bounds that ``pair_tests`` imply, and the tests that remain necessary for the pairs within the bounds.
     bounds: list[Bound] = field(default_factory=list)
     residual: list[Expression] = field(default_factory=list)
     #: A test of two points or shapes, which is searched in place of any bounds.
@@ -71,6 +77,7 @@ class JoinTerms:
 def classify_terms(condition: Expression | None, left: Set[int]) -> JoinTerms:
     """Classify the terms of a join's condition. ``left`` has the ids of the left side's columns."""
     terms = JoinTerms()
+    # A test of a range becomes comparisons with its ends. That repeats operands, so volatile terms stay whole.
     parts = ([term] if is_volatile(term) else spell_out_ranges(term) for term in conjuncts(condition))
     for term in itertools.chain.from_iterable(parts):
         if (key := orient(term, left)) is not None and key.function not in INEQUALITIES:
@@ -85,7 +92,8 @@ def classify_terms(condition: Expression | None, left: Set[int]) -> JoinTerms:
             if not is_exact or len(terms.bounds) > JOIN_BOUNDS_MAX:
                 terms.residual.append(term)
     del terms.bounds[JOIN_BOUNDS_MAX:]
-    # A single bound, such as `a.id < b.id`, leaves half of the pairs. Two may be a narrow band.
+    # A single bound, such as `a.id < b.id`, leaves half of the pairs. A spatial test is then the better search. Two
+    # bounds may be a narrow band, and are kept.
     if len(terms.bounds) >= 2:
         return terms
     for term in terms.pair_tests:
@@ -104,6 +112,7 @@ def bound_unequal(join: Join, *, allows_several: bool = False) -> Join:
     left = output_ids(join.left)
     tests = classify_terms(join.condition, left).pair_tests
     unequal = [test for test in tests if isinstance(test, Call) and test.function == "op_<>"]
+    # A join that follows a unique key has at most one partner for each row of one side, and needs no search.
     if not tests or unequal != tests or (len(tests) > 1 and not allows_several) or join.follows_key:
         return join
     # As false < true, "(a IS NULL) < (NOT b IS NULL)" holds exactly if neither value is NULL.
@@ -152,6 +161,7 @@ def _read_comparison(term: Expression, left: Set[int]) -> Bound | None:
     """Return the bound of an inequality, or of ``a.x < b.x OR (a.x = b.x AND a.y < b.y)``, which compares rows."""
     match term:
         case Call("op_or", (strict, Call("op_and", tie))) | Call("op_or", (Call("op_and", tie), strict)):
+            # ``strict`` is ``a.x < b.x``. ``tie`` has ``a.x = b.x`` and the later comparison, in either order.
             first, outer = _read_comparison(strict, left), orient(strict, left)
             if first is None or outer is None or len(tie) != 2:
                 return None

@@ -6,6 +6,9 @@ Two examples, for a join of ``trades`` with the ``quotes`` before them:
 
 - ``count(*)`` for each trade needs only the number of its quotes, and not the pairs.
 - ``DISTINCT ON (trades.id) … ORDER BY trades.id, quotes.t DESC`` needs only the first pair of each trade.
+
+A *bound* is an inequality between the sides of a join, and *places* are points or shapes. The engine can search for
+both instead of testing all pairs (see `join_bounds`). ``orient`` puts the left side of a comparison first.
 """
 
 from __future__ import annotations
@@ -50,6 +53,7 @@ class FirstRows(NamedTuple):
 def find_join_below(relation: Relation) -> JoinBelow | None:
     """Return the join that has the rows of the relation, in any order. It absorbs the filters above an inner join."""
     match relation:
+        # Subclasses of Join are other operators.
         case Join(kind="inner" | "cross" | "left" | "right") if type(relation) is Join:
             return JoinBelow(relation, {})
         case Sort():
@@ -67,6 +71,7 @@ def find_join_below(relation: Relation) -> JoinBelow | None:
 def reads_range_join(relation: Relation, order: tuple[SortKey, ...] = ()) -> bool:
     """Return True if the rows are those of a join with bounds, or if ``order`` is a distance between its sides."""
     below = find_join_below(relation)
+    # A join that follows a unique key has no more pairs than one side has rows.
     if below is None or below.join.follows_key:
         return False
     left, order = output_ids(below.join.left), map_keys(order, lambda key: substitute(key, below.values))
@@ -102,6 +107,7 @@ def find_first_rows(relation: Filter) -> FirstRows | None:
         position = strip_widening(position)
         is_fixed = all(v.type.is_integer and not has_columns(v) and not is_volatile(v) for v in (count, offset))
         if is_fixed and isinstance(position, Column) and position.id == number:
+            # "number = 3" is false for the first two rows, so it becomes "number <= 3".
             up_to = replace(term, function="op_<=") if term.function == "op_=" else term
             return FirstRows(numbered, window, count, offset, up_to)
     return None
@@ -125,14 +131,16 @@ def split_by_distance(order: Sequence[SortKey], left: Set[int]) -> list[tuple[Ex
             return []
     if pair is None or any(may_fail(value) or not is_searchable(value.type) for value in values):
         return []
+    # The names say where b.t lies: b.t < a.t, b.t <= a.t, b.t > a.t and b.t >= a.t.
     below, up_to, above, from_on = (replace(pair, function=name) for name in ("op_>", "op_>=", "op_<", "op_<="))
     rising, falling = ((SortKey(pair.arguments[1], is_descending), *later) for is_descending in (False, True))
     left_null, right_null = (Call("op_isnull", (value,), BOOLEAN) for value in pair.arguments)
-    # This says that either value is NULL, in the form of a bound.
+    # As false < true, "(NOT a IS NULL) <= (b IS NULL)" holds exactly if either is NULL. This form is a bound.
     unknown = Call("op_<=", (Call("op_not", (left_null,), BOOLEAN), right_null), BOOLEAN)
     if values[0].type.kind not in FLOAT_KINDS:
         return [(below, falling), (from_on, rising), (unknown, tuple(later))]
     # Different floats can have the same distance, and equal infinities have the largest, which is NaN.
+    # Later sort keys would have to decide such ties, so they are not supported. Equal values get their own part.
     if later:
         return []
     return [(below, falling), (above, rising), (conjunction([up_to, from_on]), ()), (unknown, ())]

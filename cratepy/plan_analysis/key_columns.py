@@ -50,7 +50,11 @@ class TracedKeys(NamedTuple):
 
     @property
     def needs_whole_groups(self) -> bool:
-        """True if the filter has passed a grouping whose results may cause an error, as ``1 / sum(x)`` does."""
+        """True if the filter has passed a grouping whose results may cause an error, as ``1 / sum(x)`` does.
+
+        The caller then must not filter only some branches of a union, which would leave groups with a part of their
+        rows.
+        """
         groupings = (index for index, step in enumerate(self.above) if isinstance(step, Aggregation))
         lowest_grouping = max(groupings, default=0)
         return _may_any_fail(self.above[:lowest_grouping])
@@ -93,6 +97,7 @@ def trace_keys_to_children(relation: Relation, keys: TracedKeys) -> list[TracedK
 
 
 def _trace_ids(relation: Relation, keys: TracedKeys) -> list[Set[int]]:
+    """Return the ids of the key columns in each child. An empty set means that the filter cannot enter it."""
     ids = keys.ids
     match relation:
         case Filter() | Sort():
@@ -109,6 +114,7 @@ def _trace_ids(relation: Relation, keys: TracedKeys) -> list[Set[int]]:
                 }
                 for branch in relation.children
             ]
+        # These are the joins that drop a right row without a partner: inner, left, semi and anti.
         case Join(kind=kind, left=left, right=right) if kind in DROPS_RIGHT:
             # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.
             traced = set(ids if kind == "inner" else ids & output_ids(left))

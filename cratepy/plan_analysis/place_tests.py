@@ -3,6 +3,9 @@
 ``distance(a.p, b.p) / 1000 < 5`` becomes a ``PlaceTest`` with the function ``op_<``, the radius 5 and a unit of 1000
 metres. ``within`` and ``intersects`` are recognized too. A scan or a join can then compare bounding boxes first, and
 test only the rows whose boxes overlap.
+
+`JoinedPlaces` describes such a test between the two sides of a join, or an ORDER BY of their distance, for which the
+join searches the nearest neighbours.
 """
 
 from __future__ import annotations
@@ -50,7 +53,8 @@ class JoinedPlaces(msgspec.Struct, frozen=True):
     """A test between the sides of a join."""
 
     test: PlaceTest
-    #: The index of the test's place on the left side, and of the one whose side also gives the radius.
+    #: Indexes into ``test.places``: the place that the join's left side gives, and the one whose side also gives the
+    #: radius. In ``distance(b.p, a.p) < b.r`` with ``a`` on the left, they are 1 and 0.
     left_side: int
     radius_side: int
     #: If this is not 0, the test only names two points, and each left row needs this many of its nearest matches.
@@ -58,7 +62,7 @@ class JoinedPlaces(msgspec.Struct, frozen=True):
 
     @property
     def has_shapes(self) -> bool:
-        """True unless this is a distance. The search then tests the pairs, so that no outline is repeated for each."""
+        """True for within and intersects, which the search tests itself to avoid copying a shape for each pair."""
         return self.test.radius is None and not self.nearest
 
 
@@ -109,6 +113,7 @@ def find_distance(value: Expression) -> tuple[tuple[Place, ...], float] | None:
     """Return the two points whose distance the value is, and the metres in its unit."""
     unit_m = 1.0
     match value:
+        # The second operand is a constant, as in "distance(a, b) / 1000". A positive one keeps the order.
         case Call("op_/", (metres, Literal(float(divisor)))) if 1 <= divisor < math.inf:
             value, unit_m = metres, divisor
     if isinstance(value, Call) and value.function == "distance" and not is_volatile(value):

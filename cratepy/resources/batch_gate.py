@@ -1,4 +1,8 @@
-"""Limits the batches that a load has in flight by the memory that they take."""
+"""Limits the batches that a load has in flight by the memory that they take.
+
+The memory is reserved in the node's account for bulk writes, ``BATCH_COPIES`` times for each batch, because writing a
+batch copies it several times.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +41,7 @@ class BatchGate:
             self._released = trio.Event()
             await self._released.wait()
         else:
+            # No batch of this statement is in flight, so this one starts even if the account is full.
             self._account.reserve_anyway(BATCH_COPIES * size_bytes)
         self._sizes.append(size_bytes)
 

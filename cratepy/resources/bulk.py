@@ -9,6 +9,8 @@ measured in bytes, and all its sizes follow one rule (docs/decisions/0155-batche
     a run, which a merge sorts in memory       8 batches           32 MiB         256 MiB
 
 The parts are small because each step makes a few copies, and several steps run at once. A single row may exceed them.
+
+``LEDGER.share(n, most)`` is the limit divided by n, but not more than ``most``. So ``share(128 // 8, …)`` is 8 batches.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ BATCH_COPIES: Final = 5
 _SORTED_ROW_BYTES: Final = 32
 #: A block may be larger by its usual size for each this many columns.
 _COLUMNS_PER_BLOCK: Final = 64
-#: A first request for rows that may be long has one for each this many bytes of the node's memory.
+#: If rows may be long, the first request asks for the node's memory divided by this many bytes, in rows.
 _MEMORY_PER_UNSEEN_ROW_BYTES: Final = 8 * limits.MIB
 #: A round of an update is cut short only beyond this many batches, because some of its work is then done again.
 _BATCHES_PER_ROUND_MAX: Final = 2
@@ -51,6 +53,7 @@ def block_bytes(columns: int = 1) -> int:
     The metadata of each column of each block stays in memory, so a table with hundreds of columns gets blocks as large
     as a run. It can afford them, because they are encoded one column at a time.
     """
+    # That is 2 batches up to 127 columns, 4 up to 191, 6 up to 255, and then 8.
     batches = min(_BATCHES_PER_BLOCK * max(columns // _COLUMNS_PER_BLOCK, 1), _BATCHES_PER_RUN)
     return LEDGER.share(BULK_MEMORY_FRACTION // batches, limits.SEGMENT_BLOCK_BYTES)
 
@@ -67,6 +70,7 @@ def run_bytes() -> int:
 
 def run_rows() -> int:
     """Return the number of rows that a merge sorts at once, however narrow they are."""
+    # This is the bytes of a run divided by those for a row: 32 MiB / 32, or about a million rows with 512 MiB.
     return LEDGER.share(BULK_MEMORY_FRACTION // _BATCHES_PER_RUN * _SORTED_ROW_BYTES, limits.RUN_ROWS_MAX)
 
 

@@ -17,7 +17,7 @@ import pyarrow as pa
 from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.types import lazy_compute as pc
 
-#: Arrow skips an empty line, and knows no marker for the end.
+#: Matches an empty line, which Arrow would skip, and the end marker ``\.``, which Arrow does not know.
 _UNUSUAL_LINE: Final = r"(?:\A|\n)(?:\\\.)?\r?\n"
 
 
@@ -106,14 +106,17 @@ def _describe_usual_lines(copy_format: CopyFormat) -> str | None:
         return None
     delimiter, quote, escape = map(_escape, (copy_format.delimiter, copy_format.quote, copy_format.escape))
     if copy_format.name == "csv":
+        # A value has no delimiter, quote, line break or NUL, or else is quoted as a whole, as in "a,""b".
         doubled = f"|{quote}{quote}" if escape == quote else ""
         value = rf"(?:[^{delimiter}{quote}\r\n\x00]*|{quote}(?:[^{quote}{escape}\x00]{doubled})*{quote})"
     else:
+        # A value has no delimiter, backslash, line break or NUL, or else is the marker for NULL.
         value = rf"(?:[^{delimiter}\\\r\n\x00]*|{_escape(copy_format.null)})"
     return rf"\A(?:{value}(?:{delimiter}{value})*\r?\n)+\z"
 
 
 def _escape(text: str) -> str:
+    """Write each byte as a hexadecimal escape, so that none has a meaning in a pattern."""
     return "".join(f"\\x{byte:02x}" for byte in text.encode())
 
 

@@ -40,6 +40,7 @@ def open_session(services: SessionServices, client: ClientSocket, request: Reque
     except BaseException:
         services.sessions.remove(session.id)
         raise
+    # RESET then returns to what the headers have asked for.
     session.settings.keep_as_defaults()
     session.roles.keep_as_default()
     return session

@@ -11,6 +11,10 @@ identify a session, because most programs drop it and the others share it among 
 
 Below, the *lasting* session is the one that the connection keeps between requests, and an *own* session belongs to a
 single request.
+
+``X-Cratepy-Session`` carries a session's saved *state*, which each reply returns and the client sends back. A request's
+*origin* is its user and headers, as far as they shape a new session. A session refuses SET ROLE or BEGIN with the
+message in its ``role_refusal`` or ``block_refusal``, unless that is empty.
 """
 
 from __future__ import annotations
@@ -64,6 +68,7 @@ class _RequestSession:
     def is_changed(self) -> bool:
         """True if a statement has left a setting, a cursor, a prepared statement or a transaction block."""
         session, settings = self.session, self.session.settings
+        # The status "I" means idle, that is, outside a transaction block.
         if session.cursors or session.prepared or session.transaction_status != "I":
             return True
         return settings.version != self._settings_version and settings.save() != self._settings
@@ -133,6 +138,7 @@ class SqlSessions:
         """Return a warning if the statement has made a change that does not last, or that others may inherit."""
         if self._own is not None:
             return (_LOST_STATE,) if self._own.is_changed else ()
+        # `choose` has set this field and the next only where the warning applies, so None means no warning.
         if self._lasting is not None and self._user_before_closing not in (None, self._lasting.user):
             return (_LOST_ROLE,)
         if self._lasting is not None and self._shared_settings_version not in (None, self._lasting.settings.version):
@@ -164,6 +170,7 @@ class SqlSessions:
 
     async def _choose_lasting(self, request: Request, user: str, state: str | None) -> Session:
         """Return the connection's session, or replace it if the request is of another user or in another state."""
+        # The session goes on if the client sends back the state of the last reply, or is a direct one without a state.
         is_continued = state == self._saved_state or (state is None and self._sharing is Sharing.DIRECT)
         if self._lasting is None or self._lasting.login_user != user or not is_continued:
             await self._close_lasting()

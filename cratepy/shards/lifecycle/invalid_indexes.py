@@ -42,7 +42,8 @@ async def keep_recording_failures(cluster: ClusterService) -> None:
         await record_failures(cluster)
         if not list_unrecorded_failures():
             return Pause(INDEX_FAILURES_CHECK_S)
-        # An index that is dropped and created again must not inherit the failure.
+        # Some failures could not be recorded. Look again after each new cluster state, so that a failure is forgotten
+        # as soon as its index is dropped. An index that is created again would otherwise inherit it.
         version = cluster.state.version
         with contextlib.suppress(RequestTimeout):
             await cluster.wait_for(lambda state: state.version > version, timeout_s=INDEX_FAILURES_CHECK_S)
@@ -72,6 +73,8 @@ async def _record(cluster: ClusterService, index_id: IndexId) -> None:
         table = entry.definition
         index = next((index for index in table.sorted_indexes if identify_index(table, index) == index_id), None)
         if index is not None and not index.failure:
+            # The failure stays in memory for a table that is filled to replace another, for a subscribed table, and
+            # while an older node would not understand it.
             if table.is_staging or table.mirror_of is not None or not state.all_nodes_have(Capability.INVALID_INDEXES):
                 return
             failed = replace(index, failure=find_failure(table, index))

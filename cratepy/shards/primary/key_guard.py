@@ -4,6 +4,10 @@ The write of a transaction is told which columns to report. Any other write that
 
 To *report* is to return the old and new values of the key columns with the reply. The statement checks them at its end,
 so a write without a transaction, which could not be taken back then, must not touch a validated key.
+
+A key is *validated* once the existing rows have been checked. A table's *references* are its own foreign keys
+(``to_parents``) and those that point to it (``from_children``). ``list_concerned`` returns those that a kind of write
+could violate. A *mirrored* write repeats the rows of another table. ``batch.operation`` is the id of a request.
 """
 
 from __future__ import annotations

@@ -148,6 +148,7 @@ class RowReservations:
                     # The last one usually ends after the others, so this task wakes only for that one.
                     for other in reversed(earlier):
                         if not other.ended.is_set():
+                            # Its deadline is final only once it has been granted.
                             await other.granted.wait()
                             with trio.move_on_at(other.deadline):
                                 await other.ended.wait()

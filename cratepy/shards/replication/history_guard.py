@@ -15,6 +15,14 @@ Such a copy looks sound, and the cluster state still lists it as in sync. Only a
 
 Checkpoints in the cluster state would also reveal a loss in shards without replicas. But they would always lag, and
 steady writes would cause steady publications.
+
+A copy is *in sync* if the cluster state says that it has every acknowledged write, and otherwise *stale*. Its
+*allocation id* names it, and an `Assignment` is the master's order to open it on this node. A shard's ``routing`` lists
+its copies, with the primary first. Each has a ``reason`` for its present state, such as ``NODE_LEFT``.
+
+Of a `CopyHistory`, ``logged`` describes the operations, and ``end`` is the term and number of the last. It *proves a
+loss* if the primary lacks an operation that the copy knows to be replicated. A replica that ends at 150, and knows that
+of the operations up to 140, proves a loss in a primary that ends at 100, but not in one that ends at 145.
 """
 
 from __future__ import annotations
@@ -130,10 +138,13 @@ class HistoryGuard:
         routing = self._find_opening(assignment)
         return (
             routing is not None
+            # A copy that is created empty has no history.
             and assignment.must_exist
             and assignment.allocation_id not in self._trusted
-            # A primary that an operator has forced is the only in-sync copy too, but has another reason.
+            # The only in-sync copy asks the stale ones only if its node has left and returned. That excludes a primary
+            # that an operator has forced, which is the only in-sync copy too.
             and (len(routing.in_sync) > 1 or (len(routing.copies) > 1 and routing.copies[0].reason == NODE_LEFT))
+            # NEWEST marks a primary that has just won such a comparison.
             and routing.copies[0].reason != NEWEST
             and self._cluster.state.all_nodes_have(Capability.COPY_HISTORIES)
         )
@@ -160,6 +171,7 @@ class HistoryGuard:
         return openable
 
     def _find_opening(self, assignment: Assignment) -> ShardRouting | None:
+        """Return the shard's routing if its primary of this term has not started yet, and otherwise None."""
         routing = find_routing(self._cluster.state, assignment.table_uuid, assignment.shard, assignment.primary_term)
         return routing if routing is not None and routing.opening is not None else None
 
@@ -168,6 +180,7 @@ class HistoryGuard:
         uuid, shard, state = assignment.table_uuid, assignment.shard, self._cluster.state
         if (routing := self._find_opening(assignment)) is None:
             return True
+        # The primary has given way already, and stays closed until the master has replaced it.
         if (uuid, shard, assignment.primary_term) in self._outdated:
             return False
         definition = full_definition(state, state.tables[uuid])
@@ -175,11 +188,13 @@ class HistoryGuard:
         if assignment not in self._waiting:
             if (read := await self._read(CopyName(uuid, shard, assignment.allocation_id))) is None:
                 return True  # Opening it fails with the reason, and the master then tries the next copy.
+            # The wait is never longer than the table's own delay for nodes that have left.
             wait_s = min(STALE_COPIES_WAIT_S if is_only_in_sync else ABSENT_COPIES_WAIT_S, read_delay_s(state, uuid))
             self._waiting[assignment] = read, trio.current_time() + wait_s
         local, deadline = self._waiting[assignment]
         offers, is_any_absent = await self._collect_histories(uuid, routing)
         failed = {copy.allocation_id for copy in routing.copies if copy.failed_attempts}
+        # The newest copy is considered first.
         for node_id, offer in sorted(offers, key=lambda found: found[1].history.end, reverse=True):
             is_newer = offer.history.end > local.end and not offer.history.is_prefix_of(local.logged)
             # A copy that is stale or cannot be opened must not take over for operations that were never acknowledged.
@@ -187,11 +202,13 @@ class HistoryGuard:
             if is_newer and (is_usable or _proves_loss(definition, offer.history, local.logged)):
                 self._give_way(definition, local.logged, node_id, offer)
                 return False
+        # No copy takes over. One answer is enough to open the primary. Without any, it waits until the deadline.
         is_unanswered = is_any_absent and not offers
         if is_unanswered and trio.current_time() < deadline:
             return False
         if is_unanswered and not is_only_in_sync:
             logger.warning("opening [%s][%d], although no other copy is there to compare with", definition.name, shard)
+        # A newer copy may still appear. This entry lets `_on_offer` give way to it until the first write.
         if is_unanswered or is_only_in_sync:
             self._uncompared[assignment.allocation_id] = local.logged.last_seq_no, is_only_in_sync
         return True
@@ -200,13 +217,16 @@ class HistoryGuard:
         """Return the node and history of the copies to compare with, and whether the node of any did not answer."""
         nodes = self._cluster.state.nodes
         located = {copy.allocation_id: copy.node_id or copy.last_node_id for copy in routing.copies}
+        # Compare with the other in-sync copies, or with all copies if there are none.
         compared: Collection[str] = routing.in_sync if len(routing.in_sync) > 1 else located
+        # Leave out the primary itself, and the entries that have no allocation id.
         absent = {*compared} - {routing.copies[0].allocation_id, ""}
         offers: list[tuple[str, Offer]] = []
 
         async def ask(node_id: str, copy: CopyName) -> None:
             with suppress(CrateError, Condition):
                 reply = await self._cluster.transport.request(node_id, READ_HISTORY, copy, reply_type=HistoryReply)
+                # A copy whose node is unknown stays absent, because it may be on a node that was not asked.
                 if located.get(copy.allocation_id):
                     absent.discard(copy.allocation_id)
                 if reply.history is not None:
@@ -216,7 +236,7 @@ class HistoryGuard:
         async with trio.open_nursery() as nursery:
             nursery.cancel_scope.deadline = trio.current_time() + ABSENT_COPIES_WAIT_S
             for name in sorted(absent):
-                # The state forgets where a copy is if its node stays away.
+                # The state forgets where a copy is if its node stays away. All data nodes are then asked.
                 for node in nodes.values():
                     if node.is_data and located.get(name) in (None, node.id):
                         nursery.start_soon(ask, node.id, CopyName(table_uuid, routing.shard, name))
@@ -247,6 +267,7 @@ class HistoryGuard:
             return
         state = self._cluster.state
         table = state.tables.get(copy.table_uuid)
+        # A remote partition is served from a repository, and an older node cannot answer an offer.
         if table is None or table.definition.is_remote or not state.all_nodes_have(Capability.COPY_HISTORIES):
             return
         routing, definition = table.routing[copy.shard], full_definition(state, table)
@@ -278,6 +299,8 @@ class HistoryGuard:
         """Reply with the primary's history. Raise StaleRouting if it is not here, or gives way to the offered copy."""
         primary = self._find_primary(offer)
         local = await self._workers.run_file_io(primary.replication.copy_history)
+        # ``opened_at`` is None for a primary that was compared, which therefore never gives way below. If it was the
+        # only in-sync copy, the offered one is stale, and may take over only by proving a loss.
         opened_at, needs_proof = self._uncompared.get(primary.allocation_id, (None, False))
         if needs_proof and not _proves_loss(primary.definition, offer.history, local.logged):
             return local.logged
@@ -340,5 +363,5 @@ class HistoryGuard:
 
 
 def _proves_loss(definition: TableDefinition, newer: CopyHistory, primary: TermHistory) -> bool:
-    """Return True if the primary has lost writes that no power failure explains, as one does with ASYNC durability."""
+    """Return True if the primary has lost writes. With ASYNC durability that is no proof, as a power cut does so."""
     return has_synchronous_log(definition) and newer.proves_loss_in(primary)

@@ -2,6 +2,9 @@
 
 A primary gives up a replica that stays silent for too long. Time does not count while the delay is *excused*, that is,
 explained by a slow network, a slow disk, or a broken link that the master is about to resolve.
+
+A `ReplicaLink` is the primary's connection to one replica. ``find_extra_patience_s`` asks the health monitor how much
+longer to wait for a node because of its disk or a broken link.
 """
 
 from __future__ import annotations
@@ -27,10 +30,11 @@ class ReplicaWait:
         self._excused_at: dict[str, float] = {}
 
     def is_excused(self, link: ReplicaLink, now: float) -> bool:
-        """Return True if a thin link, a slow disk or a broken link explains the replica's delay so far."""
+        """Return True if a slow network, a slow disk or a broken link explains the replica's delay so far."""
         waited_s = now - self.begun
         if link.is_slowed_by_network and waited_s < PROGRESS_EXTENSION_MAX_S:
             return True
+        # Asking the monitor makes both nodes probe their disks, so a short wait does not ask.
         return SYNC_SUSPECT_S <= waited_s < self._find_extra_patience_s(link.node_id)
 
     def measure_silence(self, allocation_id: str, link: ReplicaLink | None, now: float) -> float:

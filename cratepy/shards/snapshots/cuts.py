@@ -12,6 +12,9 @@ Rejected alternatives: Pausing prepares on the primaries would make one node wai
 The node that runs the snapshot calls :func:`make_cut`, and :class:`LocalCuts` answers on the nodes of the primaries.
 They flush twice, so that the second flush, for which commits wait, has little to write. A table is *marked* once it has
 used the commit table, and *pinned* files are not deleted after a merge.
+
+The *commit table* decides a commit by storing its changes, which the shards then *apply*. A *manifest* lists the files
+of a shard after a flush.
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
 CUT_ACTION: Final = "snapshot/cut"
-#: The longest pause of commits for a snapshot's first cut. Each further cut doubles it, up to the second.
+#: The longest pause of commits for a snapshot's first cut. Each further cut doubles it, up to ``CUT_PAUSE_MAX_S``.
 CUT_PAUSE_FIRST_S: Final = 2.0
 CUT_PAUSE_MAX_S: Final = 8.0
 #: How long a node may take to flush its shards, and how many it flushes at a time.
@@ -74,6 +77,7 @@ async def make_cut(
     Afterwards this node's cluster state marks every table that a commit in the cut has written.
     """
     problems: dict[ShardId, str] = {}
+    # ``versions`` has the version of this node's cluster state, and then those of the replies.
     by_node, versions = group_by_primary(cluster.state, shards), [cluster.state.version]
 
     async def ask(node_id: str, decided: list[str] | None) -> None:
@@ -153,6 +157,7 @@ class LocalCuts:
             try:
                 copy, _ = get_leased_primary(self._cluster, self._store, shard)
                 await wait_for_local_commits(self._cluster, copy, transaction_ids=request.decided)
+                # A copy has a complete manifest if a flush would change nothing.
                 if copy.complete_manifest is None:
                     await self._workers.run_file_io(copy.flush)
                 flushed.append(copy)

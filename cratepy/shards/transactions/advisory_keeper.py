@@ -86,6 +86,8 @@ class AdvisoryKeeper:
         return self._cluster.is_master and self._cluster.has_lease
 
     def _apply_state(self, old: ClusterState, new: ClusterState) -> None:
+        # A new term begins without claims. Sessions of other nodes may still rely on earlier grants, unless this node
+        # has always been alone.
         self._has_had_peers |= len(new.nodes) > 1 or self._cluster.had_peers_before_start
         if old.coordination.term != new.coordination.term:
             self.claims, self._queues = {}, {}
@@ -119,7 +121,8 @@ class AdvisoryKeeper:
         self.used.set()
         queue = self._queues.setdefault(claim.key, [])
         granted = [other.claim for other in queue if other.granted.is_set()]
-        # A holder goes before the waiters, which wait for it. As in PostgreSQL, a mere try of the other mode does not.
+        # A session that holds the key already goes before the waiters. They wait for it, so it would deadlock behind
+        # them. As in PostgreSQL, a request that does not wait goes first only if it asks for a mode that it holds.
         own_modes = {other.is_shared for other in granted if other.session == claim.session}
         goes_first = bool(own_modes) if claim.waits else claim.is_shared in own_modes
         queue.insert(len(granted) if goes_first else len(queue), kept)
@@ -161,6 +164,7 @@ class AdvisoryKeeper:
             is_shared = all(claim.is_shared for claim in granted)
             waiting = [kept.claim for kept in queue[len(granted) :]]
             for claim in waiting:
+                # A shared claim that could join the holders is blocked only by the first waiter, which is exclusive.
                 blockers = (waiting[0].session,) if is_shared and claim.is_shared else holders
                 yield claim, tuple(session for session in blockers if session != claim.session)
 

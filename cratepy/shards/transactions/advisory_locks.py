@@ -5,6 +5,8 @@ background. If a lease ends, the node disconnects the session, which is the only
 
 Repeated locks are counted here: after two calls of ``pg_advisory_lock(7)`` there is one claim, which the second
 ``pg_advisory_unlock(7)`` releases. A transaction's lock has its *step*, so that ROLLBACK TO can release it.
+
+A step is a number that rises with each savepoint. Each node has an `AdvisoryKeeper`, but only the master's has claims.
 """
 
 from __future__ import annotations
@@ -97,7 +99,7 @@ class AdvisoryLocks:
         Raises the errors of :func:`limit_wait`, TooManyRequests, and ShardUnavailable if there is no master.
         """
         if transaction is not None:
-            transaction.contact(self._cluster.node_id)  # Its session now has to end it.
+            transaction.contact(self._cluster.node_id)  # The session must now end it, to release the lock.
         holder = self.holders.get(context.session_id) or AdvisoryHolder(disconnect)
         if (held := holder.locks.get((key, is_shared))) is None:
             if len(holder.locks) >= SESSION_ADVISORY_LOCKS_MAX:
@@ -114,6 +116,7 @@ class AdvisoryLocks:
             try:
                 held = await (limit_wait(self._cluster, claim.session, ask, context.lock_timeout_s) if waits else ask())
             except BaseException:
+                # The master may have queued or granted the claim although the wait has failed.
                 self._send_release([claim.id])
                 raise
             if held is None:
@@ -131,6 +134,7 @@ class AdvisoryLocks:
         """Ask the master until it grants the claim, or return None if it refuses."""
 
         async def send() -> tuple[LockReply, HeldLock]:
+            # The lease counts from before the request, so it ends here earlier than on the master.
             held = HeldLock(claim, self._cluster.state.coordination.term, trio.current_time() + ADVISORY_LEASE_S)
             reply = await self._cluster.transport.request(
                 self._get_master(), ACQUIRE, claim, reply_type=LockReply, timeout_s=ADVISORY_LEASE_S
@@ -202,6 +206,7 @@ class AdvisoryLocks:
         return claim_ids
 
     def _send_release(self, claim_ids: list[str]) -> None:
+        # The local keeper has these claims only if this node is the master. Otherwise the call does nothing.
         self.keeper.release(claim_ids)
         if (master_id := self._cluster.state.master_id) is not None and master_id != self._cluster.node_id:
             self._cluster.transport.notify(master_id, RELEASE, Ids(claim_ids))
@@ -241,4 +246,5 @@ class AdvisoryLocks:
     def _is_valid(self, held: HeldLock, at: float) -> bool:
         if held.term != self._cluster.state.coordination.term:
             return False
+        # The master's own sessions need no lease, because it never lets their claims expire.
         return at < held.valid_until or (self.keeper.is_in_charge and held.claim.id in self.keeper.claims)

@@ -1,11 +1,17 @@
 """Waits until primaries have written the commits that have begun on them.
 
-A prepare fails on a shard that is sealed, blocked or cold, but the rows of an earlier prepare pass all of these. Work
+A commit first *prepares* its shards, is then recorded in the commit table, and only then writes its rows. A shard that
+has stopped its writes (it is *sealed* for a resize, blocked by a setting, or *cold*, which is moved to a repository)
+refuses new prepares. But it still writes the rows of a commit that it has prepared before. Work
 that takes a shard's rows for final therefore first stops its writes, and then waits here.
 
 A resize, for example, seals the shards, waits here, and can then count on their rows. The functions send the request,
 and :class:`CommitBarrier` answers it on the node of each primary. A table is *marked* once it has used the commit
 table, and a *part* is what that table stores of a commit for one shard.
+
+A *draft* is a transaction's uncommitted rows and locks on one primary. ``copy.drafts.by_id`` has the drafts that still
+hold locks. ``copy.drafts.recorded`` has those that are written, but whose parts the commit table has not yet
+*forgotten* (deleted). A `ShardId` is the uuid of a table or partition with the number of a shard.
 """
 
 from __future__ import annotations
@@ -54,7 +60,7 @@ class AwaitCommits(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def list_shards(state: ClusterState, table_uuids: Iterable[str]) -> list[ShardId]:
-    """Return the shards of those of some tables and partitions that exist."""
+    """Return all shards of these tables and partitions. Those that have been dropped are skipped."""
     entries = dict.fromkeys(entry for uuid in table_uuids for entry in tables_with_shards(state, uuid))
     return [(uuid, routing.shard) for uuid in entries if uuid in state.tables for routing in state.tables[uuid].routing]
 
@@ -72,6 +78,7 @@ async def wait_for_local_commits(
     cluster: ClusterService, copy: Shard, *, transaction_ids: list[str] | None = None, until_forgotten: bool = False
 ) -> None:
     """Do what :class:`AwaitCommits` asks for on a primary of this node. Raises CrateError and StaleRouting."""
+    # A shard that is not active has no drafts, and no commits of an earlier primary to recover.
     if copy.drafts.is_active or (until_forgotten and copy.drafts.recorded):
         request = AwaitCommits(
             shards=[(copy.table_uuid, copy.shard)],
@@ -92,6 +99,7 @@ async def wait_for_table_commits(cluster: ClusterService, table_uuids: Iterable[
     async def attempt() -> None:
         state = cluster.state
         marked = set(state.transactional_tables)
+        # A resize gives a table a new uuid, so each attempt looks up the current one.
         shards = [shard for shard in list_shards(state, map(state.current_uuid, uuids)) if shard[0] in marked]
         if missing := [shard for shard in shards if find_primary(state, shard) is None]:
             raise ShardUnavailable(f"{describe_shard(state, missing[0])} has no primary")
@@ -109,7 +117,8 @@ async def wait_for_table_commits(cluster: ClusterService, table_uuids: Iterable[
 async def wait_for_blocked_tables(cluster: ClusterService, before: ClusterState) -> None:
     """Wait briefly for the commits to the tables that have been closed or made read-only since a cluster state.
 
-    A table must be closable while it is unavailable. Its shards stay open, and so get a late part all the same.
+    The wait may fail or time out, because it must be possible to close a table that is unavailable. No commit is lost
+    then: the shards of such a table stay open, and write the rows when they arrive.
     """
     old, new = before.tables, cluster.state.tables
     kept = (uuid for uuid in cluster.state.transactional_tables if uuid in old and uuid in new)
@@ -136,7 +145,10 @@ class CommitBarrier:
     async def _on_await(self, _source: str, request: AwaitCommits) -> None:
         await wait_for_state(self._cluster, request.state_version)
         for shard in request.shards:
+            # This raises StaleRouting unless the primary is here and cannot have been replaced.
             copy, term = get_leased_primary(self._cluster, self._store, shard)
+            # The first wait is for the commits that this primary has prepared itself. The second is for those of its
+            # predecessor, which have no drafts here, and which a new primary fetches from the commit table.
             await self._wait_applied(copy, request)
             await self._drafts.wait_for_commits(copy)
             # A primary that is going away drops its drafts without writing them.
@@ -158,5 +170,6 @@ class CommitBarrier:
                 f"A commit to [{copy.definition.name}][{copy.shard}] does not end. Check that {COMMIT_TABLE} has a "
                 "primary in sys.allocations, and that no disk is full"
             )
+        # Rows that were written just now may not be synced and replicated yet. ``position`` is the translog's end.
         if awaited or drafts.recorded:
             await self._durability.wait([(copy, copy.position)])

@@ -10,6 +10,10 @@ commit table has issued before the prepare. The table refuses it if it has told 
 transaction has not committed, and the commit then starts again (see `commit_table`).
 
 If all changes are one translog record on one node, that node commits during the prepare, and returns no parts.
+
+A *draft* is a transaction's uncommitted rows and locks on one primary. A table is *marked* in the cluster state before
+it first uses the commit table, so that its future primaries look there for parts. A transaction that has run DDL also
+has an *undo log* on the master, which takes the DDL back unless it commits. ``PASSING_ERRORS`` are transient.
 """
 
 from __future__ import annotations
@@ -78,11 +82,12 @@ class Committer:
         self._ticket: Ticket | None = None
 
     async def commit(self, transaction: Transaction) -> bool:
-        """Commit, and return False if the nodes still have to release its locks, because it has changed nothing.
+        """Commit. Return True if that has released the locks, and False if the caller still has to release them.
 
         Raises CommitUnknown, or another CrateError if the transaction has certainly not committed.
         """
         log = transaction.undo_log if transaction.undo_log is not None and transaction.undo_log.is_known else None
+        # A single node may commit during the prepare, unless DDL has to commit together with the rows.
         is_alone = len(transaction.nodes) == 1 and log is None
         try:
             for _ in range(COMMIT_ATTEMPTS_MAX):
@@ -94,6 +99,7 @@ class Committer:
                     return is_alone
                 check_transaction_size(sum(len(part.changes) for part in parts))
                 written = [part.shard for part in parts]
+                # These shards have only locks of the transaction, and no changes.
                 locked = sorted(transaction.primaries.keys() - written)
                 unmarked = {uuid for uuid, _ in written + locked}.difference(state.transactional_tables)
                 if unmarked or ticket is None:
@@ -101,6 +107,7 @@ class Committer:
                     continue  # The ticket has to be older than the prepare.
                 if log is not None:
                     await self._undo_logs.prepare(log)
+                    # An empty part stands for the DDL, so that one write decides both the DDL and the rows.
                     parts.append(Part(transaction.id, get_log_shard(log.id), b""))
                 if (order := await self._decide(parts, locked, ticket)) is not None:
                     await self._apply(transaction, order, written)
@@ -130,6 +137,7 @@ class Committer:
         try:
             await run_concurrently(transaction.nodes, prepare)
         except (*PASSING_ERRORS, InternalError) as error:
+            # Only the prepare of a single node can have committed. After any other failure, nothing is written.
             if not is_alone or not _may_have_run(error):
                 raise
             if not await self._find_commit(transaction):
@@ -166,6 +174,7 @@ class Committer:
         async def send() -> Decision:
             nonlocal first_sent
             now = self._clock.monotonic()
+            # The age tells the commit table whether it may have stored an earlier attempt and forgotten its id.
             age_ms = 0 if first_sent is None else round((now - first_sent + _REPEAT_MARGIN_S) * 1000)
             try:
                 decision: Decision = await send_to_commit_table(
@@ -207,6 +216,8 @@ class Committer:
                 if shard[0] in self._cluster.state.tables:
                     await send(self._get_node(shard), [shard])
 
+        # First tell the nodes that have prepared, including those that only have locks to release. The shards that do
+        # not confirm are then tried again, wherever their primaries are by now.
         await run_concurrently(transaction.nodes, send_first)
         try:
             if pending:

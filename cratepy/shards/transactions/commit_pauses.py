@@ -1,6 +1,9 @@
 """Keeps the commit table from deciding commits to some tables for a moment, so that a snapshot can fix their files.
 
 A pause exists only in the memory of the table's primary, and ends by itself. Its owner learns afterwards if it lasted.
+
+The *commit table* decides a commit by storing its *parts*, which are its changes to each shard. An *epoch* is the time
+for which one copy is that table's primary. A later epoch knows nothing of the pauses of an earlier one.
 """
 
 from __future__ import annotations
@@ -70,9 +73,11 @@ class CommitPauses:
                 pause = self._pauses[pause_id]
             with trio.move_on_at(pause.until):
                 await pause.ended.wait()
+            # If the pause has expired, removing it makes `end` tell its owner that a commit may have passed.
             self._pauses.pop(pause_id, None)
 
     def _find(self, parts: Sequence[Part]) -> str | None:
+        """Return the id of a pause that covers the table of one of the parts, or None."""
         for pause_id, pause in self._pauses.items():
             if any(part.shard[0] in pause.table_uuids for part in parts):
                 return pause_id

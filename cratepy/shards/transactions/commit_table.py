@@ -13,6 +13,10 @@ and counts the *questions* (`AskForParts`) that it has answered::
     T's request arrives, and is refused, because S has asked after 4
 
 The *order* of a commit is the sequence number of its first row.
+
+A shard *forgets* its part, which deletes the row, once it has written the changes durably. Until then the part is
+*pending*. A row's id names the transaction and the shard, and its only column has the changes in base64.
+`commit_pauses` lets a snapshot hold commits back for a moment.
 """
 
 from __future__ import annotations
@@ -114,6 +118,7 @@ class _Epoch:
         return Ticket(self.id, self.questions)
 
     def accepts(self, ticket: Ticket, shards: Iterable[ShardId]) -> bool:
+        """Return True if the ticket is of this epoch, and none of the shards has asked since it was issued."""
         return ticket.epoch == self.id and all(self.asked.get(shard, 0) <= ticket.questions for shard in shards)
 
 
@@ -158,6 +163,7 @@ class CommitTable:
                 order = await self._write(epoch, "insert", ids, texts, request.request_id)
                 epoch.pending[parts[0].transaction_id] = {part.shard for part in parts}
                 epoch.last_order = epoch.copy.last_seq_no
+            # The ticket is outdated, so the reply will say that the transaction has not committed.
             elif order is None:
                 await self._fence(epoch)
         await self._wait_durable(epoch)
@@ -168,6 +174,8 @@ class CommitTable:
         replication = epoch.copy.replication
         if (result := replication.find_result(request.request_id)) is not None:
             return result.first_seq_no
+        # A shard remembers the ids of requests only for a while. An unknown request is new only if its first attempt is
+        # younger than that memory. The time that this message may have spent in a queue adds to its age.
         age_s = request.sent_ms_ago / 1000 + self._cluster.transport.progress.measure_backlog()
         if request.sent_ms_ago and replication.may_have_forgotten(
             request.request_id, since=self._clock.monotonic() - age_s
@@ -217,6 +225,7 @@ class CommitTable:
             await self._write(epoch, "delete", request.ids, None)
             for transaction_id, shard in map(_parse_part_id, request.ids):
                 epoch.pending.get(transaction_id, set()).discard(shard)
+                # Remove the transaction with its last part. The default skips one that is already gone.
                 if not epoch.pending.get(transaction_id, True):
                     del epoch.pending[transaction_id]
         await self._wait_durable(epoch)
@@ -231,6 +240,7 @@ class CommitTable:
         async with self._lock:
             epoch = await self._get_epoch()
         tables, logs = self._cluster.state.tables, self._cluster.state.undo_logs
+        # A transaction with DDL has an extra part, whose "table" is the id of its undo log.
         pairs = ((key, shard) for key, shards in epoch.pending.items() for shard in sorted(shards))
         if ids := [make_part_id(key, shard) for key, shard in pairs if shard[0] not in tables and shard[0] not in logs]:
             await self._on_forget(self._cluster.node_id, Ids(ids))
@@ -251,6 +261,7 @@ class CommitTable:
 
         Once that is replicated, no copy can still have the transaction from an earlier primary, and be promoted.
         """
+        # It is None without in-sync replicas, in which case no other copy can be promoted.
         if epoch.copy.global_checkpoint is not None:
             await self._write(epoch, "index", [_FENCE_ID], [b""])
 
@@ -265,13 +276,14 @@ class CommitTable:
         """Log one record, and return its first sequence number."""
         rows = None
         if texts is not None:
-            rows = pa.RecordBatch.from_arrays([pa.array(texts, pa.string())], [_get_source(epoch.copy)])
+            rows = pa.RecordBatch.from_arrays([pa.array(texts, pa.string())], [_get_column_name(epoch.copy)])
         batch = WriteBatch(kind=kind, ids=ids, rows=rows, primary_term=epoch.term, operation=request_id)
         seq_no = epoch.copy.last_seq_no
         try:
             with trio.CancelScope(shield=True):  # The epoch has to learn of every row.
                 result = await self._writer.write(epoch.copy, batch)
         except Exception as error:
+            # If nothing was logged, the write has certainly failed.
             if epoch.copy.last_seq_no == seq_no:
                 raise
             self._epoch = None  # The flush after a large record can fail, and the next epoch reads the rows.
@@ -282,7 +294,8 @@ class CommitTable:
         await self._writer.wait_durable([(epoch.copy, epoch.copy.position)])
 
 
-def _get_source(copy: Shard) -> str:
+def _get_column_name(copy: Shard) -> str:
+    """Return the name under which the table's only column is stored."""
     return f"c{copy.definition.columns[0].oid}"
 
 
@@ -292,6 +305,7 @@ def _encode_texts(parts: Sequence[Part]) -> list[bytes]:
 
 def _list_pending(copy: Shard) -> dict[str, set[ShardId]]:
     """Read from the table's rows which shards have a part of each transaction."""
+    # A scan sees only the rows that have been refreshed.
     copy.show_rows()
     pending: dict[str, set[ShardId]] = {}
     for batch in copy.scan(["_id"]):
@@ -303,5 +317,5 @@ def _list_pending(copy: Shard) -> dict[str, set[ShardId]]:
 
 
 def _read_parts(copy: Shard, ids: list[str]) -> list[Part]:
-    rows = zip(ids, copy.get(ids, [_get_source(copy), "_seq_no"]), strict=True)
+    rows = zip(ids, copy.get(ids, [_get_column_name(copy), "_seq_no"]), strict=True)
     return [Part(*_parse_part_id(part_id), base64.b64decode(row[0]), row[1]) for part_id, row in rows if row]

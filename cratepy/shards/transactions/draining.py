@@ -9,6 +9,9 @@ Nothing depends on this for its correctness. The change that follows rolls back 
 A *draft* is a transaction's uncommitted rows and locks on one primary. Suppose that A has a draft on a shard that is
 about to move, and waits for a lock that B holds elsewhere. Both are admitted, since B may have to write to that shard
 before it can end. A new transaction C waits until the shard has moved.
+
+The node that wants the change calls :func:`drain_shards`, which repeats a *round* of requests until no draft is left.
+:class:`DrainedShards` answers them on each node.
 """
 
 from __future__ import annotations
@@ -77,6 +80,8 @@ async def drain_shards(cluster: ClusterService, shards: Sequence[ShardId]) -> No
     with trio.move_on_after(limits.OPEN_TRANSACTION_WAIT_S):
         while True:
             found = await _run_round(cluster, shards, admitted)
+            # Only a round that admits nobody can end the drain, because an admitted transaction may still add a draft.
+            # If a round finds no drafts, one more therefore follows with an empty list.
             if not found.awaited and not admitted:
                 return
             if admitted:
@@ -87,6 +92,7 @@ async def drain_shards(cluster: ClusterService, shards: Sequence[ShardId]) -> No
 async def drain_node(cluster: ClusterService, drafts: LocalDrafts) -> None:
     """Drain all primaries of a node that is about to stop, if the sessions of other nodes have drafts here."""
     for local in list(drafts.transactions.values()):
+        # The node's own sessions end with it, so their open transactions are rolled back at once.
         if local.session[0] == cluster.node_id and local.phase is Phase.OPEN:
             drafts.lose(local, "its node is stopping")
     if any(local.drafts for local in drafts.transactions.values()):
@@ -106,6 +112,7 @@ async def _run_round(cluster: ClusterService, shards: Sequence[ShardId], admitte
             found.awaited.extend(reply.awaited)
             found.sessions.update(reply.sessions)
 
+    # Admitted transactions must pass the drains of other shards too, so all nodes are told of them.
     await run_concurrently(sorted(cluster.state.nodes if admitted else by_node), ask)
     return found
 
@@ -143,6 +150,7 @@ class DrainedShards:
         self._drained.update(dict.fromkeys(request.shards, (now + DRAIN_HOLD_S, bool(request.admitted))))
         self._admitted = {key: end for key, end in self._admitted.items() if end > now}
         self._admitted.update(dict.fromkeys(request.admitted, now + DRAIN_HOLD_S))
+        # A draft that is held back is empty, and waits for the drain itself.
         awaited = [
             key
             for key, local in known.items()
@@ -151,6 +159,7 @@ class DrainedShards:
         return OpenDrafts(awaited=awaited, sessions={key: local.session for key, local in known.items()})
 
     def _holds_back(self, shard: ShardId, transaction_id: str) -> bool:
+        """Return True if a transaction has to wait before it first uses a shard."""
         if (drain := self._drained.get(shard)) is None:
             return False
         end, is_waiting = drain

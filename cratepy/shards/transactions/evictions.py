@@ -39,6 +39,7 @@ def register_evictions(cluster: ClusterService, transactions: Transactions) -> N
 
     def evict(_source: str, request: Evict) -> None:
         for transaction in list(transactions.running.values()):
+            # A transaction that has contacted no node holds no locks.
             if transaction.session_id == request.session_id and transaction.contacted:
                 transactions.fail(transaction, "it has kept retention from deleting expired rows")
 
@@ -65,6 +66,7 @@ async def _evict_holders(cluster: ClusterService, session_id: int) -> None:
     since: dict[LockWait, float] = {}
     while True:
         await trio.sleep(EVICTION_CHECK_S)
+        # While the cluster has a node without transactions, none can hold a lock.
         if lowest_protocol_level(cluster) < Capability.TRANSACTIONS:
             continue
         waits, now = await collect_waits(cluster), trio.current_time()

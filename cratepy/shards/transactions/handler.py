@@ -3,6 +3,9 @@
 That node is the transaction's *handler node*. The uncommitted rows and the locks are not here, but in a *draft* on each
 primary. :class:`Transaction` only records where those are. Each request carries a *stamp* with the transaction's id and
 its *step*, which rises with each savepoint, so that ROLLBACK TO can name the writes to take back.
+
+A transaction that has run DDL has an *undo log* on the master, which takes the DDL back unless it commits. A
+transaction can be *split*: a new one, its *part*, takes over the drafts in some tables (``move_tables``).
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ class OpenLog:
     id: str
     user: str
     started_ms: int
-    #: The number of the last statement that has sent a command, whatever has become of that.
+    #: The number of the last statement that has sent a command to the master, even if that failed.
     last_statement: int | None = None
     #: True once the master has confirmed that it has the log.
     is_known: bool = False
@@ -49,12 +52,12 @@ class Transaction:
         self.session_id = session_id
         self._cluster = cluster
         self._began_ms = began_ms
-        #: See :class:`TransactionStamp`.
+        #: Rises with each savepoint, and with each rollback to one.
         self.step = 0
         #: The primaries that have confirmed a write or a lock, and their nodes.
         self.primaries: dict[ShardId, PrimaryTarget] = {}
         self.nodes: tuple[str, ...] = ()
-        #: The last step in which each node was sent a write or a lock, whatever has become of that.
+        #: The last step in which each node was sent a write or a lock, even if the request failed or got no reply.
         self.contacted: dict[str, int] = {}
         #: The tables that it has written or locked, each with the version of the cluster state that admitted it.
         self.tables: dict[str, int] = {}
@@ -64,14 +67,16 @@ class Transaction:
         self.undo_log: OpenLog | None = None
         #: The number that its latest savepoint has among the statements of its log.
         self.last_savepoint = 0
-        #: The uuids of the tables that it has written, with a column's oid or WHOLE, and that number at the last write.
+        #: The value of ``last_savepoint`` at the last write, by the uuid of a table and the oid of a column. The oid 0
+        #: stands for the whole table.
         self.written: dict[tuple[str, int], int] = {}
         #: The error of all further statements, once the database has rolled it back.
         self.failure: CrateError | None = None
         self.is_truncating = False
         self.is_committing = False
-        #: True if it has been split from one that goes on, and keeps the advisory locks.
+        #: True if it has been split from a transaction that goes on. That one keeps the advisory locks.
         self.is_part = False
+        #: The written values that have yet to be checked against foreign keys.
         self.keys = PendingKeys()
 
     def check(self) -> None:

@@ -7,6 +7,10 @@ A *draft* is what one transaction has written and locked on one shard. Its first
 
 A rollback ends it from one of the first two. If this node decides on the rollback, as when a primary moves, the
 transaction is *lost*. Its entry then stays for a while without drafts, so that its next request gets the reason.
+
+The *handler node* is that of the session. The *commit table* records the commits that span several shards, so that a
+new primary can complete them. A request's *stamp* names its transaction and its *step*, which rises with each
+savepoint.
 """
 
 from __future__ import annotations
@@ -62,10 +66,13 @@ class LocalTransaction:
     drafts: dict[ShardId, HeldDraft] = field(default_factory=dict)
     budget: DraftBudget = field(default_factory=DraftBudget)
     phase: Phase = Phase.OPEN
+    #: Requests of earlier steps are refused, because a ROLLBACK TO has overtaken them.
     first_step: int = 0
     #: How often it has been prepared, each time for another ticket.
     prepare_count: int = 0
+    #: True if no other node takes part in its commit.
     is_alone: bool = False
+    #: True while its rows are being written.
     is_applying: bool = False
     #: Its place in the order of commits, or -1 if it has committed as a single record.
     order: int | None = None
@@ -94,6 +101,7 @@ class LocalDrafts:
     def find(self, stamp: TransactionStamp) -> LocalTransaction | None:
         """Return the transaction of a request if it has been here. Raises TransactionAborted if it has been lost."""
         local = self.transactions.get(stamp.id)
+        # The stamp lists the nodes that have confirmed a write or a lock, so this one has lost its entry.
         if local is None and self._node_id in stamp.nodes:
             raise make_abort_error("a node has lost its uncommitted rows and its locks")
         if local is not None and local.loss:
@@ -114,6 +122,7 @@ class LocalDrafts:
             raise make_abort_error("its request arrived too late")
         if (held := local.drafts.get(shard)) is not None and not held.copy.is_same_copy(copy):
             self.give_up(local, held, f"the primary of [{copy.definition.name}][{copy.shard}] has changed")
+            # If the old draft had locks, the transaction is now lost, and this raises. Otherwise it gets a new draft.
             return self.join(copy, stamp)
         if held is None:
             if not copy.is_synchronous:
@@ -126,6 +135,8 @@ class LocalDrafts:
             with copy.drafts_lock:
                 copy.drafts.add(held.draft)
             held.draft.is_held_back = True
+        # A new draft refuses writes while its shard is drained before a move (see `draining`). Each request asks again
+        # until the draft has been let in once. From then on, it is never held back.
         if held.draft.is_held_back:
             held.draft.is_held_back = self.holds_back(shard, stamp.id)
         return held.draft
@@ -151,6 +162,7 @@ class LocalDrafts:
             return
         deleted = () if committed is None else committed.deleted_ids
         with held.copy.drafts_lock:
+            # A row that was deleted and inserted again is a new row, so its waiters must treat it as deleted.
             if committed is not None and committed.reinserted_ids:
                 held.copy.drafts.note_reinserted(committed.reinserted_ids, committed.bases)
                 deleted = [*deleted, *committed.reinserted_ids]
@@ -174,6 +186,7 @@ class LocalDrafts:
     def give_up(self, local: LocalTransaction, held: HeldDraft, reason: str) -> None:
         """Drop a draft whose primary is going away. If it has committed, the next primary gets it from the table."""
         self.release(held)
+        # Each written row is locked too, so a draft without locks is empty, and the transaction can go on.
         if local.phase is Phase.OPEN and held.draft.locks:
             self.lose(local, reason)
         elif local.phase is Phase.OPEN:
@@ -199,6 +212,7 @@ class LocalDrafts:
         """
         drafts = copy.drafts
         committing = drafts.list_committing(ids) if ids else []
+        # A new primary is recovering until it has fetched its predecessor's commits from the commit table.
         if not drafts.is_recovering and not committing:
             return
 

@@ -11,6 +11,11 @@ There are three kinds of waiter:
 
 If a transaction asks for the rows 1, 2 and 3 while 2 is held, it gets 1, and waits for 2 and 3. `lock_waits` sends the
 requests, and detects deadlocks.
+
+A *draft* is a transaction's uncommitted rows and locks on one primary. The ``policy`` of a request says what to do
+about a held row. ``wait`` queues for it. The others reply at once, and list such rows as *refused*: ``skip`` and
+``nowait`` lock the remaining rows, ``probe`` locks none, and ``existing`` is like ``skip``, but also refuses the ids
+that have no row.
 """
 
 from __future__ import annotations
@@ -42,7 +47,8 @@ LOCK_REQUEST_S: Final = 5.0
 #: How long free rows are kept for a writer without a transaction that has queued for them, and more for each row.
 RESERVED_ROWS_S: Final = 0.25
 RESERVED_EXTRA_ROW_S: Final = 0.000_05
-#: While such a writer waits for several rows, later transactions stay away from them for this much of each request.
+#: While such a writer waits for several rows, later transactions may not lock them, or they might never all be free.
+#: That lasts for this much of each request.
 #: The rest of the time ends any deadlock that this causes.
 HELD_BACK_S: Final = 4.0
 #: How often a waiter looks at a reserved row, whose writer may be on a thread and wakes nobody. The pause
@@ -115,11 +121,13 @@ class LockQueues:
     async def _on_lock(self, _source: str, request: LockRows) -> LockReply:
         await wait_for_state(self._cluster, request.state_version)
         copy, _ = get_leased_primary(self._cluster, self._store, request.shard)
+        # A new primary first has to apply the commits that its predecessor has left unfinished.
         await self._drafts.wait_for_commits(copy)
         if copy.is_sealed:
             raise StaleRouting(f"{copy} is being replaced by shards of another number")
         draft = None if request.transaction is None else self._drafts.join(copy, request.transaction)
         waiter = _Waiter(request, copy, draft, request.ids)
+        # ``seen`` has the version that the query has read of each row. Skip those that another row has replaced.
         if gone := {row_id for row_id, seq_no in request.seen.items() if copy.drafts.is_deleted(row_id, seq_no)}:
             waiter.skip_deleted(gone)
         self._advance(waiter)
@@ -135,8 +143,11 @@ class LockQueues:
     async def _list_missing(self, view: Shard, ids: list[str]) -> list[str]:
         """Return the ids that have no row, once the rows of the others are durable."""
         is_quick = len(ids) <= limits.GET_INLINE_KEYS and not view.is_idle
+        # A few rows of an open shard are looked up on the event loop. `run_if_warm` returns None if that would read too
+        # much that is not cached.
         if not is_quick or (missing := run_if_warm(view.list_missing, ids)) is None:
             missing = await run_in_thread(view.list_missing, ids)
+        # This is a translog position if the answer depends on a write that a crash could still lose.
         if (position := view.position_to_await(ids)) is not None:
             await self._durability.wait([(view.without_view(), position)])
         return missing
@@ -162,6 +173,7 @@ class LockQueues:
                     with trio.move_on_at(deadline):
                         await waiter.woken.wait()
                 else:
+                    # No transaction holds the row, so it is reserved. The end of that wakes nobody.
                     await trio.sleep(max(RESERVED_ROW_POLL_S, (now - started) / 10))
                     self._serve(shard)
         finally:
@@ -179,6 +191,7 @@ class LockQueues:
                 if gone:
                     waiter.skip_deleted(gone)
                 self._advance(waiter)
+                # A waiter without holders is behind a reservation, and has to begin polling.
                 if waiter.outcome is not None or not waiter.holders:
                     waiter.woken.set()
 
@@ -189,6 +202,7 @@ class LockQueues:
             if not copy.is_primary or copy.is_closing:
                 raise StaleRouting(f"{copy} is no longer the primary")
             if waiter.draft is not None and request.transaction is not None:
+                # Both calls raise if the transaction or this step of it has been rolled back during the wait.
                 self._drafts.find(request.transaction)
                 waiter.draft.check_open(request.transaction.step)
             with copy.drafts_lock:
@@ -202,11 +216,14 @@ class LockQueues:
     def _watch_holder(self, waiter: _Waiter) -> None:
         """End a wait for one transaction if that has ended or has given up locks since the writer met it."""
         blocker, drafts = waiter.request.blocker, waiter.copy.drafts
+        # ``recorded`` has the committed drafts that the commit table still stores. A delete of a row that they have
+        # inserted waits, since a new primary would insert it again. The revision changes when locks are given up.
         holder = drafts.by_id.get(blocker.holder) or drafts.recorded.get(blocker.holder)
         if holder is None or holder.revision != blocker.revision:
             waiter.outcome = LockReply(is_done=True)
             return
         waiter.holders = [blocker.holder]
+        # The holder has committed, so only its record is in the way. Have that deleted without the usual delay.
         if holder.is_dropped:
             self._hurry_forgetting()
 
@@ -230,6 +247,7 @@ def _lock_free_rows(waiter: _Waiter, mode: LockMode) -> None:
         free, waiter.ids = [], []
     else:
         free, waiter.ids = [row_id for row_id in ids if row_id not in blocked], []
+    # Modes are ordered by strength, and 0 means no lock. Skip the rows that are locked strongly enough already.
     if new := [row_id for row_id in free if waiter.draft.locks.get(row_id, 0) < mode]:
         waiter.draft.add(request.transaction.step, new, mode)
     if waiter.ids:

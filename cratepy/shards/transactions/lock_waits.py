@@ -66,8 +66,10 @@ async def lock_rows(
     async def attempt() -> list[str] | None:
         """Return the rows that were not locked, or None if the shard no longer exists."""
         try:
+            # The key names a shard of the table or of one of its partitions, which is then ``entry``.
             entry, number = resolve_shard_key(cluster.state, table, shard_key)
         except PartitionUnknown:
+            # The partition has been dropped, so none of the rows exists.
             return ids
         if entry.uuid not in cluster.state.tables:
             return None
@@ -103,6 +105,10 @@ async def wait_for_rows(
 
     Raises the errors of :func:`limit_wait` and of the request. After StaleRouting, PeerUnavailable or RequestTimeout,
     the caller may route again.
+
+    A ``blocker`` has either the mode in which to lock the rows, or a transaction whose locks have to change. A
+    ``policy`` other than ``wait`` returns held rows instead of waiting, and ``probe`` locks none. ``seen`` has the
+    version that a query has read of each row, so that a later row with the same id is not locked.
     """
     statement, transaction = ACTIVE_STATEMENT.get(), get_transaction()
     session = (
@@ -120,6 +126,7 @@ async def wait_for_rows(
                 session=session,
                 since_ms=since_ms,
                 policy=policy,
+                # Foreign keys take KEY SHARE locks, and the primary must know the key that relies on one.
                 state_version=cluster.state.version if blocker.mode is LockMode.KEY_SHARE else 0,
                 seen=dict(seen),
             )
@@ -132,6 +139,7 @@ async def wait_for_rows(
     timeout_s = None if statement is None else statement.context.lock_timeout_s
     with nullcontext() if statement is None else statement.context.tally.count_lock_wait("transactionid"):
         refused = await limit_wait(cluster, session, ask, timeout_s) if policy == "wait" else await ask()
+    # If at least one row was locked, the transaction now depends on this primary.
     if transaction is not None and blocker.mode is not None and policy != "probe" and len(refused) < len(ids):
         transaction.confirm(shard, target, None)
     return refused
@@ -206,6 +214,7 @@ def choose_victim(waits: Collection[LockWait], session: SessionId) -> SessionId 
     members = _list_reachable(holders, session) & _list_reachable(waiters, session)
     if not (starts := [(wait.since_ms, wait.session) for wait in waits if wait.session in members]):
         return None
+    # The latest wait has closed the cycle. Of the members whose first check came after that, the earliest loses.
     closed_ms, _ = max(starts)
     not_yet_checked = (start for start in starts if start[0] + DEADLOCK_CHECK_S * 1000 > closed_ms)
     _, victim = min(not_yet_checked)

@@ -1,6 +1,8 @@
 """Implements ``cratepy node export-kept``, which prints the rows of a kept shard copy for COPY FROM.
 
 A node never uses a kept copy (:mod:`cratepy.storage.kept_copies`), so it may be running meanwhile.
+
+A copy is *kept* aside if it has acknowledged writes that its primary has lost.
 """
 
 from __future__ import annotations
@@ -38,6 +40,7 @@ def export_kept_rows(files: FileSystem, directory: Path, clock: Clock) -> Iterat
     lines = JsonLines(
         [OutputColumn(column.oid, column.name, column.type) for column in columns],
         [column.name for column in columns],
+        # A NULL is written out only for a column with a default, which COPY FROM would otherwise fill in.
         omitted_nulls=frozenset(column.name for column in columns if column.default_sql is None),
     )
     copy = Shard(

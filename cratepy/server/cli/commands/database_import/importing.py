@@ -3,6 +3,10 @@
 The table ``orders`` is created and filled as ``importing_…``. It is renamed to ``orders`` only when all its rows equal
 the source's. So an interrupted import needs no record of its progress, and a table that has its final name is only
 compared, never written to.
+
+`Move` has the steps that differ between PostgreSQL and CrateDB, and ``target`` is the session in cratepy. A *refusal*
+is an error that a definition or the rows have caused, and an *omission* is a line of the final report about what was
+left out. ``failures.isolate`` records an error for one object, and lets the import go on.
 """
 
 from __future__ import annotations
@@ -135,6 +139,7 @@ def _import_table(move: Move[Table, View], target: Target, table: Table) -> int:
             table, omitted = relaxed
             omissions += omitted
             report(f"{table.name}: starting again with another definition, because of: {error}")
+    # Drop the tables of the earlier attempts.
     for name in sorted(target.relations - {temporary}):
         if name.schema == temporary.schema and name.name.startswith(prefix):
             target.run(f"DROP TABLE IF EXISTS {quote_relation(name)}")

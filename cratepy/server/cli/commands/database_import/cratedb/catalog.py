@@ -1,4 +1,9 @@
-"""Reads the definitions of a CrateDB cluster. ``read_cluster`` returns what the module ``move`` creates."""
+"""Reads the definitions of a CrateDB cluster. ``read_cluster`` returns what the module ``move`` creates.
+
+An *omission* is a line of the final report about something that is left out, under the heading of its `Consequence`.
+``failures.isolate`` records an error as the failure of one object, and lets the import go on. A *block* is a setting
+that forbids an operation, such as ``blocks.write``.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,8 @@ from cratepy.server.cli.commands.database_import.reporting import Consequence, O
 from cratepy.server.cli.commands.database_import.target import TableFailed
 from cratepy.support.records import dataclass
 
-#: Matches a name without a schema where the text of a view may have a table.
+#: Matches a name without a schema after FROM, JOIN or a comma, such as ``orders`` in ``FROM ("orders" o``. It also
+#: matches some columns, which matters only if a relation has the same name.
 _BARE_NAME: Final = re.compile(r'(?:FROM|JOIN|,)[\s(]*"?([^"\s.,()]+)"?(?=[\s,)]|$)', re.IGNORECASE)
 
 
@@ -29,7 +35,8 @@ class Table:
     name: RelationName
     definition: Definition
     partitioned_by: Sequence[str]
-    #: The SQL of the replicas and blocks that are not the table's, by ``PARTITION (…)`` and by name.
+    #: The settings in which partitions differ from the table, as SQL: ``{'PARTITION ("day" = 1)': {"blocks.write":
+    #: "true"}}``.
     partition_settings: Mapping[str, Mapping[str, str]]
     #: The partition's identifier and the number of each shard, if the table is partitioned.
     partition_shards: frozenset[tuple[str, int]]
@@ -187,6 +194,7 @@ def _list_settings(row: Any) -> dict[str, Any]:
 
 
 def _quote_path(path: str) -> str:
+    """Quote only the column of a path such as ``o['key']``."""
     column, bracket, keys = path.partition("['")
     return (column if column.startswith('"') else quoted_name(column)) + bracket + keys
 
@@ -205,6 +213,7 @@ def _add_view(cluster: Cluster, row: Any, relations: Collection[RelationName]) -
                 f"search path of view {name}: it looks for {bare_name} in {', then '.join(schemas)}",
             )
     if name.name in bare_names:  # The view cannot have meant itself.
+        # So its own schema is searched last.
         path.append(path.pop(0))
     cluster.views.append(View(name=name, query=row["view_definition"], owner=row["owner"], search_path=path))
 

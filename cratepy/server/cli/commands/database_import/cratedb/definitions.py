@@ -18,11 +18,15 @@ from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.names import quoted_name
 from cratepy.support.records import dataclass
 
+#: A quoted name. A doubled quote within it reads as two adjacent quoted pieces.
 _NAME: Final = r'(?:"[^"]*")+'
+#: An E'…' string with backslash escapes, an ordinary string, a quoted name, or a single bracket.
 _TOKEN: Final = re.compile(rf"\b[eE](?:'(?:[^'\\]|\\.)*')+|(?:'[^']*')+|{_NAME}|[][(){{}}]", re.DOTALL)
 #: The groups are a column's name, its innermost type, the first word of that, and the opening of an object's keys.
 _COLUMN: Final = re.compile(rf"\s*({_NAME}) (?:ARRAY\()*((\w+)(?:\(\w+\))?)( AS \()?")
+#: The start of a constraint's line. The second group is its name.
 _CONSTRAINT: Final = re.compile(r"(?m)^(   CONSTRAINT )(.+?)( CHECK ?\(| PRIMARY KEY )")
+#: The words that begin a clause of a column. IS NOT NULL belongs to an expression instead.
 _KEYWORD: Final = re.compile(r" (DEFAULT|GENERATED ALWAYS AS|(?<!IS )NOT NULL|INDEX|STORAGE)\b")
 #: CrateDB prints a constant point in a form that is not SQL's.
 _POINT: Final = re.compile(r"'Pt\(x=([-\d.E]+),y=([-\d.E]+)\)'")
@@ -75,6 +79,7 @@ class Definition:
     @property
     def primary_key(self) -> set[str]:
         """The SQL of the key's columns, which is empty without a key."""
+        # Masking from after the first parenthesis leaves the list of columns visible.
         found = re.search(r"\bPRIMARY KEY \(", "(" + _mask(self.text[1:]))
         return {self.text[start:end].strip() for start, end in _split_list(self.text, found.end())} if found else set()
 
@@ -100,6 +105,7 @@ def parse_definition(statement: str) -> Definition:
             settings[_unquote(name)] = value
         text = text[: found.start()]
     parts = list(_walk_columns(text, 1, ()))
+    # Rebuild WITH without the late settings. The policy comes first, so each other setting can go with its comma.
     text += " WITH (column_policy = " + settings.pop("column_policy", "'strict'")
     for name, value in settings.items():
         if not name.startswith(_LATE_SETTINGS):
@@ -122,15 +128,19 @@ def _walk_columns(text: str, position: int, parent: tuple[str, ...]) -> Iterator
             path = (*parent, _unquote(column[1]))
             yield Column(path, column[3])
             parts = list(_find_clauses(item, subcolumn_path(*path)))
+            # The column is an object that declares its keys: OBJECT AS (…).
             if column[4]:
                 parts_of_keys = list(_walk_columns(item, column.end(), path))
                 yield from (part for part in parts_of_keys if isinstance(part, Column))
                 parts += [part for part in parts_of_keys if isinstance(part, Clause)]
             if column[3] == "OBJECT" and not parent:
+                # The type ends after the parenthesis that closes the list of keys, if there is one.
                 type_end = _split_list(item, column.end())[-1][1] + 1 if column[4] else column.end()
                 parts.append(Clause(column.start(2), type_end, Kind.KEYS, path[0]))
+            # The ranges are relative to the item so far.
             yield from (part._replace(start=start + part.start, end=start + part.end) for part in parts)
         elif check := re.match(rf"\s*CONSTRAINT ({_NAME}) CHECK", item):
+            # The range includes the comma before the check.
             yield Clause(start - 1, end, Kind.CHECK, _unquote(check[1]))
         elif (index := re.match(rf"\s*INDEX ({_NAME})", item)) and (options := _mask(item).find(" WITH (")) >= 0:
             yield Clause(start + options, end, Kind.INDEX_OPTIONS, _unquote(index[1]))
@@ -141,6 +151,7 @@ def _find_clauses(declaration: str, path: str) -> Iterator[Clause]:
     masked = _mask(declaration)
     kinds = {"DEFAULT": Kind.DEFAULT, "GENERATED ALWAYS AS": Kind.GENERATED, "NOT NULL": Kind.NOT_NULL}
     end = len(declaration.rstrip())
+    # Going backwards, each clause ends where the previously seen one begins.
     for keyword in reversed(list(_KEYWORD.finditer(masked))):
         if keyword[1] in kinds:
             yield Clause(keyword.start(), end, kinds[keyword[1]], path)

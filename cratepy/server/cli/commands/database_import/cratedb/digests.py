@@ -1,6 +1,9 @@
 """Computes a hash of a row's JSON that is the same exactly if CrateDB and cratepy return the same values.
 
 The order of keys and the spelling of numbers do not count: ``{"a": 10.50, "b": 1}`` equals ``{"b": 1.0, "a": 10.5}``.
+
+A *path* names a column or a key of an object, such as ``("o", "a")``. A number with a point or an exponent arrives as
+``msgspec.Raw``, which keeps its text.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ def spell_number(number: msgspec.Raw) -> msgspec.Raw:
 
 
 #: Two texts can stand for the same float, such as 4.9E-324 and 5.0E-324.
+#: These functions round a value to the precision of its type.
 _FLOATS: Final[dict[str, Callable[[float], object]]] = {
     "DOUBLE": lambda number: number,
     **dict.fromkeys(("REAL", "FLOAT_VECTOR"), lambda number: struct.unpack("f", struct.pack("f", number))[0]),
@@ -46,6 +50,7 @@ class RowDigests:
         self._padded_lengths: dict[tuple[str, ...], set[int]] = {}
         self._paths = [(name,) for name in self.columns]
         self._types = dict(definition.columns)
+        # An INSERT fills these keys if they are absent: those with a default, and those that partition the table.
         filled = {clause.subject for clause in definition.clauses if clause.kind == Kind.DEFAULT}
         filled.update(table.partitioned_by)
         self._filled_keys = [path for path in self._types if len(path) > 1 and subcolumn_path(*path) in filled]
@@ -87,6 +92,7 @@ class RowDigests:
             self._padded_lengths.setdefault(path, set()).add(len(value))
             return value.rstrip(" ")
         if declared == "BIT" and kind is str:
+            # This reduces B'0101' to its digits.
             return value.strip("B'")
         return spell_number(value) if kind is msgspec.Raw else value
 

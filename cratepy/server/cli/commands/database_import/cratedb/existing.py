@@ -1,4 +1,8 @@
-"""Compares the definition of a table that exists already with CrateDB's. Equal rows do not show a missing rule."""
+"""Compares the definition of a table that exists already with CrateDB's. Equal rows do not show a missing rule.
+
+An `Omission` is a line of the final report. A `Clause` is an optional piece of a definition, such as a default. CrateDB
+gives the type UNDEFINED to a column that has only held NULL or [], so that type is not compared.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +37,6 @@ def list_differences(table: Table, existing: Definition) -> Iterator[Omission]:
 
 
 def _identify(clause: Clause, definition: Definition) -> tuple[str, ...]:
-    """Return the parts of a clause that both databases print alike, which expressions are not."""
+    """Return a clause's kind, subject and analyzers. The two databases print its expression differently."""
     analyzers = re.findall("analyzer = '(.*)'", definition.text[clause.start : clause.end])
     return clause.kind, clause.subject, *analyzers

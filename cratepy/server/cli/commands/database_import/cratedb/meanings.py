@@ -1,4 +1,8 @@
-"""Lists the parts of a copied table that may behave differently in later writes, although all its rows are equal."""
+"""Lists the parts of a copied table that may behave differently in later writes, although all its rows are equal.
+
+Each is an `Omission`, which is a line of the final report. A *clause* is an optional piece of a definition, such as a
+default, and ``table.replacements`` has the new text of those that the import has changed.
+"""
 
 from __future__ import annotations
 
@@ -47,6 +51,7 @@ def list_unchecked_expressions(table: Table, *, has_rows: bool) -> Iterator[Omis
     definition = table.definition
     texts = {subcolumn_path(*column.path) for column in definition.columns if column.type in _TEXT_TYPES}
     for clause in definition.clauses:
+        # Strings are emptied, so that their words are not taken for calls. A clause that was left out has no text.
         sql = _STRING.sub("''", table.replacements.get(clause, definition.text[clause.start : clause.end]))
         if clause.kind in (Kind.GENERATED, Kind.CHECK) and sql and not has_rows:
             reason = "the table has no row that shows its result"

@@ -3,6 +3,10 @@
 ``importing`` calls the methods of ``CrateMove``, and its protocol ``Move`` documents them. *Late settings* could keep
 rows out of a table, so it gets them after its rows. *Blocks* are those of them that forbid an operation, such as
 ``blocks.write``.
+
+``target`` is the session in cratepy. Its ``attempt`` runs a statement, and lists a refusal as an *omission* in the
+final report. Its ``find_refusal`` returns the reason instead. ``failures.isolate`` records any other error for one
+object, and lets the import go on.
 """
 
 from __future__ import annotations
@@ -68,8 +72,10 @@ class CrateMove:
                 target.omit(Consequence.HARMLESS, f"empty schema {schema}: {error}")
         create_roles(cluster.roles, target)
         yield
+        # The caller has imported the tables by now, and creates the views next.
         failed = {name for kind, name in target.failures.reasons if kind == "table" and isinstance(name, RelationName)}
         # A view on another view can be created only if the owner of that one may read its tables.
+        # So privileges are granted now, except those on views that do not exist yet, which `create_view` grants.
         later = {(view.name.schema, view.name.name) for view in self.views if view.name not in target.relations}
         grant_privileges([each for each in cluster.roles.privileges if each.name not in later], target, failed=failed)
 
@@ -114,6 +120,7 @@ class CrateMove:
 
     def _apply_settings(self, table: Table, copy: RelationName, *, blocks: bool) -> None:
         """Set either the blocks or the other late settings, first of the table and then of its partitions."""
+        # The keys are clauses such as PARTITION ("day" = 1), and the empty one stands for the table itself.
         for partition, settings in {"": table.definition.late_settings, **table.partition_settings}.items():
             for name, value in settings.items():
                 if name.startswith("blocks.") != blocks:
@@ -167,6 +174,7 @@ class CrateMove:
         try:
             reply = self._target.client.sql(f"ALTER VIEW {view} OWNER TO {quoted_name(owner)}")
         except RequestFailed as error:
+            # An error without an HTTP status is an outage, and not a refusal.
             if not error.status:
                 raise
             return f"it cannot get its owner {owner}: {error}"

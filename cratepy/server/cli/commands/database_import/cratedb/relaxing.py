@@ -5,6 +5,9 @@ CrateDB adds NOT NULL and CHECK without looking at the existing rows, and comput
 To *relax* a table is to give up one clause. For example, if a row fails with ``"name" must not be null``, the table is
 created again without that NOT NULL, and the report lists the omission. If the error names no clause, the clauses are
 left out and put back one by one in a trial table, until the error returns.
+
+``table.replacements`` has the new text of each clause that has been changed so far. A clause of the kind ``KEYS`` is
+the type of an object column with its declared keys.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ _UNTYPED_OBJECT: Final = "OBJECT(IGNORED)"
 def relax_table(table: Table, error: RequestFailed, target: Target) -> tuple[Table, list[Omission]] | None:
     """Return the table with the clause changed that has caused an error, or None if there is no such clause."""
     remaining = [clause for clause in table.definition.clauses if table.replacements.get(clause) != _leave_out(clause)]
+    # Either cratepy refuses the definition itself, even without rows, or the rows are the cause.
     if _find_refusal(table, table.replacements, target):
         found = _find_refused_clause(table, remaining, target)
     else:
@@ -103,6 +107,8 @@ def _find_violated_clause(remaining: list[Clause], error: RequestFailed) -> tupl
     for kind, message in _MESSAGES.items():
         for clause in remaining:
             if isinstance(error, RowsDiffer):
+                # The rows were accepted, but have other values. Only an expression or the type of a key changes a
+                # value. The column of a subject such as o['a'] is o.
                 is_cause = kind in (Kind.GENERATED, Kind.KEYS) and clause.subject.partition("['")[0] in error.columns
             else:
                 is_cause = bool(re.search(r"(?<!\w)" + re.escape(message.format(clause.subject)), str(error)))
@@ -126,6 +132,7 @@ def _find_failing_expression(
     def insert() -> str | None:
         return target.test_definition(table.name, table.definition.format({**table.replacements, **absent}), fill=fill)
 
+    # If the same error occurs without any expression, none of them is the cause.
     if (other_refusal := insert()) == str(error):
         return None
     for clause in list(absent):

@@ -1,4 +1,8 @@
-"""Reads CrateDB's users, roles and privileges, and creates them in cratepy. CrateDB shows no passwords."""
+"""Reads CrateDB's users, roles and privileges, and creates them in cratepy. CrateDB shows no passwords.
+
+``target.attempt`` runs a statement in cratepy, and lists a refusal in the final report, as ``target.omit`` does. A DENY
+narrows a wider GRANT, so that GRANT must never be copied without it.
+"""
 
 from __future__ import annotations
 
@@ -122,6 +126,8 @@ def grant_privileges(privileges: Sequence[Privilege], target: Target, *, failed:
     ]
     for privilege in privileges:
         statement = privilege.format()
+        # These are the missing denials that this privilege covers. Its name is a prefix of theirs: () for the cluster,
+        # ("shop",) for a schema, and ("shop", "orders") for a table.
         opened = [
             other
             for other in unprotected

@@ -26,11 +26,13 @@ def format_analyzer(name: str, routines: Sequence[Mapping[str, Any]]) -> str | O
     """
     texts = {(row["routine_type"], row["routine_name"]): row["routine_definition"] for row in routines}
     settings = json.loads(texts["ANALYZER", name])
+    # The settings are like {"type": "custom", "tokenizer": "standard", "filter": ["lowercase", "my_stop"]}.
     base = settings.pop("type", "custom")
     elements = []
     for key, kind, clause in _COMPONENTS:
         if names := settings.pop(key, None):
             parts = [names] if isinstance(names, str) else names
+            # Only custom components have a row with options. Built-in ones need just their name.
             known = {part: json.loads(texts[kind, part]) for part in parts if (kind, part) in texts}
             if hidden := [part for part in parts if known.get(part) == {}]:
                 return Omission(

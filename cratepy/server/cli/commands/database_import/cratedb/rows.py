@@ -49,6 +49,7 @@ def insert_rows(client: NodeClient, table: str, columns: Sequence[str], rows: _B
         "ON CONFLICT DO NOTHING"
     )
     body = msgspec.json.encode({"stmt": statement, "bulk_args": rows})
+    # The size of a page is only estimated from the previous one, so a batch that is far too large is halved.
     if len(body) > 2 * CRATEDB_IMPORT_PAGE_BYTES and len(rows) > 1:
         insert_rows(client, table, columns, rows[: len(rows) // 2])
         insert_rows(client, table, columns, rows[len(rows) // 2 :])
@@ -76,6 +77,7 @@ class TableRows:
         self._batch_rows = batch_rows
         self._digests = RowDigests(table)
         self._reads_by_id = False
+        # The last sequence number of each shard, or None without the privilege to read it. Any write changes one.
         self._positions = source.read_positions(table.name)
         self._require_all_shards()
         self._count = source.count_rows(table.name, is_read_only=table.is_read_only)
@@ -222,8 +224,11 @@ class _Multiset:
         self._taken: NDArray[np.uint32] = np.zeros(len(self._hashes) + 1, np.uint32)
 
     def take(self, digest: int) -> bool:
+        """Use up one occurrence of a hash, or return False if none is left."""
         if not len(self._hashes):
             return False
+        # Equal hashes are adjacent. In [3, 7, 7, 9], the takes of 7 look at the positions 1, 2 and 3, and the last
+        # fails.
         first = int(self._hashes.searchsorted(np.uint64(digest)))
         position = first + int(self._taken[first])
         if position == len(self._hashes) or int(self._hashes[position]) != digest:

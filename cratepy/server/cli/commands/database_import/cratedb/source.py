@@ -29,6 +29,7 @@ from cratepy.server.cli.commands.database_import.target import TableFailed
 CRATEDB_IMPORT_TIMEOUT_S: Final = 600.0
 #: A table with at most so many rows is read by one query instead of a cursor.
 CRATEDB_IMPORT_SMALL_ROWS: Final = 500
+#: The largest 32-bit integer, which a LIMIT must not exceed.
 _LIMIT_MAX: Final = 2**31 - 1
 
 
@@ -116,7 +117,9 @@ class CrateSource:
         with self._naming_errors(ScanFailed):
             if count <= min(CRATEDB_IMPORT_SMALL_ROWS, batch_rows):
                 page = query_after_id(self.client, name, "", count + 1)
-                if len(page.rows) == count:  # It lacks a row whose key is the empty string.
+                # The query for _id > '' misses a row whose key is the empty string. The cursor below then reads all.
+                if len(page.rows) == count:
+                    # This is called only because it refuses text that is not Unicode.
                     measure_page(page)
                     yield page
                     return
@@ -134,6 +137,7 @@ class CrateSource:
 
     @contextlib.contextmanager
     def _naming_errors(self, refusal: type[TableFailed] = TableFailed) -> Iterator[None]:
+        """Add the address to an error. One with an HTTP status is CrateDB's answer, and is raised as ``refusal``."""
         try:
             yield
         except TableFailed:

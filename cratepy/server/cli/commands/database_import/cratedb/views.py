@@ -6,6 +6,9 @@ where cratepy calls it ``sum``.
 ``define_view`` therefore tries the query as it is, then with aliases for its calls, and last with a list of column
 names. ``compare_view`` reads the view in both databases, and compares the columns, their types, and the rows in any
 order.
+
+Each difference is an `Omission`, which is a line of the final report. ``target.find_refusal`` runs a statement in
+cratepy, and returns the reason if it is refused. In names, *here* is cratepy, and *there* is CrateDB.
 """
 
 from __future__ import annotations
@@ -61,7 +64,9 @@ def define_view(view: View, temporary: str, source: CrateSource, target: Target)
     try:
         with _connect(source.client) as client:
             wanted = _read_columns(client, quote_relation(view.name))
-    except RequestFailed:  # The comparison lists the view. CrateDB most likely names its calls after their text.
+    except RequestFailed:
+        # CrateDB's names are unknown, and `compare_view` will report that. They are most likely the texts of the calls,
+        # so the query with those aliases is tried first.
         wanted = None
         queries.reverse()
     reasons, accepted = [], []
@@ -74,6 +79,7 @@ def define_view(view: View, temporary: str, source: CrateSource, target: Target)
         accepted.append((query, found))
     if wanted is None or not accepted:
         return reasons[0]
+    # The view exists, but with other column names. If a list cannot correct them, `compare_view` reports them.
     query, found = accepted[0]
     if len(found) != len(wanted):
         return None

@@ -3,6 +3,10 @@
 ``importing`` calls the methods of ``PostgresMove``, and its protocol ``Move`` documents them. A table is created with
 only its columns and its key, and is filled from a foreign table. It then gets its defaults, checks and indexes, and the
 foreign keys come when all tables exist. A ``Counter`` describes a sequence or an identity column.
+
+``self._target`` is the session in cratepy, while a parameter ``target`` of type str is the quoted name of a table
+there. ``attempt`` runs a statement, and lists a refusal as an *omission* in the final report. ``find_refusal`` returns
+the reason instead. ``failures.isolate`` records any other error for one object, and lets the import go on.
 """
 
 from __future__ import annotations
@@ -25,6 +29,7 @@ from cratepy.server.cli.commands.database_import.target import RowsDiffer, Targe
 from cratepy.types.vector_measures import format_measure_change
 
 #: Finds the column and the operator class in the definition of one of pgvector's indexes.
+#: In ``USING hnsw (embedding public.vector_l2_ops)``, they are ``embedding`` and ``vector_l2_ops``.
 _VECTOR_INDEX: Final = re.compile(r'USING (?:hnsw|ivfflat) \((\w+|(?:"[^"]*")+) (?:\S+\.)?(\w+)\)')
 
 
@@ -106,6 +111,7 @@ class PostgresMove:
         query = "SELECT last_value, is_called FROM "
         ((position, is_used),) = self._source.fetch(query + quote_relation(counter.name))
         ((last_value, is_called),) = self._client.sql(query + sequence)["rows"]
+        # Multiplying by the increment makes "ahead" positive for a descending sequence too.
         if not is_called or (position - last_value) * counter.increment > 0:
             self._client.sql(f"SELECT setval({quote_literal(sequence)}, {position}, {is_used})")
 
@@ -196,6 +202,7 @@ class PostgresMove:
             if index.is_unique and not self._has_index(target, index, condition="indisenforced"):
                 self._target.attempt(_format_unique(index, target), Consequence.ANSWERS, f"unique {subject}")
             if vector := _VECTOR_INDEX.search(index.definition):
+                # The operator class names a measure of distance, which cratepy sets on the column.
                 # If this is refused, the notice of CREATE INDEX gives the reason.
                 self._target.find_refusal(format_measure_change(target, vector[1], vector[2]))
             # If a unique index was refused, an ordinary one serves its lookups. Otherwise this finds the name taken.
@@ -216,7 +223,10 @@ class PostgresMove:
         return [name for name in table.checks if name not in present]
 
     def _list_names(self, query: str, target: str) -> set[str]:
-        """Run a query of the catalogs that ends with the column which has a table's oid."""
+        """Run a query of the catalogs that ends with the column which has a table's oid.
+
+        For example, ``… WHERE conrelid`` is completed with ``= 'orders'::regclass``. Return the names that it selects.
+        """
         return {name for (name,) in self._client.sql(f"{query} = {quote_literal(target)}::regclass")["rows"]}
 
     def create_view(self, view: View) -> str | None:

@@ -2,6 +2,11 @@
 
 Each query runs in PostgreSQL, and returns the lines of the report for one ``Consequence``, such as ``trigger audit on
 orders``. They all begin with the common table expressions of ``_CHOSEN``.
+
+The catalogs use letters. ``contype`` is c for a check, f for a foreign key, n for NOT NULL, p for a primary key, u for
+a unique and x for an exclusion constraint. ``relkind`` is r for a table, p for a partitioned one, v for a view and f
+for a foreign table. ``deptype`` e or i marks a part of an extension or of another object. The role with the oid 10 is
+the initial superuser, and the rule ``_RETURN`` is the query of a view.
 """
 
 from __future__ import annotations
@@ -13,6 +18,8 @@ from cratepy.server.cli.commands.database_import.postgres.source import Source
 from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
 
 #: $1 has the oids of the chosen relations and of their partitions, and $2 the names of the chosen schemas.
+#: ``indexes`` omits those of constraints and those that a partition inherits, and ``is_created`` says whether the
+#: import creates one. The bits of ``tgtype`` are 1 for ROW, 2 for BEFORE, 4 for INSERT and 64 for INSTEAD OF.
 _CHOSEN: Final = """
     WITH relations AS (SELECT *, oid::regclass AS name FROM pg_class WHERE oid = ANY ($1::oid[])),
     schemas AS (SELECT oid FROM pg_namespace WHERE nspname = ANY ($2::text[])),
