@@ -22,7 +22,7 @@ its copies, with the primary first. Each has a ``reason`` for its present state,
 
 Of a `CopyHistory`, ``logged`` describes the operations, and ``end`` is the term and number of the last. It *proves a
 loss* if the primary lacks an operation that the copy knows to be replicated. A replica that ends at 150, and knows that
-of the operations up to 140, proves a loss in a primary that ends at 100, but not in one that ends at 145.
+all up to 140 are replicated, proves a loss in a primary that ends at 100, but not in one that ends at 145.
 """
 
 from __future__ import annotations
@@ -363,5 +363,8 @@ class HistoryGuard:
 
 
 def _proves_loss(definition: TableDefinition, newer: CopyHistory, primary: TermHistory) -> bool:
-    """Return True if the primary has lost writes. With ASYNC durability that is no proof, as a power cut does so."""
+    """Return True if the primary has lost acknowledged writes.
+
+    With ASYNC durability this is always False, because an ordinary power failure can lose such writes too.
+    """
     return has_synchronous_log(definition) and newer.proves_loss_in(primary)

@@ -2,8 +2,8 @@
 
 A commit first *prepares* its shards, is then recorded in the commit table, and only then writes its rows. A shard that
 has stopped its writes (it is *sealed* for a resize, blocked by a setting, or *cold*, which is moved to a repository)
-refuses new prepares. But it still writes the rows of a commit that it has prepared before. Work
-that takes a shard's rows for final therefore first stops its writes, and then waits here.
+refuses new prepares. But it still writes the rows of a commit that it has prepared before. Work that needs a shard's
+final rows therefore first stops its writes, and then waits here.
 
 A resize, for example, seals the shards, waits here, and can then count on their rows. The functions send the request,
 and :class:`CommitBarrier` answers it on the node of each primary. A table is *marked* once it has used the commit

@@ -163,8 +163,8 @@ class CommitTable:
                 order = await self._write(epoch, "insert", ids, texts, request.request_id)
                 epoch.pending[parts[0].transaction_id] = {part.shard for part in parts}
                 epoch.last_order = epoch.copy.last_seq_no
-            # The ticket is outdated, so the reply will say that the transaction has not committed.
             elif order is None:
+                # The ticket is outdated, so the reply will say that the transaction has not committed.
                 await self._fence(epoch)
         await self._wait_durable(epoch)
         return Decision(order, epoch.ticket)

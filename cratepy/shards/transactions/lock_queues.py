@@ -48,8 +48,7 @@ LOCK_REQUEST_S: Final = 5.0
 RESERVED_ROWS_S: Final = 0.25
 RESERVED_EXTRA_ROW_S: Final = 0.000_05
 #: While such a writer waits for several rows, later transactions may not lock them, or they might never all be free.
-#: That lasts for this much of each request.
-#: The rest of the time ends any deadlock that this causes.
+#: That lasts for this much of each request. The rest of the time ends any deadlock that this causes.
 HELD_BACK_S: Final = 4.0
 #: How often a waiter looks at a reserved row, whose writer may be on a thread and wakes nobody. The pause
 #: grows to a tenth of the time that it has waited.
