@@ -16,7 +16,7 @@ SPHINX := $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: django-tests postgres-versions programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim isolation sim-transactions histories help demo demo-check test test-rest gate test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: applications application-tools django-tests postgres-versions programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim isolation sim-transactions histories help demo demo-check test test-rest gate test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -72,7 +72,7 @@ nightly-debs:  ## install the Debian packages that make nightly needs (root; Deb
 		postgresql postgresql-client pgbouncer sqlsmith sysbench prometheus prometheus-alertmanager victoria-metrics \
 		default-jdk-headless maven $(if $(shell command -v npm),,npm)
 
-nightly-tools: drivers client-tools postgres-versions .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.26 and micromamba)
+nightly-tools: drivers application-tools client-tools postgres-versions .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.26 and micromamba)
 
 # Measuring slows everything down, so a test that fails here does not prevent the report.
 coverage: $(COMPILED)  ## the lines that the tests and their nodes run, as a report in build/coverage (ARGS=tests/storage)
@@ -200,6 +200,16 @@ django-tests: $(COMPILED) .drivers/django-tests/.installed  ## nine suites of Dj
 	@$(@D)/bin/python -m pip download --quiet --disable-pip-version-check --no-deps --no-binary django --dest $(@D) 'django==5.2.*'
 	@mkdir $(@D)/source && tar -xf $(@D)/django-*.tar.gz --strip-components=1 -C $(@D)/source
 	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check $(@D)/source 'psycopg[binary]'
+	@touch $@
+
+application-tools: $(patsubst tests/applications/requirements/%.txt,.drivers/application-%/.installed,$(wildcard tests/applications/requirements/*.txt))  ## install what make applications runs
+
+applications: $(COMPILED) application-tools  ## Airflow, JupyterHub, Optuna, Prefect and Wagtail through faults, compared with Debian's PostgreSQL (ARGS="-k optuna")
+	@$(BIN)/python -m pytest tests/applications --long $(ARGS)
+
+.drivers/application-%/.installed: tests/applications/requirements/%.txt
+	@$(PYTHON) -m venv --clear $(@D)
+	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile -r $<
 	@touch $@
 
 # Debian's packages are unpacked instead of installed, because installing them would start services.

@@ -19,7 +19,7 @@ _REASONS = (
     rf"needs (Debian's |apt-get install -y )?({_PROGRAMS})\b",
     rf"({_PROGRAMS}) is not installed",
     # Other targets install these.
-    r".* not installed: make clients$",
+    r".* not installed: make (applications|clients)$",
     "not installed: make setup drivers",
     # The user, the kernel or the network does not allow these.
     "only root (can become another user|may mount a tmpfs)$",

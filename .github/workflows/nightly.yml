@@ -50,6 +50,8 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
       - if: matrix.part == 'kubernetes'
         run: make .drivers/kubernetes/bin/kube-apiserver
+      - if: matrix.part == 'applications'
+        run: make application-tools PYTHON=python
       - if: matrix.part == 'clients'
         run: make client-tools PYTHON=python
       - if: startsWith(matrix.part, 'tests-')

@@ -40,6 +40,7 @@ _TEST_SHARES: Final = 8
 _CORPUS_SHARES: Final = 6
 _ROLLUP_SHARES: Final = 4
 #: The tests that have parts of their own.
+_APPLICATIONS: Final = "tests/applications"
 _CLIENTS, _COSTS, _ROLLUP_MODEL = "tests/clients", "tests/costs", "tests/processes/views/test_rollup_model.py"
 #: The compatibility, the number of nodes, the grammar and the deep number of queries of each part of the fuzzer.
 _FUZZ: Final = (
@@ -51,7 +52,7 @@ _FUZZ: Final = (
 #: The slices of Django's own tests, as the option ``-k`` selects their suites.
 _DJANGO_SLICES: Final = ("migrations", "schema", "not migrations and not schema")
 #: The deep number of histories, the options and the deep minutes of each part of the model of the whole database.
-_HISTORIES: Final = ((1_200, "", 17), (500, "--steps 40", 18), (300, "--nodes 3 --steps 20", 12))
+_HISTORIES: Final = ((960, "", 13.5), (400, "--steps 40", 14.5), (240, "--nodes 3 --steps 20", 10))
 #: Together, the fuzzer's parts of a deep run must take each access path of reads so often. Otherwise once is enough.
 _PATH_TAKEN_MIN: Final = 100
 #: A random search of the usual run must complete this fraction of the deep run's seeds.
@@ -220,6 +221,7 @@ def list_parts(run: Run) -> list[Part]:
         _corpus,
         _rollup_model,
         _histories,
+        _applications,
         _chaos,
         _stress,
         _simulations,
@@ -233,7 +235,7 @@ def list_parts(run: Run) -> list[Part]:
 
 def _tests(run: Run) -> Iterator[Part]:
     """Yield what ``make test-long`` runs. A slice has too few files to keep several workers busy, so it gets one."""
-    selection = " ".join(f"--ignore {path}" for path in (_CLIENTS, _COSTS, _ROLLUP_MODEL))
+    selection = " ".join(f"--ignore {path}" for path in (_APPLICATIONS, _CLIENTS, _COSTS, _ROLLUP_MODEL))
     cores = 1
     if run.is_deep:
         selection += " -n 3 --dist loadfile --no-loadscope-reorder"
@@ -279,10 +281,19 @@ def _histories(run: Run) -> Iterator[Part]:
         yield run.program(
             f"histories-{number}",
             command,
-            Minutes(share=2.5, ending=0.2, deep=deep_minutes),
+            Minutes(share=1.65, ending=0.2, deep=deep_minutes),
             at_least=count * _SEEDS_FRACTION_MIN,
         )
     yield Part(name="histories-mutants", arguments=("-m", module, "mutants"), minutes=4, cores=1)
+
+
+def _applications(run: Run) -> Iterator[Part]:
+    """Yield the published programs. A slice is one program, which cannot stop by the clock."""
+    names = sorted(path.stem for path in (ROOT / _APPLICATIONS / "requirements").glob("*.txt"))
+    chosen = run.choose_slice(len(names))
+    selection = _APPLICATIONS if chosen is None else f"{_APPLICATIONS} -k {names[chosen.number - 1]}"
+    minutes = Minutes(share=5, ending=0, deep=18)
+    yield run.pytest("applications", selection, minutes, slices=len(names), cores=1, needs=(_needs_postgres,))
 
 
 def _fuzz(run: Run) -> Iterator[Part]:
