@@ -8,6 +8,10 @@ which transactions are still ``RUNNING``. The actions ``commits/…`` go to the 
     after a failure    AskForParts
 
 A *draft* is a transaction's uncommitted rows and locks on one primary. `commit_table` explains tickets.
+
+The *commit table* is an internal table, in which one write decides a commit. A *part* is the changes of one transaction
+to one shard. To *pin* shards is to fix which rows a statement sees, and a *view* is a shard with just those rows. A
+*step* is a number that rises with each savepoint. The messages up to `Split` serve a transaction that is still open.
 """
 
 from __future__ import annotations
@@ -53,6 +57,7 @@ class LockRows(msgspec.Struct, frozen=True, kw_only=True):
 
     shard: ShardId
     ids: list[str]
+    #: What the sender waits for: a lock of some mode, another transaction's draft, or the shard's recovery.
     blocker: Blocker
     #: Without a transaction, the rows are only reserved for a moment.
     transaction: TransactionStamp | None
@@ -147,7 +152,11 @@ class FindCommit(msgspec.Struct, frozen=True):
 
 
 class Ticket(msgspec.Struct, frozen=True, array_like=True):
-    """A moment in the life of the commit table's primary: its random id, and the questions that it has answered."""
+    """A moment in the life of the commit table's primary: its random id, and the questions that it has answered.
+
+    A *question* is an `AskForParts`. A shard that asks one and hears of no part takes the transaction for rolled back.
+    The ticket lets the table refuse a commit that was prepared before such a question.
+    """
 
     epoch: str
     questions: int
@@ -157,7 +166,8 @@ class Decide(msgspec.Struct, frozen=True, kw_only=True):
     """Asks the commit table to store all parts of a transaction, which were prepared after the ticket was issued."""
 
     parts: list[Part]
-    #: The shards on which it only holds locks. They give those up after a question, just as they would give up rows.
+    #: The shards on which the transaction only holds locks. If one of them has sent `AskForParts` since the ticket was
+    #: issued, it may have released the locks, so the commit is refused.
     locked: list[ShardId]
     ticket: Ticket
     request_id: str

@@ -5,6 +5,8 @@ A statement that finds one of its rows gone therefore asks all nodes whether it 
 
 If A commits ``UPDATE t SET id = 2 WHERE id = 1`` while B waits for that row, A's node reports the pair of ids (1, 2),
 and B goes on with the row 2.
+
+A resize gives a table a new uuid. ``state.current`` and ``state.current_uuid`` follow an old uuid to the present table.
 """
 
 from __future__ import annotations
@@ -93,6 +95,7 @@ class RecentMoves:
             committed_at, moved = self._committed.popleft()
             self._row_count -= len(moved.old)
             self._forgotten_at[moved.table_uuid] = committed_at
+        # Nobody asks about a dropped table any more.
         self._forgotten_at = {uuid: at for uuid, at in self._forgotten_at.items() if state.current(uuid) is not None}
 
     def _on_list(self, _source: str, request: ListMoves) -> Moves:
@@ -109,6 +112,7 @@ class RecentMoves:
             found.append(moved)
         found = [moved for moved in found if is_asked(moved.table_uuid)]
         is_too_large = sum(len(moved.old) for moved in found) > REMEMBERED_MOVES_MAX
+        # The list is incomplete if this node has started, or has forgotten a move, since the time in question.
         if is_too_large or max([self._started_at, *forgotten]) > since:
             return Moves(None)
         return Moves([pair for moved in found for pair in zip(moved.old, moved.new, strict=True)])

@@ -7,6 +7,10 @@ A *draft* is a transaction's uncommitted rows and locks on one primary, and the 
     undo       take back the writes and locks after a savepoint
 
 A transaction that has only this node and needs one translog record is written during its prepare.
+
+The *commit table* is the internal table in which one write decides a commit. ``local`` is a transaction's state on this
+node, ``held`` is one of its drafts, and ``held.copy`` is the primary that has this draft. ``local.loss`` is the reason
+if this node has rolled the transaction back. While the node has a *lease*, its primaries cannot have been replaced.
 """
 
 from __future__ import annotations
@@ -33,8 +37,8 @@ from cratepy.shards.transactions.primaries import get_leased_primary, wait_for_s
 from cratepy.storage.drafts.changes import collect_changes, encode_changes
 from cratepy.storage.store import ShardStore
 
-#: A transaction with more rows than this on a node is prepared, applied and undone on a thread. A written row is
-#: counted twice against twice this number, as a lock and as a buffered row.
+#: A transaction with more rows than this on a node is prepared, applied and undone on a thread.
+#: ``_compute`` doubles the number, because it counts a written row both as a lock and as a buffered row.
 INLINE_DRAFT_ROWS: Final = 64
 
 _T = TypeVar("_T")
@@ -77,12 +81,14 @@ class Participant:
 
     async def _on_undo(self, _source: str, request: Undo) -> None:
         local, end_step = self._drafts.get_or_begin(request.transaction), request.transaction.step
+        # Requests of the undone steps may still arrive. New drafts have to refuse them too.
         local.first_step = max(local.first_step, end_step)
         for held in local.list_locking():
             await _compute(local, partial(held.copy.undo_draft, held.draft, request.first_step, end_step))
             self._drafts.announce(held.shard)
 
     async def _on_prepare(self, _source: str, request: Prepare) -> Parts:
+        """Return the transaction's parts, or commit it here and return none if it needs only one record."""
         await wait_for_state(self._cluster, request.state_version)
         if not self._cluster.has_lease:
             await self._cluster.wait_for_renewal()
@@ -95,13 +101,17 @@ class Participant:
             raise StaleRouting("the request is a late repetition")
         drafts = self._freeze(local)
         local.is_alone = request.is_alone
+        # A statement that is fixing its view of several nodes delays this commit, so that it cannot see half of it.
         await self._pins.hold_commit(local, request.state_version)
         changed = await _compute(local, partial(_collect, drafts))
         terms = [self._confirm(held) for held in drafts]
         await _compute(local, partial(_check, drafts, terms))
+        # The transaction may have been rolled back during the waits above.
         if local.phase is not Phase.PREPARED:
             raise make_abort_error(local.loss or "its request arrived too late")
         is_single = request.is_alone and sum(held.changes.record_count for held in changed if held.changes) <= 1
+        # A running snapshot must be able to pause the commits of tables with foreign keys, so those use the commit
+        # table.
         if not is_single or is_linked_in_snapshot(self._cluster.state, (held.shard[0] for held in changed)):
             return Parts(await _compute(local, partial(_encode, local.id, changed)))
         await self._commit_alone(local, changed)
@@ -185,14 +195,19 @@ class Participant:
         if held.changes.record_count:
             await self._write(local, held, is_decided=True)
             with held.copy.drafts_lock:
+                # Until the commit table forgets this part, a new primary would apply it again. The entry makes deletes
+                # of the inserted rows wait, since those rows would come back.
                 held.copy.drafts.recorded[local.id] = held.draft
             self.on_applied(held)
         self._drafts.release(held, held.changes)
 
     async def _write(self, local: LocalTransaction, held: HeldDraft, *, is_decided: bool) -> None:
+        """Write a draft's changes to its shard. ``is_decided`` says that the commit table has them."""
         assert held.changes is not None
+        # A commit without the commit table is logged under the transaction's id, by which `FindCommit` finds it.
         copy, request_id = held.copy, "" if is_decided else local.id
         write = partial(copy.apply_changes, held.changes, primary_term=self._confirm(held), request_id=request_id)
+        # A full write buffer and an idle shard, which has to open its files first, are too slow for the event loop.
         held.draft.applied_seq_no = await _compute(local, write, may_inline=not (copy.is_over_quota or copy.is_idle))
 
     async def _on_find_commit(self, _source: str, request: FindCommit) -> Ids:
@@ -207,7 +222,8 @@ async def _compute(local: LocalTransaction, work: Callable[[], _T], *, may_inlin
     """Run work on a transaction's rows to its end, on the event loop if they are few."""
     rows = sum([len(held.draft.locks) + held.draft.buffer.row_count for held in local.drafts.values()])
     if may_inline and rows <= 2 * INLINE_DRAFT_ROWS and local.budget.size_bytes <= limits.WRITE_INLINE_BYTES:
-        # The tuple tells a result of None from work that has to move to a thread.
+        # run_if_warm returns None if the work has to move to a thread, because too much of its data is not cached. The
+        # tuple tells that from work whose own result is None.
         if (done := run_if_warm(lambda: (work(),))) is not None:
             return done[0]
     with trio.CancelScope(shield=True):

@@ -4,6 +4,9 @@ Like writes and locks, everything here has the step at which it happened, so tha
 
 The primaries report the keys of each write, which are ``written`` until their statement ends. Those that a deferred
 foreign key has yet to check are then ``deferred`` until the commit, or until SET CONSTRAINTS … IMMEDIATE.
+
+A *step* is a number that rises with each savepoint. A `Reference` is a foreign key together with its *child* table,
+which declares it, and its *parent* table, which it refers to. A `ShardId` is a table's uuid and a shard's number.
 """
 
 from __future__ import annotations
@@ -61,6 +64,7 @@ class PendingKeys:
 
     def note_moves(self, table_uuid: str, old_ids: Sequence[str], new_ids: Sequence[str]) -> None:
         """Record that the deletes of some rows and the inserts of others, which both have happened, are updates."""
+        # Without written keys there is nothing to check, so nobody will ask for the moves.
         if self.written:
             self.moves.setdefault(table_uuid, {}).update(zip(old_ids, new_ids, strict=True))
 
@@ -90,7 +94,10 @@ class PendingKeys:
         return taken
 
     def undo(self, first_step: int) -> None:
-        """Forget the writes and modes from a step on. Later checks have lost their locks, and are due again."""
+        """Forget the writes and modes from a step on. Later checks have lost their locks, and are due again.
+
+        A check locks the parent rows that it has found. ROLLBACK TO releases those locks, so the check no longer holds.
+        """
         self.written = [written for written in self.written if written.step < first_step]
         self.deferred = [written for written in self.deferred if written.step < first_step]
         self.modes = [mode for mode in self.modes if mode.step < first_step]

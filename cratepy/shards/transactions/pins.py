@@ -19,6 +19,11 @@ Any other repeated search pins anew.
 A view hides a replaced row in a private copy of its segment's deletes. Caches identify deletes by a generation, so each
 private copy gets a number of its own. A rollup that is read by name takes all buckets of a shard with a draft as
 changed. MATCH indexes the draft in memory.
+
+A transaction is *prepared* once its drafts are frozen for the commit, and has committed once the *commit table*, an
+internal table, has its changes. In the code, ``local`` is a transaction's state on this node. ``local.order`` is its
+place in the order of commits: None until this node learns of the commit, and -1 if it has committed as a single write
+without the commit table. ``draft.bases`` is empty if a draft has only locks, and no written rows.
 """
 
 from __future__ import annotations
@@ -79,6 +84,7 @@ class LocalPins:
         self.pins: dict[str, LocalPin] = {}
         #: The last pin of each job whose views have been opened.
         self._by_job: dict[str, LocalPin] = {}
+        #: The newest cluster state for which a transaction has been prepared here.
         self._commit_state_version = 0
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
 
@@ -113,8 +119,10 @@ class LocalPins:
             if not (shards := pin.copies.keys() & local.drafts.keys()):
                 continue
             if pin.views is None:
+                # The pin is still refreshing, so it will report this transaction in step 1.
                 pin.commits[local.id] = local
                 continue
+            # The view of an idle shard fixes its rows only when it is first read. That must precede this commit.
             for shard in shards:
                 pin.views[shard].fix_rows()
             holding.append(pin)
@@ -125,17 +133,19 @@ class LocalPins:
 
     async def _on_pin(self, _source: str, request: Pin) -> Pinned:
         """Do step 1, and also the others if the statement reads no other node."""
+        # This raises an error if this node has lost the drafts of the statement's own transaction.
         self._drafts.find(request.transaction)
         copies = {shard: await self._wait_readable(shard) for shard in request.shards}
         for shard, copy in copies.items():
-            if copy.drafts.is_recovering:  # It has changed its role during the wait for another shard.
+            if copy.drafts.is_recovering:  # Its role changed while another shard was awaited, so this raises.
                 self._check_current(shard, copy)
         committing = [
             local
             for local in self._drafts.transactions.values()
             if local.phase is not Phase.OPEN and not local.drafts.keys().isdisjoint(copies)
         ]
-        # One that is being applied may have passed some of its rows on to one that is prepared now.
+        # A prepared transaction may have overwritten rows of a committed one that is still being applied. The committed
+        # ones therefore come first, in their order, so that the later version of a row wins.
         committing.sort(key=lambda local: (local.order is None, local.order))
         pin = LocalPin(request, trio.current_time(), copies, {local.id: local for local in committing})
         self.pins[request.pin_id] = pin
@@ -163,9 +173,12 @@ class LocalPins:
                 and len(self._cluster.state.nodes) == 1
                 and len(local.list_locking()) == len(local.drafts)
             ):
-                # Nobody has seen it yet. A pin of several nodes, or a new primary, would have asked the commit table.
+                # In a cluster of one node, with all its drafts still in place, no reader can have seen this commit yet,
+                # so it can count as later than the pin. With several nodes, or after a primary has changed, somebody
+                # may have learned of it from the commit table, and this statement has to ask too.
                 del pin.commits[local.id]
             elif all(uuid in self._cluster.state.transactional_tables for uuid in _list_written(local)):
+                # Only the tables that are marked as transactional can have a commit in the commit table.
                 undecided.append(local.id)
         return undecided
 
@@ -174,18 +187,23 @@ class LocalPins:
         copy = self._store.shard(*shard)
         if copy is not None:
             await self._drafts.wait_for_commits(copy)
+            # A primary with replicas may have been replaced by one of them, unless this node has a lease from the
+            # master.
             if copy.global_checkpoint is not None and not self._cluster.may_read_by_key:
                 await self._cluster.wait_lease()
         return self._check_current(shard, copy)
 
     def _check_current(self, shard: ShardId, copy: Shard | None) -> Shard:
         """Return the copy unless another may have newer rows. Raises StaleRouting."""
+        # Newer rows may be in the successor of a copy that is sealed for a resize, in a promoted replica if this node
+        # has no lease, or in the commit table while the copy is recovering. Without replicas, there is no checkpoint.
         if copy is not None and copy is find_local_primary(self._cluster, self._store, shard) and not copy.is_sealed:
             if (copy.global_checkpoint is None or self._cluster.may_read_by_key) and not copy.drafts.is_recovering:
                 return copy
         raise StaleRouting(f"{describe_shard(self._cluster.state, shard)} has no primary on this node")
 
     async def _refresh(self, copies: Collection[Shard]) -> None:
+        """Make the latest writes visible. Each refresh that cannot finish at once on the event loop gets a thread."""
         stale = [copy for copy in copies if copy.has_unrefreshed_changes]
         slow = [copy for copy in stale[:INLINE_REFRESHES_MAX] if not copy.show_rows_nowait()]
         slow += stale[INLINE_REFRESHES_MAX:]
@@ -215,8 +233,11 @@ class LocalPins:
             uncommitted = self._find_draft(pin.request.transaction, shard)
             if committed or uncommitted:
                 add = partial(view.add_drafts, committed, uncommitted)
+                # None means that too much of the data is not cached, so that the work has to move to a thread.
                 if run_if_warm(add) is None:
                     await run_in_thread(add)
+            # A reader must not see rows that a failover could lose. So it waits for rows from before a restart that the
+            # replicas may lack, and for commits that the commit table does not have.
             if view.in_doubt_seq_no is not None or any(local.order == -1 for local in included):
                 unsynced.append((pin.copies[shard], view.position))
         await self._durability.wait(unsynced)
@@ -225,12 +246,14 @@ class LocalPins:
         self._by_job[pin.request.job_id] = pin
 
     def _find_draft(self, stamp: TransactionStamp, shard: ShardId) -> Draft | None:
+        """Return the draft of the statement's own transaction, if that has written rows on this shard."""
         local = self._drafts.find(stamp)
         held = None if local is None else local.drafts.get(shard)
         return held.draft if held is not None and held.draft.bases else None
 
 
 def _list_written(local: LocalTransaction) -> list[str]:
+    """Return the uuids of the tables in which a transaction has written rows, and not only locked them."""
     return [table_uuid for (table_uuid, _), held in local.drafts.items() if held.draft.bases]
 
 
@@ -238,4 +261,6 @@ def _has_committed(local: LocalTransaction, decided: Decided | None) -> bool:
     """Return True if a transaction had committed when the table was asked, which may have forgotten it by then."""
     if decided is None:
         return local.order is not None
+    # The table deletes a commit once it is applied. This node then knows its order, which tells whether it came in
+    # time.
     return local.id in decided.ids or (local.order is not None and local.order <= decided.last_order)

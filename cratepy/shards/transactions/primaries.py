@@ -1,4 +1,8 @@
-"""Finds the primaries that the requests of transactions go to, on the sending node and on the receiving one."""
+"""Finds the primaries that the requests of transactions go to, on the sending node and on the receiving one.
+
+A *copy* is a primary or a replica, and its *allocation id* identifies it. The *term* rises with each new primary of a
+shard. While a node has a *lease* from the master, no replica can have taken over from its primaries.
+"""
 
 from __future__ import annotations
 

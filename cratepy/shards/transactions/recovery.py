@@ -8,6 +8,10 @@ primary. The *handler node* is that of the session. Only *marked* tables have ev
 
 If a primary dies after a commit was decided, but before it has written its part, its successor thus finds that part in
 the table. A part applies only to the row versions that it names, so applying it twice does no harm.
+
+The *commit table* is the internal table in which one write decides a commit. A copy with ``is_recovering`` serves no
+requests until it has asked that table. A *pin* is a statement's fixed view of some shards, and ends like a draft if its
+handler node no longer knows it. Each background task returns a `Pause`, which says when its next round begins.
 """
 
 from __future__ import annotations
@@ -108,6 +112,7 @@ class TransactionRecovery:
             )
 
         for table_uuid in new.transactional_tables:
+            # No primary of a table can have changed if its entry and the list of nodes are the same objects as before.
             if not is_first and old.tables.get(table_uuid) is new.tables.get(table_uuid) and old.nodes is new.nodes:
                 continue
             for copy in self._store.shards_of(table_uuid):
@@ -136,6 +141,7 @@ class TransactionRecovery:
                 target = find_primary(state, (table_uuid, copy.shard)) if copy.drafts.is_recovering else None
                 if target is not None and target.allocation_id == copy.allocation_id:
                     is_waiting = True
+                    # The state may name a copy that has not taken up its role yet. A later round gets that one.
                     if copy.is_primary:
                         terms[copy] = target.primary_term
         if terms:
@@ -185,7 +191,8 @@ class TransactionRecovery:
             await self._is_urgent.wait()
         self._is_urgent = trio.Event()
         applied = self._applied[: limits.WRITE_BATCH_ROWS]
-        # A successor finds the others itself. So does a copy that is the primary again, and may have lost the rows.
+        # Only the parts of copies that are still serving as primaries are deleted here. The others stay for the next
+        # primary, which may lack their rows. That may be the same copy, if it is recovering.
         current = [held for held in applied if self._is_primary(held) and not held.copy.drafts.is_recovering]
         try:
             await self._durability.wait(
@@ -198,6 +205,7 @@ class TransactionRecovery:
         del self._applied[: len(applied)]
         for held in applied:
             with held.copy.drafts_lock:
+                # The deletes of the inserted rows have waited for this entry, and may now go on.
                 held.copy.drafts.recorded.pop(held.draft.transaction_id, None)
         for shard in dict.fromkeys(held.shard for held in applied):
             self._drafts.announce(shard)
@@ -219,12 +227,14 @@ class TransactionRecovery:
             for held in local.list_locking():
                 if not self._is_primary(held):
                     self._give_up(local, held)
+            # A transaction that this node has rolled back stays for a while, so that its requests get the reason.
             if local.loss and now - local.since > LOSS_KEPT_S:
                 self._drafts.end(local)
             elif local.phase is Phase.COMMITTED and local.order is not None:
                 with suppress(*_EXPECTED_ERRORS):
                     await self._participant.commit(local, local.order)
             elif not local.loss and now - local.since > TRANSACTION_CHECK_S:
+                # A session's id begins with that of its handler node.
                 by_handler.setdefault(local.session[0], []).append(local.id)
         for pin_id, pin in self._pins.pins.items():
             if now - pin.since > TRANSACTION_CHECK_S:
@@ -245,6 +255,7 @@ class TransactionRecovery:
         ended = sorted(set(ids).difference(running.ids))
         self._pins.unpin(ended)
         abandoned = list(filter(None, map(self._drafts.transactions.get, ended)))
+        # The open transactions come first, because ending them needs no answer from the commit table.
         for local in sorted(abandoned, key=lambda local: local.phase is not Phase.OPEN):
             with suppress(*_EXPECTED_ERRORS):
                 await self._resolve(local)
@@ -252,12 +263,14 @@ class TransactionRecovery:
     async def _resolve(self, local: LocalTransaction) -> None:
         """Commit or drop the drafts of a transaction without its handler node."""
         prepare_count, parts = local.prepare_count, []
-        # A transaction is prepared once more after its tables have been marked.
+        # Unmarked tables need no question: to commit there, the transaction has to mark them, and then to prepare
+        # again.
         shards = [shard for shard in local.drafts if shard[0] in self._marked]
         if local.phase is Phase.PREPARED and shards:
             parts = [part for part in await self._ask_for_parts(shards) if part.transaction_id == local.id]
         if parts:
             await self._participant.commit(local, parts[0].order)
         elif local.phase in (Phase.OPEN, Phase.PREPARED) and not local.is_applying:
-            if local.prepare_count == prepare_count:  # Otherwise it may have a ticket from after the question.
+            # The question keeps all earlier prepares from committing. One that has arrived meanwhile may still commit.
+            if local.prepare_count == prepare_count:
                 self._drafts.lose(local, "the node of a shard could not reach the node of the session")

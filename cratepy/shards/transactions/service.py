@@ -4,6 +4,10 @@ Sessions call :class:`Transactions`: ``begin``, then ``enter`` and ``pin`` for e
 ``roll_back`` at the end. The uncommitted rows and the locks are in *drafts* on the primaries, so ending a transaction
 means telling the nodes that it has *contacted*. Writes are numbered by *step*, which rises with each savepoint. To
 *pin* is to fix what a statement sees of its shards.
+
+The *commit table* is the internal table in which one write decides a commit. An *undo log* has the inverses of a
+transaction's DDL. *Advisory locks* are those of ``pg_advisory_xact_lock``, and ``advisory.end_steps`` releases them.
+``transaction.nodes`` are the contacted nodes that have confirmed a draft.
 """
 
 from __future__ import annotations
@@ -39,7 +43,7 @@ from cratepy.shards.transactions.recovery import TransactionRecovery
 from cratepy.shards.transactions.undo_logs import UndoLogs
 from cratepy.storage.store import ShardStore
 
-#: How long commits wait for a statement that is pinning other nodes. Each further attempt doubles it, up to the second.
+#: How long commits wait for a statement that is pinning other nodes. Each retry doubles it, up to the maximum.
 PIN_HOLD_FIRST_S: Final = 0.25
 PIN_HOLD_MAX_S: Final = 4.0
 
@@ -144,24 +148,27 @@ class Transactions:
     async def commit(self, transaction: Transaction) -> None:
         """End a transaction. Raises CommitUnknown, or another CrateError if it has been rolled back instead."""
         transaction.is_committing = True
-        # Unless the outcome is known, these nodes have to ask the commit table.
-        spared: Collection[str] = transaction.nodes
+        # All contacted nodes are told to drop their drafts in the end, except for these. After a commit they have none
+        # left, and after an unknown outcome they have to ask the commit table instead.
+        not_aborted: Collection[str] = transaction.nodes
         try:
             transaction.check()
             if not transaction.keys.is_checked:
                 raise InternalError("The transaction was rolled back, because its foreign keys were not checked")
             with self.moves.committing(transaction.id, transaction.moves) if transaction.moves else nullcontext():
+                # The committer returns False if no row has changed. The nodes then still have to release the locks.
                 if (transaction.nodes or transaction.undo_log) and not await self._committer.commit(transaction):
-                    spared = ()
+                    not_aborted = ()
         except CrateError as error:
             self.counts["unknown_commits" if isinstance(error, CommitUnknown) else "rollbacks"] += 1
             if not isinstance(error, CommitUnknown):
-                spared = ()
+                not_aborted = ()
             raise
         finally:
             self.running.pop(transaction.id, None)
             self._release_log(transaction)
-            self._send_abort(transaction, [node_id for node_id in transaction.contacted if node_id not in spared])
+            self._send_abort(transaction, [node_id for node_id in transaction.contacted if node_id not in not_aborted])
+            # A transaction that comes from split() leaves the advisory locks to the one that goes on.
             released = [] if transaction.is_part else self.advisory.end_steps(transaction)
         self.counts["commits"] += bool(transaction.contacted)
         await self.advisory.confirm_release(released)
@@ -260,7 +267,7 @@ class Transactions:
 
         Return the newest cluster state on which a commit in the views may depend, as one to a new partition does.
         """
-        # The first attempt doubles it too.
+        # Each attempt begins by doubling the time, so the first one gets PIN_HOLD_FIRST_S.
         hold_s = PIN_HOLD_FIRST_S / 2
 
         async def attempt() -> int:
@@ -285,6 +292,7 @@ class Transactions:
                 by_node.setdefault(target.node_id, []).append(shard)
         pin_id, nodes, stamp = self._clock.new_id(), sorted(by_node), self._get(context).make_stamp()
         self._pinned[context.job_id] = pin_id, nodes
+        # A single node need not hold back commits for others. With 0, it opens the views in the same request.
         hold_s = hold_s if len(nodes) > 1 else 0
         replies: list[Pinned] = []
 

@@ -6,6 +6,14 @@ and are reported. :mod:`cratepy.cluster.metadata.undo` is the master's side.
 
 A log takes part in a commit like a shard: it is prepared after the ticket was issued, and has a part in the commit
 table. Whoever ends a prepared log first closes it, so that it cannot be prepared again, and then asks for that part.
+
+The *commit table* is the internal table in which one write decides a commit. A *part* is a row there, and a *ticket*
+lets that table refuse a commit once somebody has asked for the part in vain. A log has these phases:
+
+- *open*: its transaction is running.
+- *prepared*: its transaction may have committed, and only the commit table knows.
+- *closed*: the commit table is being asked. The log is then forgotten or undone.
+- *reported*: the undo is over, and the log only keeps the statements that have stayed, until a client is told.
 """
 
 from __future__ import annotations
@@ -104,6 +112,7 @@ class UndoLogs:
             log = get_log()
             stamp = self._make_stamp(log, statement, text)
             log.last_statement = max(statement, log.last_statement or 0)
+            # A new unique index may shrink its table to one shard. An undo lets that grow back, and waits for it.
             if isinstance(command, ChangeTable) and any(new.former_shards for new in command.definition.unverified):
                 log.shrunk_tables += (command.definition.uuid,)
             state = await submit(RecordedCommand(stamp=stamp, command=command))
@@ -198,6 +207,7 @@ class UndoLogs:
             if log is not None and log.phase == "closed":
                 has_committed = await self._has_committed(log_id)
                 log = await self._change(log_id, "forget" if has_committed else "undo")
+            # Of several tasks that end this log, the first to finish removes the id, so the undo is reported once.
             if log_id in self._ending and log_id in before.undo_logs and not has_committed:
                 self._report_undo(before.undo_logs[log_id].user, list_steps(before.undo_steps, log_id))
         finally:
@@ -220,6 +230,7 @@ class UndoLogs:
         if new.undo_logs or self._deadlines:
             self._deadlines = {key: deadline for key, deadline in self._deadlines.items() if key in new.undo_logs}
             self._changed.set()
+        # The master warns once of each log that has just become a report.
         for log in new.undo_logs.values() if old.undo_logs is not new.undo_logs else ():
             known = old.undo_logs.get(log.id)
             if (
@@ -235,6 +246,7 @@ class UndoLogs:
         if log.process_id == self._cluster.transport.ephemeral_id:
             return log.id not in self._open
         node = state.nodes.get(log.node_id)
+        # The log of another process is abandoned if its end has begun, or if its node has left or restarted.
         return log.phase == "closed" or node is None or node.ephemeral_id != log.process_id
 
     async def _end_abandoned(self) -> Pause:
@@ -265,6 +277,8 @@ class UndoLogs:
 
         deadline = self._deadlines.get(log.id, trio.current_time() + ABANDONED_LOG_WAIT_S)
         with trio.move_on_at(deadline), suppress(RequestTimeout):
+            # The deadline is kept on each path but this one, so that a log that cannot be undone delays others only
+            # once.
             if not self._is_abandoned(log, self._cluster.state) and await self._is_confirmed(log):
                 return
             self._deadlines[log.id] = deadline

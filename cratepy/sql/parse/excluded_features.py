@@ -28,6 +28,8 @@ class Alternative(StrEnum):
 NOTIFICATION_FUNCTIONS: Final = frozenset({"pg_notify", "pg_listening_channels", "pg_notification_queue_usage"})
 _VERB: Final = r"^(create|alter|drop|comment on) (?:or replace )?"
 #: The patterns match the words outside parentheses. Their groups name the statement.
+#: ``CREATE TRIGGER t AFTER …`` is matched as ``create trigger t after …``, and is named CREATE TRIGGER. Each word ends
+#: with a space, so a final dot demands one more word.
 _STATEMENTS: Final = (
     (rf"{_VERB}(?:constraint )?((?:event )?trigger) .", Alternative.TRIGGERS),
     (r"^alter table .* ((?:enable|disable) (?:always |replica )?trigger) .", Alternative.TRIGGERS),
@@ -54,6 +56,7 @@ def refuse_feature(name: str, alternative: Alternative) -> UnsupportedFeature:
 
 def name_excluded_feature(cursor: Cursor) -> UnsupportedFeature | None:
     """Return the error for a statement that belongs to such a feature, or None. The cursor may be anywhere in it."""
+    # This looks at the first token of the statement.
     if cursor.peek(-cursor.index) not in _FIRST_WORDS:
         return None
     words = _list_outer_words(cursor)

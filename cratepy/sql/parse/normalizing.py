@@ -10,6 +10,10 @@ a command may be bare words, as in ``WITH (password = hunter2)``, so a command i
 
 The shapes of plan templates would not do, because they keep the literals on which a plan depends. A hash of the plan
 would change with the index whose effect the user wants to see.
+
+There are three stages. ``_without_rows`` shortens a long INSERT, ``_read_pieces`` turns tokens into *pieces* and hides
+the values, and ``_fold_lists`` shortens lists. A token's *key* is its kind, such as STRING, or else the word or symbol
+itself in lower case. The keys of the pieces make the id, and their texts make what is shown.
 """
 
 from __future__ import annotations
@@ -63,6 +67,7 @@ class _Brackets:
     item_start: int | None = None
     #: True for the rows of VALUES, which have no brackets around them.
     has_rows: bool = False
+    #: The keys of each distinct item so far. ``IN (1, 2, f(3))`` has ``("?",)`` and ``("f", "(", "?", ")")``.
     items: set[tuple[str, ...]] = field(default_factory=set)
 
     def end_item(self, pieces: list[_Piece]) -> None:
@@ -76,6 +81,7 @@ class _Brackets:
             if pieces[-1].key:
                 pieces.append(_Piece("", _MORE_ITEMS, follows_space=True))
         self.items.add(item)
+        # The next item begins after the comma that the caller is about to add.
         self.item_start = len(pieces) + 1
 
 
@@ -84,7 +90,7 @@ def normalize_statement(
 ) -> tuple[int, str]:
     """Return the id and the text of a statement's shape. ``schemas`` is the search path, which is part of the id.
 
-    The key in ``address['city']`` is kept if it names a sub-column. Any other key may be a value.
+    The subscript in ``address['city']`` is kept if it names a sub-column. Any other subscript may be a value.
     """
     cursor = tokenize_statements(_without_rows(parsed))[0]
     pieces = _fold_lists(_read_pieces(cursor, is_subcolumn))
@@ -100,6 +106,7 @@ def normalize_statement(
 def _without_rows(parsed: ParsedStatement) -> str:
     """Return the text with two made-up rows in place of those that were too many for the tokenizer."""
     match parsed.tree:
+        # Each chunk of rows begins with its start and end in the source. Keep what is before and after all chunks.
         case InsertNode(long_values=LongValues(source=source, chunks=chunks, width=width)):
             head, tail = source[: chunks[0][0]], source[chunks[-1][1] :]
         case InsertNode(rows=LiteralRows(columns=columns)):
@@ -114,30 +121,34 @@ def _read_pieces(cursor: Cursor, is_subcolumn: Callable[[Sequence[str]], bool]) 
     """Yield the tokens of a statement. A value, with its sign, is one piece without a text."""
     source, is_command = cursor.source, cursor.key not in _DATA_STATEMENTS
     previous, is_in_positions = "", False
+    # The latest name with the fields after it, such as ("address", "city").
     path: tuple[str, ...] = ("",)
     while key := cursor.key:
-        is_key = key == STRING and previous == "[" and cursor.peek() == "]" and is_subcolumn((*path, cursor.text))
+        is_field = key == STRING and previous == "[" and cursor.peek() == "]" and is_subcolumn((*path, cursor.text))
         if key not in ("[", "]"):
-            path = (*path, cursor.text) if is_key else (cursor.text,)
+            path = (*path, cursor.text) if is_field else (cursor.text,)
         start = cursor.start
         follows_space = source[start - 1 : start].isspace() or source.endswith("*/", 0, start)
         # The numbers of `GROUP BY 1, 2` name columns.
         is_position = is_in_positions and key == NUMBER and len(cursor.text) <= _POSITION_DIGITS_MAX
+        # The number has to be a whole item: the 1 of "ORDER BY 1 + x" is a value.
         is_position = is_position and (cursor.peek() in (",", ")", END) or cursor.peek().isalpha())
         begins_positions = key == "by" and previous in ("group", "order")
         is_in_positions = begins_positions or is_position or (is_in_positions and key in _AFTER_POSITION)
         if is_position:
             key = text = cursor.advance()
-        elif is_key:
+        elif is_field:
             key = text = quote_literal(cursor.advance())
         elif _take_value(cursor, previous):
             key, text = _VALUE, ""
         elif key == QUOTED:
             key = text = '"{}"'.format(cursor.advance().replace('"', '""'))
         else:
+            # Show a word in the case in which it was written.
             written = source[start : start + len(cursor.advance())]
             text = written if written.lower() == key else key
         yield _Piece(key, text, follows_space)
+        # The first word never cuts a command off, so that SET keeps the name of its setting.
         if is_command and previous and key in _BEFORE_OPTIONS:
             yield _Piece("", "...", follows_space=True)
             return
@@ -148,6 +159,7 @@ def _take_value(cursor: Cursor, previous: str) -> bool:
     """Move past the literal or parameter at the cursor. Return False if there is none."""
     if cursor.key in ("-", "+") and cursor.peek() in (NUMBER, ".") and not _ends_operand(previous):
         cursor.advance()
+    # A number such as .5 has two tokens.
     if cursor.key == "." and cursor.peek() == NUMBER:
         cursor.advance()
     key = cursor.key
@@ -157,6 +169,7 @@ def _take_value(cursor: Cursor, previous: str) -> bool:
             cursor.advance()  # The tokenizer cuts 0xFF in two.
         return True
     if key in ("null", "true", "false"):
+        # In IS NULL and NOT NULL, the word is syntax and not a value.
         return previous not in ("is", "not") and cursor.take(key)
     if key == "?":  # After an operand, it is the operator of jsonb.
         return not _ends_operand(previous) and cursor.take(key)
@@ -175,11 +188,13 @@ def _fold_lists(given: Iterable[_Piece]) -> list[_Piece]:
     for piece in given:
         key, inner = piece.key, stack[-1]
         previous = pieces[-1].key if pieces else ""
+        # Between the rows of VALUES there are only commas, so any other token ends that list.
         if inner.has_rows and key not in (",", "("):
             inner.end_item(pieces)
             inner = stack[-1] = _Brackets()
         if key in ("(", "[", "{"):
             if previous == "values":
+                # The rows are the items of a list at the present level, and this bracket begins the first.
                 stack[-1] = _Brackets(len(pieces), has_rows=True)
             is_list = key == "[" or previous == "in"
             stack.append(_Brackets(len(pieces) + 1 if is_list else None))
@@ -188,6 +203,7 @@ def _fold_lists(given: Iterable[_Piece]) -> list[_Piece]:
         elif key == ",":
             inner.end_item(pieces)
         elif key == "select":
+            # "IN (SELECT a, b …)" has a subquery, and not a list of values.
             inner.item_start = None
         pieces.append(piece)
     stack[-1].end_item(pieces)

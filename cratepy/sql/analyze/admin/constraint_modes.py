@@ -34,6 +34,8 @@ def _find_constraints(context: Context, parts: tuple[str, ...]) -> list[tuple[in
     """
     catalog = context.catalog
     tables = [entry.definition for entry in skip_partitions(catalog.state.tables) if entry.definition.is_relation]
+    # The candidates are the name in each schema of the search path. find() gives None for a table that the user cannot
+    # see.
     for wanted in catalog.candidates(parts):
         found = [
             (table.oid, deferral.startswith("DEFERRABLE"))

@@ -30,7 +30,9 @@ _ONLY_RESULTS: Final = "A query of a function in PL/pgSQL can only list its OUT 
 def analyze_routine(context: Context, node: statement_tree.RoutineNode) -> AnalyzedDirect:
     """Analyze DO or CREATE FUNCTION."""
     context.is_cacheable = False
-    if node.refusal and not context.has_postgres_profile:  # With the profile, the step fails, and a handler may run.
+    # The refusal is the error of a step that is not supported. Under the profile postgres, it is raised only when that
+    # step runs, where an EXCEPTION handler may catch it.
+    if node.refusal and not context.has_postgres_profile:
         raise UnsupportedFeature(node.refusal)
     if not node.name:
         return AnalyzedDirect(plan=RoutinePlan(routine=Routine(node.body)), columns=None, tag="DO")
@@ -42,6 +44,7 @@ def analyze_routine(context: Context, node: statement_tree.RoutineNode) -> Analy
 
 
 def _resolve_parameter(context: Context, name: str, written: tree.TypeName) -> OutParameter:
+    """Return an OUT parameter. A type that names a table, and is neither an array nor built in, makes it a row."""
     if not written.depth and (written.schema or written.name not in RESERVED_TYPE_NAMES):
         table = context.catalog.find((written.schema, written.name) if written.schema else (written.name,))
         if isinstance(table, TableDefinition):
@@ -59,6 +62,7 @@ def analyze_routine_use(context: Context, node: statement_tree.Statement) -> Ana
         case tree.Query(
             tree.Select(items, tables=(tree.FunctionTable(tree.Function((schema, name), ()) as call, alias),))
         ) if (schema, name) in routines:
+            # The pattern above ignores other clauses, such as WHERE. The query has none if it equals this bare one.
             if node != tree.Query(tree.Select(items, tables=(tree.FunctionTable(call, alias),))):
                 raise UnsupportedFeature(_ONLY_RESULTS)
             context.is_cacheable = False
@@ -80,6 +84,7 @@ def _analyze_call(routine: Routine, alias: str, items: tuple[tree.SelectItem, ..
 
 def _find_outputs(routine: Routine, alias: str, node: tree.Node) -> list[tuple[OutParameter, int]]:
     """Return the parameters that an item of the select list reads, each with the index of its field."""
+    # For "(response).id", the base is "response", and the wanted field is "id". For "code", no field is wanted.
     base, wanted = (node.base, node.field) if isinstance(node, tree.FieldOf) else (node, None)
     if isinstance(base, tree.Star) and base.qualifier in ((), (alias,)):
         chosen = routine.parameters

@@ -37,6 +37,7 @@ _ADVICE: Final = {
 
 def create_database(context: Context, node: CreateDatabaseNode) -> Plan:
     """Return the plan for CREATE DATABASE. Raise UnsupportedFeature for an option that would not be obeyed."""
+    # Only the name of the schema is to be checked, so any valid name will do for the table.
     check_relation_name(RelationName(node.name, "t"))
     for option, value in node.options:
         if option == "owner" and value != context.session.user:
@@ -54,6 +55,7 @@ def drop_database(context: Context, node: DropDatabaseNode) -> Plan:
     access = context.catalog.access
     if node.name == access.database:
         raise DatabaseInUse("cannot drop the currently open database")
+    # A database that the user may not see is treated as missing, so that the answer does not reveal it.
     is_visible = node.name in context.catalog.state.databases and access.without_database().sees(node.name)
     if node.if_exists and not is_visible:
         context.catalog.has_hidden_object |= node.name in context.catalog.state.databases

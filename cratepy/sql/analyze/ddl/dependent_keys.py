@@ -6,6 +6,9 @@ master refuses a DROP again in case a key has been added meanwhile (:mod:`cratep
 A *script* is a list of statements that run in order. If ``orders`` refers to ``customers``, then ``DROP TABLE
 customers, orders`` becomes ``DROP TABLE orders`` and ``DROP TABLE customers``. If the keys form a cycle, the script
 first drops the *backward* ones, which contradict the order of its tables.
+
+A `Reference` is a foreign key together with its *child* table, which declares it, and its *parent* table, which it
+refers to. With ``are_independent=False``, each statement of a script relies on the earlier ones.
 """
 
 from __future__ import annotations
@@ -26,8 +29,8 @@ from cratepy.model.plan.plans import CommandPlan, Plan, RewritePlan, ScriptPlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import statement_tree
 
-#: Marks a step of a TRUNCATE whose tables have been found complete. It is safe in any statement, because the rows of a
-#: parent are checked as in a DELETE all the same.
+#: A comment that marks a TRUNCATE as one step of a script. Its child tables have been emptied by earlier steps, so
+#: their keys do not forbid it. A user who writes the comment gains nothing, since rows are checked as in a DELETE.
 _TRUNCATE_STEP: Final = format_hint("truncate", "step")
 
 
@@ -87,6 +90,7 @@ def plan_key_drops(context: Context, node: statement_tree.Statement, text: str, 
 
 
 def _is_lost(reference: Reference, parent: TableDefinition) -> bool:
+    """Return True if a foreign key remains, but the changed parent no longer has a unique key for it."""
     if reference.child.uuid == parent.uuid and find_foreign_key(parent, reference.key.name) is None:
         return False  # The statement drops this key itself.
     return not is_unique_key(parent, reference.key.target_columns)
@@ -147,6 +151,7 @@ def _order_children_first(
     while waiting:
         ready = [uuid for uuid in waiting if not list_waiting(uuid)]
         if not ready:
+            # Each remaining table has a child that is waiting too. Break the cycle at the first one.
             ready = [next(iter(waiting))]
             backward += list_waiting(ready[0])
         ordered += map(waiting.pop, ready)
@@ -154,6 +159,7 @@ def _order_children_first(
 
 
 def _list_children(context: Context, table: TableDefinition) -> Sequence[Reference]:
+    """Return the enforced foreign keys that refer to a table."""
     return find_references(context.catalog.state, table.uuid).from_children
 
 

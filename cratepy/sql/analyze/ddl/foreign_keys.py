@@ -3,6 +3,10 @@
 With transactions on, a key is *enforced*, and a wrong one fails with PostgreSQL's SQLSTATE. Any other is only
 *recorded*, so that migration tools find what they have declared. It checks nothing, so a wrong one never fails its
 statement, and is left out with a warning.
+
+The *child* table declares a key, and the *parent* or *target* is the table that it refers to. ``written`` is a key as
+the statement has it. A column with a ``path`` is a field of an object. ``context.require`` raises an error if a node of
+an older release cannot handle a feature.
 """
 
 from __future__ import annotations
@@ -59,6 +63,7 @@ def with_foreign_keys(
             context.require("A foreign key")
             table = _add_key(table, _define_recorded_key(context, table, written), may_replace=not columns)
         except CrateError as error:
+            # The audit log has to show a refusal although the statement goes on.
             context.catalog.note_tolerated(error)
             context.notices.append(WarningText(f"The foreign key is not recorded: {error.message}"))
     return table
@@ -153,6 +158,7 @@ def check_enforceable_key(context: Context, table: TableDefinition, key: Foreign
     if any(parent.column(name) is None for name in key.target_columns):
         raise UnsupportedFeature("A foreign key that refers to a key of an object is not supported")
     if any(column_at(table, (name,)).generated_sql is not None for name in key.columns):
+        # These actions would have to write the generated column.
         if key.on_update not in (NO_ACTION, "RESTRICT") or key.on_delete.startswith("SET"):
             raise SQLParseError("invalid action for foreign key constraint containing generated column")
     check_key_columns(table, key, parent)
@@ -220,6 +226,7 @@ def _find_target(context: Context, table: TableDefinition, parts: tuple[str, ...
 def _add_key(table: TableDefinition, key: ForeignKey, *, may_replace: bool) -> TableDefinition:
     """Add a key unless the table has an equal one, so that a migration which has failed halfway can add it again."""
     known = list_foreign_keys(table)
+    # A key without a name equals one of any name, and it does not matter whether that one is enforced.
     if any(replace(key, name=key.name or other.name) == stop_enforcing(other) for other in known):
         return table
     taken = _list_constraint_names(table)
@@ -232,6 +239,7 @@ def _add_key(table: TableDefinition, key: ForeignKey, *, may_replace: bool) -> T
 
 
 def append_key(table: TableDefinition, key: ForeignKey) -> TableDefinition:
+    """Return the table with one more key, which is stored with the first of its columns."""
     if len(list_foreign_keys(table)) >= TABLE_FOREIGN_KEYS_MAX:
         raise SQLParseError(f"a table has at most {TABLE_FOREIGN_KEYS_MAX} foreign keys")
     first = column_at(table, key.columns[:1])

@@ -29,10 +29,14 @@ INDEX_DEFINITION_BYTES_MAX: Final = 32 * 1024
 def define_index(
     context: Context, table: TableDefinition, node: CreateIndexNode, *, is_only_recorded: bool = False
 ) -> SortedIndexDefinition:
-    """Return a new index of a table, with a name. Raise a CrateError if the table cannot have it."""
+    """Return a new index of a table, with a name. Raise a CrateError if the table cannot have it.
+
+    An index that ``is_only_recorded`` appears in the catalogs, but is never built, so it may have any method.
+    """
     _check_supported(node, table)
     if not is_only_recorded:
         _check_method(node)
+    # An index has the lowest free number of its table, which identifies it even after a rename.
     free_numbers = set(range(TABLE_INDEXES_MAX)) - {other.number for other in table.sorted_indexes}
     keys = (
         replace(

@@ -4,6 +4,10 @@ Only a unique index makes ALTER TABLE fail, because scripts were written while C
 
 A key is kept in two forms. ``lower(users.email)`` is stored as the SQL ``lower("email")``, which the catalogs show, and
 as an analyzed expression of the storage column, such as ``lower(c5)``, which shards compute for each row.
+
+A *key* is a column or expression of an index, or else a field of an object. An index that is *only recorded* appears in
+the catalogs, but is never built. The *compatibility* says whether SQL follows CrateDB's or PostgreSQL's rules, and
+stored SQL has a comment that names it.
 """
 
 from __future__ import annotations
@@ -93,6 +97,7 @@ def analyze_index(context: Context, table: TableDefinition, index: SortedIndexDe
             key,
             source=source,
             expression=b"" if source else msgspec.msgpack.encode(expression),
+            # A whole column, such as c5, has its type in the table. Sub-columns and expressions keep it here.
             type=UNDEFINED if source.isalnum() else expression.type,
             is_neutral=is_neutral,
         )
@@ -136,6 +141,8 @@ def rename_in_indexes(table: TableDefinition, path: tuple[str, ...], name: str) 
     def rename(key: IndexKey) -> IndexKey:
         if not keys:
             return replace(key, sql=rename_column_in_sql(key.sql, column, name))
+        # For the path (o, a, b), the group matches "o"['a'][ and is kept, and the 'b' after it is replaced. A further
+        # quote would mean that the name goes on, as in 'b''s'.
         pattern = f"({step.join(outer)}{step}){last}(?!')"
         return replace(key, sql=re.sub(pattern, lambda found: found[1] + quote_literal(name), key.sql))
 
@@ -159,7 +166,7 @@ def _change_keys(index: SortedIndexDefinition, change: Callable[[IndexKey], Inde
 
 
 def _analyze_sql(context: Context, table: TableDefinition, sql: str, *, is_postgres: bool) -> Expression:
-    """Analyze an expression by the rules of queries, since it has to equal theirs. They also get its notices."""
+    """Analyze a key as a query would, so that the two compare equal. Drop its notices, which such a query gets."""
     notice_count = len(context.notices)
     try:
         with context.in_utc(), context.with_compatibility(is_postgres=is_postgres):
@@ -197,6 +204,7 @@ def _bind_to_storage(expression: Expression, table: TableDefinition) -> Expressi
             if (leaf := subcolumn_at(source, base.type, path)) is None or leaf.type != node.type:
                 return None
             source = leaf.source
+        # The columns are numbered in the order of their first use.
         return Column(ids.setdefault(source, len(ids)), source, node.type)
 
     return replace_subexpressions(expression, bind)

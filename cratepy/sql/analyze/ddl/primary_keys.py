@@ -2,6 +2,10 @@
 
 The key decides the id and the shard of each row, so each of them is a rewrite of the table (``rewrites``). Rows keep
 their ids when the key is dropped, and are then routed by those.
+
+A *rewrite* copies all rows into a table with the new definition, which is called ``target`` here. ``context.target`` is
+something else: what all nodes can run during a rolling upgrade. ``node.key_index`` is the index of ``ADD PRIMARY KEY
+USING INDEX``. ``dump_mode`` is RESTORE while a session runs the output of pg_dump.
 """
 
 from __future__ import annotations
@@ -44,7 +48,7 @@ def names_primary_key(table: TableDefinition, name: str) -> bool:
 def add_primary_key(context: Context, node: AlterTableNode, table: TableDefinition) -> RewritePlan | NoOperationPlan:
     """Analyze ADD PRIMARY KEY. It does nothing if the table has exactly this key."""
     if not node.key_index and table.primary_key == (key := analyze_key_columns(table, node.key)):
-        if context.dump_mode == RESTORE:  # A dump of our own tables has the key in a hint too.
+        if context.dump_mode == RESTORE:  # In our dumps, a comment in CREATE TABLE has declared the key.
             return NoOperationPlan()
         return NoOperationPlan(notice=f'table "{table.name}" already has this primary key, skipping')
     if table.primary_key:
@@ -74,6 +78,7 @@ def replace_primary_key(context: Context, node: AlterTableNode, table: TableDefi
 def without_key(table: TableDefinition) -> TableDefinition:
     """Return a definition without its primary key, whose columns stay NOT NULL."""
     key = table.primary_key
+    # These parts of the key are fields of objects. Their NOT NULL is kept in required_parts.
     parts = (path for path in key if table.column(path) is None)
     return replace(
         table,

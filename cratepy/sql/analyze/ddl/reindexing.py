@@ -2,6 +2,9 @@
 
 It affects only indexes that are out of date: a sorted index whose columns have been widened or whose build has failed,
 a unique index that may have duplicates, and a full-text index with an older version of its analyzer.
+
+``context.target`` says what all nodes can do, which is less during a rolling upgrade. A column is *widened* when it
+gets a larger type. A *cold* partition has its files in remote storage.
 """
 
 from __future__ import annotations

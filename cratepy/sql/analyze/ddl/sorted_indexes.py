@@ -2,6 +2,9 @@
 
 Earlier releases accepted and ignored every such statement, and scripts rely on that. One that cannot be carried out
 therefore gives a notice instead of an error, unless it is about a unique index.
+
+Under the *profile postgres*, a session gets most of PostgreSQL's errors instead, and an unsupported index is *only
+recorded*: the catalogs show it, but it is never built. ``dump_mode`` is RESTORE while a session runs a dump.
 """
 
 from __future__ import annotations
@@ -104,6 +107,7 @@ def _change(context: Context, node: ChangeIndexNode) -> Plan:
     if (found := context.catalog.find_index(node.name)) is None:
         plan = reindex_text_index(context, node.name) if node.tag == "REINDEX" else None
         return plan or _skip_missing_index(context, node)
+    # The index of a primary key has a name, but no declared definition.
     if found.declared is None and node.tag == "ALTER INDEX" and context.has_postgres_profile:
         return _rename_primary_key(context, found.table.name, node.text)
     if (index := found.declared) is None:

@@ -6,6 +6,17 @@ one that cannot even be defined is left out. :mod:`cratepy.statements.session.un
 Equal keys have to meet on one shard (:mod:`cratepy.model.catalog.unique_placement`). ``CREATE TABLE users (id int
 PRIMARY KEY, email text UNIQUE)`` is routed by ``id``, so it gets one shard and a notice. If the statement asks for
 several shards, it fails instead.
+
+The checks of that placement mean the following:
+
+- ``has_routing_columns``: the index includes the routing and partition columns.
+- ``follows_routing``: its keys also decide the partition and the shard, so it holds with any number of shards.
+- ``is_one_shard_enough``: it would hold if the table, or each partition, had one shard.
+- ``can_enforce``: it holds with the shards that the table has now.
+- ``has_one_text``: equal values of a column always give the same row id. The floats 0 and -0 do not.
+
+``context.accepts_unenforced_unique`` is True with ``unenforced = notice``. A new index is *verified* once the older
+rows have been checked. The job that does this finds the index by its ``constraint_id``.
 """
 
 from __future__ import annotations
@@ -108,6 +119,7 @@ def add_unique(
 ) -> CommandPlan | UniquePlan | NoOperationPlan:
     """Analyze ALTER TABLE … ADD UNIQUE."""
     assert node.unique is not None
+    # This is the name after USING INDEX.
     if node.names:
         return _adopt_index(context, table, node.names[0], node.unique)
     with _tolerate_errors(context):
@@ -202,6 +214,7 @@ def _define(context: Context, table: TableDefinition, node: CreateIndexNode) -> 
     context.require("A unique constraint")
     if not context.accepts_unenforced_unique:
         check_index_name(context, table, node.name)
+        # Only CREATE INDEX names its table, and it may repeat a column.
         if not node.table and len(set(node.keys)) < len(node.keys):
             raise SQLParseError("a column appears twice in a unique constraint")
     index = define_index(context, table, replace(node, name="") if node.name in _list_own_names(table) else node)
@@ -321,5 +334,6 @@ def _may_shrink(context: Context, table: TableDefinition) -> bool:
     """Return True if no statement named the number of shards. Without a record, a default number counts as unnamed."""
     if table.has_named_shards is None:
         defaults = (DEFAULT_SHARDS_MIN, choose_default_shards(context.catalog.state.nodes.values()))
+        # A table with former identities has been resized or rewritten, so its number may have been chosen.
         return table.shards in defaults and not table.formerly
     return not table.has_named_shards

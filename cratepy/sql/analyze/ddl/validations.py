@@ -2,6 +2,10 @@
 
 These are ADD FOREIGN KEY, VALIDATE CONSTRAINT and ALTER CONSTRAINT. A foreign key is *recorded*, *enforced* for new
 writes only (NOT VALID), or also *validated*. VALIDATE CONSTRAINT takes it from either of the first states to the last.
+
+A recorded key is shown in the catalogs, but checks nothing. A `ConstraintPlan` changes the table, and then checks its
+rows against the ``condition``, which is empty for a foreign key. If a row fails, the clause ``undo`` removes a new
+constraint, and an older one returns to its ``former_state``.
 """
 
 from __future__ import annotations
@@ -31,6 +35,7 @@ def add_foreign_key(context: Context, node: AlterTableNode, table: TableDefiniti
         return NoOperationPlan() if changed == table else CommandPlan(command=ChangeTable(definition=changed))
     key = replace(foreign_keys.define_enforced_key(context, table, written), is_validated=False)
     command = ChangeTable(definition=foreign_keys.append_key(table, key))
+    # With NOT VALID, the existing rows are not checked.
     if not written.is_valid:
         return CommandPlan(command=command, awaits_writes_to=table.uuid)
     undo = f"DROP CONSTRAINT {quoted_name(key.name)}"

@@ -5,6 +5,8 @@ needs each part of its condition in the WHERE of the target.
 
 ``ON CONFLICT (lower(email)) WHERE is_active`` finds a unique index of ``lower(email)``, for example, if that has no
 condition or the condition ``is_active``. The result has the numbers of the indexes, or ``PRIMARY_KEY``.
+
+An index counts only once it is *verified*, which means that the older rows have been checked for duplicates.
 """
 
 from __future__ import annotations
@@ -35,13 +37,17 @@ from cratepy.types.data_types import TEXT, TypeKind
 from cratepy.types.time_zones import TimeZone, find_iso_zone
 
 #: The offset at the end of a time in stored SQL, as in ``'2025-01-01 00:00+09'``. The day of a date is not one.
+# The group is "+09" or "-05:30" between a digit and the quote. The last part excludes the "-01" of '2025-01-01'.
 _OFFSET: Final = re.compile(r"\d([+-]\d\d(?::\d\d)?)'(?<!\d{4}-\d\d-\d\d')")
 
 
 def find_arbiters(
     context: Context, table: TableDefinition, written: OnConflict, alias: str | None
 ) -> tuple[int, ...] | None:
-    """Return the arbiters as ``ConflictAction`` has them, or raise an error if the table has no such key."""
+    """Return the arbiters as ``ConflictAction`` has them, or raise an error if the table has no such key.
+
+    None stands for the primary key and all unique indexes.
+    """
     indexes = [index for index in table.unique_indexes if table.is_verified(index)]
     if written.constraint is not None:
         if table.primary_key and written.constraint == primary_key_name(table):
@@ -60,6 +66,7 @@ def find_arbiters(
             if isinstance(node, tree.Name | tree.Subscript) and table.column(split_path(name)[0]) is None:
                 raise ColumnUnknown(f"Column {name} unknown")
         is_primary_key = sorted(names) == sorted(table.primary_key)
+        # If equal keys always give the same row id, the primary key finds all conflicts. Floats do not: 0 equals -0.
         if is_primary_key and all(has_one_text(table, path) for path in table.primary_key):
             return (PRIMARY_KEY,)
         found = [
@@ -75,7 +82,8 @@ def find_arbiters(
                 f"([{', '.join(table.primary_key)}])" + (" or a unique index and its WHERE" if indexes else "")
             )
     else:
-        # An agent skips the rows that it has sent before. It has to learn of any other row that is not stored.
+        # There is no target. An agent that ingests telemetry skips only the rows that it has sent before, which have
+        # the same primary key. It has to learn of any other row that is not stored.
         return (PRIMARY_KEY,) if context.catalog.access.is_ingest else None
     # An index of a primary key with a float has the conflicts of that key, and also those between 0 and -0.
     numbers = [index.number for index in found if not repeats_primary_key(table, index)]

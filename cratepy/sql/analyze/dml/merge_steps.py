@@ -24,6 +24,7 @@ from cratepy.sql.parse.statement_tree import DeleteNode, InsertNode, MergeBranch
 MATCHES: Final = "merge matches"
 _ID: Final = "target id"
 _BRANCH: Final = "merge branch"
+#: The two columns that identify the version of the target row, each with the system column that it is read from.
 _VERSION: Final = {"target seq_no": "_seq_no", "target term": "_primary_term"}
 MATCH_COLUMNS: Final = (_ID, _BRANCH, *_VERSION)
 
@@ -89,6 +90,7 @@ def _choose_branch(node: MergeNode) -> tree.Node:
     cases: list[tuple[tree.Node, tree.Node]] = []
     numbers = (tree.NumberLiteral(str(number)) for number in range(len(node.branches)))
     for branch in node.branches:
+        # After the left join, a row has matched if it has the id of a target row.
         found = tree.IsNull(_target_column(node, "_id"), is_negated=branch.is_matched)
         condition = found if branch.condition is None else tree.Logic("and", (found, branch.condition))
         cases.append((condition, tree.NullLiteral() if branch.action == "nothing" else next(numbers)))
@@ -107,6 +109,7 @@ def _build_branch_statement(
     if branch.action == "delete":
         return DeleteNode(name=node.name, alias=node.alias, tables=tables, where=where, returning=returning)
     every = [tree.Name((column.name,)) for column in context.catalog.table(node.name, "INSERT").columns]
+    # An INSERT without a list of columns fills the first ones of the table.
     columns = branch.columns or tuple(every[: len(branch.values)])
     if len(columns) != len(branch.values):
         raise SQLParseError(f"The INSERT of a MERGE has {len(branch.values)} values for {len(columns)} columns")

@@ -11,6 +11,9 @@ The subqueries of SET are treated like the third kind. ``model.plan.plans.Rechec
 The *search* is the query that finds the rows to write. A value is *carried* if the search returns it with each row,
 as the fee above. It is *queried* if only a query can compute it, and its *inputs* are the columns of the row that it
 depends on. All of these are handled as sets of column ids.
+
+The *writer* is the code that changes the found rows. An *apply* is a subquery that is computed for each row. A row's
+*partner* is the row that it was joined with in ``UPDATE … FROM`` or ``DELETE … USING``.
 """
 
 from __future__ import annotations
@@ -73,6 +76,7 @@ _UNCARRIED_KINDS: Final = frozenset(
 
 def list_matched_columns(table: TableDefinition, matches: Iterable[TextMatch]) -> list[str]:
     """Return the names of the columns whose values decide these MATCH predicates."""
+    # The storage name of a column or index starts with "c" and its oid, as in c5['title'].
     oids = {int(oid) for match in matches for part in match.columns for oid in re.findall(r"^c(\d+)", part.source)}
     indexed = {split_path(path)[0] for index in table.indexes if index.oid in oids for path in index.columns}
     return [column.name for column in table.columns if column.oid in oids or column.name in indexed]
@@ -99,6 +103,7 @@ def build_recheck(
 
     def list_inputs(ids: Iterable[int]) -> set[int]:
         """Return the changeable columns among these values, and those on which the queried values depend."""
+        # A queried value stands for its inputs, a changeable column for itself, and any other value for nothing.
         return {found for key in ids for found in queried.get(key, changeable & {key})}
 
     used = referenced_columns(Item(0, "", expression) for expression in terms)
@@ -115,6 +120,7 @@ def build_recheck(
             tests.append(term)  # The second kind, which the writer tests.
     carried = column_ids(*tests) - scanned.keys()
     condition = round_time_bounds(balance_chains(conjunction(tests)))
+    # The carried values that no subquery computes come from a partner.
     joined = carried - {apply.id for apply in applies}
     keys = [term for term in tests if _is_join_key(term, scanned.keys(), joined)]
     return Recheck(
@@ -152,7 +158,7 @@ def _find_queried_values(
     for match, column in source.matches:
         found[column.id] = {source.used[name].id for name in list_matched_columns(table, [match])}
         score |= found[column.id]
-    # A subquery under a CASE has a value only for the rows that have reached it.
+    # A subquery under a CASE runs only for the rows that satisfy its guard, so it depends on the guard's columns too.
     guarded = operators(with_applies(rows, applies, users)) if applies else ()
     guards = {step.id: column_ids(step.guard) for step in guarded if isinstance(step, Apply) and step.guard is not None}
     for apply in applies:
@@ -174,9 +180,11 @@ def build_recheck_query(
 
     The planner reads those rows by key. If a MATCH needs their index, it refreshes the table instead.
     """
+    # This is "_id = ANY(ids)". The writer passes the ids of the changed rows as the parameter -1.
     is_wanted = Call("op_any_=", (source.find_system("_id")[0], Parameter(-1, array_of(TEXT))), BOOLEAN)
     scan = source.relation()
-    # The nearest rows are chosen among all. A lateral join may have copied the scan, or moved it into a WITH query.
+    # The ids cannot filter the scan itself if knn_match has to choose the nearest among all rows, or if a lateral join
+    # has copied the scan or moved it into a WITH query. They then filter the result.
     needs_all_rows = (
         recheck.is_lateral
         or any(match.kind == NEAREST for match, _ in source.matches)
@@ -191,7 +199,7 @@ def build_recheck_query(
     inputs = [Item(column.id, column.name, column) for column in list_comparable_inputs(recheck)]
     items = (*find.relation.items, *(item for item in inputs if item.id not in returned))
     relation: Relation = Project(map_relations(find.relation.child, change), items)
-    if needs_all_rows:  # The limit keeps the ids away from the scan.
+    if needs_all_rows:  # This limit is never reached, but keeps the planner from pushing the filter down.
         relation = Filter(Limit(relation, ALL_ROWS), is_wanted)
     fresh = (table.uuid,) if needs_all_rows else ()
     return AnalyzedQuery(relation=relation, columns=output_columns(relation), tables=find.tables, fresh_tables=fresh)

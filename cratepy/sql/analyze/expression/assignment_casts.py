@@ -34,7 +34,7 @@ def apply_assignment_cast(context: Context, value: Expression, column_type: Data
     if isinstance(value, Parameter) and source.kind == TypeKind.OBJECT:
         return value  # A client declares any JSON value so, and the implicit cast gives it the column's type.
     if isinstance(value, Parameter) and not context.has_postgres_profile:
-        return value  # Release 0.6.0 converted these too, but stored a bytea as ``x`` and not in hexadecimal digits.
+        return value  # Keep the conversion of release 0.6.0, which did not store a bytea in hexadecimal digits.
     if (source, column_type) == (TIME, INTERVAL):
         return time_as_interval(value)
     if (source, column_type) == (INTERVAL, TIME):

@@ -2,6 +2,13 @@
 
 For example, ``'[0:1]={7,8}'::int[]`` is accepted, but every array starts at 1. Each function here checks for one such
 case. docs/decisions/0159-no-excused-answers.md says why they get a warning instead of the right answer or an error.
+
+The values of parameters and of results are not known during the analysis. For those, the functions leave a note in the
+context, and the check is made when the statement runs:
+
+- ``key_parameters``: by a parameter's index, the warning to give if its value has digits beyond milliseconds.
+- ``lossy_parameters``: the parameters whose conversion may lose something, such as the bounds of an array.
+- ``may_overflow``: the result has to be watched for infinities and NaN.
 """
 
 from __future__ import annotations

@@ -5,6 +5,12 @@ that does not declare those keys. :mod:`cratepy.types.object_numbers` explains w
 
 A *key* is a field of an object here. In ``{price = 1.50::numeric}``, the key ``price`` is a *typed number*: only the
 object's type says that it is a numeric. Before that type is lost, the value has to become a plain JSON number.
+
+A *dynamic* object column adds each new key to its type, and *infers* the key's type from the first value. An object
+with ``has_untyped_keys`` does not. ``innermost`` is the element type of an array of any depth, and ``with_element``
+puts a type back into the same arrays. ``WITHOUT_TYPES`` is the internal function that converts the numbers.
+
+The last functions handle the keys that are copied into a new column, ``json_build_object``, and ``||`` of objects.
 """
 
 from __future__ import annotations
@@ -44,7 +50,11 @@ _BIGINT_DIGITS: Final = 18
 
 
 def converts_keys(context: Context) -> bool:
-    """Return True unless an older node, or the stored results of an earlier definition, need the earlier forms."""
+    """Return True unless an older node, or the stored results of an earlier definition, need the earlier forms.
+
+    The conversions came with revision 3 of the meaning of SQL. All nodes have to know it, and a generated column or a
+    materialized view from before it keeps its former results.
+    """
     return context.target.revision >= 3 and context.follows_revised_rule(kept_from=Stored.TABLE_EXPRESSION, revision=3)
 
 
@@ -69,6 +79,7 @@ def remove_key_types(
     kept = _find_kept_types(context, value.type, target, declared, infers=infers)
     if kept == value.type:
         return value
+    # A constant is converted here and now, which needs nothing of the other nodes.
     if isinstance(value, Literal) and is_stored:
         return replace(value, value=make_type_remover(value.type, kept)(value.value), type=kept)
     return Call(WITHOUT_TYPES, (value,), kept) if converts_keys(context) else value
@@ -77,7 +88,11 @@ def remove_key_types(
 def _find_kept_types(
     context: Context, source: DataType, target: DataType, declared: DataType, *, infers: bool
 ) -> DataType:
-    """Return ``source`` without the keys whose numbers have to be converted."""
+    """Return ``source`` without the keys whose numbers have to be converted.
+
+    For example, ``{price numeric, name text}`` becomes ``{name text}`` if ``target`` has no type for ``price``, and
+    stays whole if ``target`` has ``price numeric``. ``infers`` says that a new key would take its type from ``source``.
+    """
     given, wanted = innermost(source), innermost(target)
     fields = []
     for field in given.fields:
@@ -85,13 +100,17 @@ def _find_kept_types(
         if kind.kind not in TYPED_NUMBER_KINDS and not has_typed_numbers(kind):
             fields.append(field)
             continue
-        known = innermost(wanted.field(field.name) or UNDEFINED)
-        cast = innermost(innermost(declared).field(field.name) or UNDEFINED)
-        has_type = cast != UNDEFINED or known not in (UNDEFINED, BIGINT, DOUBLE)
-        is_inferred = infers and (known != UNDEFINED or not wanted.has_untyped_keys)
+        # These are the types of this key in the target and in the declaration, or UNDEFINED where it has none.
+        target_type = innermost(wanted.field(field.name) or UNDEFINED)
+        declared_type = innermost(innermost(declared).field(field.name) or UNDEFINED)
+        has_type = declared_type != UNDEFINED or target_type not in (UNDEFINED, BIGINT, DOUBLE)
+        is_inferred = infers and (target_type != UNDEFINED or not wanted.has_untyped_keys)
         if kind.fields:
-            fields.append(Field(field.name, _find_kept_types(context, field.type, known, cast, infers=is_inferred)))
-        elif has_type or (is_inferred and known == UNDEFINED and needs_text_key(context, field.name, kind)):
+            fields.append(
+                Field(field.name, _find_kept_types(context, field.type, target_type, declared_type, infers=is_inferred))
+            )
+        # The number keeps its type if it will be cast, or if it makes a new key that is stored as text.
+        elif has_type or (is_inferred and target_type == UNDEFINED and needs_text_key(context, field.name, kind)):
             fields.append(field)
     return with_element(source, replace(given, fields=tuple(fields)))
 
@@ -113,7 +132,11 @@ def needs_text_key(context: Context, name: str, kind: DataType) -> bool:
 
 
 def omit_copied_keys(context: Context, kind: DataType) -> DataType:
-    """Return the type of a new column without the keys that copy untyped values, which get their types from those."""
+    """Return the type of a new column without the keys that copy untyped values, which get their types from those.
+
+    In ``{a = o['x']}``, where ``o['x']`` has no type, ``a`` is ANY_JSON. It is left out, so that its stored values
+    decide its type. ``context.copied_keys`` is empty unless the statement has such copies.
+    """
     element = innermost(kind)
     if not context.copied_keys or element.kind != TypeKind.OBJECT:
         return kind
@@ -137,6 +160,7 @@ def build_untyped_object(context: Context, arguments: tuple[Expression, ...]) ->
 def merge_objects(context: Context, call: Call, given: Sequence[Expression]) -> Call:
     """Complete a call of ``||`` for objects. ``given`` has its arguments as they were before their casts."""
     left, right = (argument.type for argument in given)
+    # If both objects have typed keys, they are merged uncast, and the result has the keys of both.
     if left.fields and right.fields:
         call = Call(call.function, tuple(given), common_type(_type_empty_arrays(left, right), right))
     converted = (remove_key_types(context, argument, call.type) for argument in given)

@@ -5,6 +5,10 @@ goes back into an object, that cast would round the stored ids. The call is then
 
 This takes two steps. The analyzer passes each call and CASE to ``note_copied_keys``, which remembers the operands as
 they were before their casts. If the result is later put into an object, ``keep_copied_keys`` builds it from those.
+
+``ANY_JSON`` is the type of a key without a declared type, and ``WITHOUT_TYPES`` converts a value to it.
+``context.copied_keys`` maps the ``id`` of an expression to that expression and its uncast operands. ``converts_keys``
+is False where older nodes or stored definitions need the earlier behavior.
 """
 
 from __future__ import annotations
@@ -37,6 +41,7 @@ _COPIED: Final = {
     **dict.fromkeys(("array_append", "array_prepend", "array_cat", "op_||", "concat", "coalesce", "_array"), _ALL),
     **dict.fromkeys(("array_unique", "array_difference", "array_remove", "array_replace"), _ALL),
     **dict.fromkeys(("array_slice", "trim_array"), slice(1)),
+    # These are the array and the new values, without the indexes between them.
     "array_set": slice(0, 3, 2),
 }
 
@@ -58,6 +63,7 @@ def note_copied_keys(context: Context, operands: Sequence[Expression], result: E
 
 
 def _holds_keys(context: Context, value: Expression) -> bool:
+    """Return True if a value is an untyped key, an array of them, or an expression that copies from them."""
     return id(value) in context.copied_keys or innermost(default_to_any_json(value).type) == ANY_JSON
 
 
@@ -79,6 +85,7 @@ def keep_copied_keys(context: Context, value: Expression) -> Expression:
         return cast_to(context, untyped, array if is_array else ANY_JSON)
 
     if isinstance(value, Case):
+        # The operands are the values of the branches, and then that of ELSE.
         pairs = zip(operands, value.branches, strict=False)
         branches = tuple(Branch(branch.condition, convert(given, branch.value)) for given, branch in pairs)
         return Case(branches, convert(operands[-1], value.default), array)
@@ -87,6 +94,7 @@ def keep_copied_keys(context: Context, value: Expression) -> Expression:
     arguments[copied] = map(convert, operands[copied], arguments[copied])
     if value.function in _SEARCHING and not _holds_keys(context, operands[1]):
         # A query casts the elements to the type of what it looks for, so '7' finds 7, and 7 finds '7'.
+        # Plain JSON values are not cast, so an inner call looks for the other spelling first.
         searched = Call(OTHER_SPELLING, (arguments[1],), arguments[1].type)
         arguments[0] = Call(value.function, (arguments[0], searched, *arguments[2:]), array)
     return Call(value.function, tuple(arguments), array)

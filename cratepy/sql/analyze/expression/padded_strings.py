@@ -9,6 +9,11 @@ keeps the spaces that it has. Executors compare bytes, so the analyzer evens the
 compared, grouped or sorted.
 
 For example, if ``code`` is a ``character(4)``, then ``code = 'ab'`` is analyzed as ``code = 'ab  '``.
+
+The *compatibility* says whether a statement follows CrateDB's or PostgreSQL's rules. ``adopts_revision(4)`` is False
+while older nodes, or the stored definition that is being read, need the earlier rules. ``context.varchars`` has the
+expressions that were written as ``varchar``, and ``context.text_parameters`` the parameters that were cast to ``text``.
+Padding to ``BPCHAR``, which has no length, removes the trailing spaces.
 """
 
 from __future__ import annotations
@@ -98,6 +103,7 @@ def pad_compared(context: Context, operands: Sequence[Expression]) -> tuple[Expr
         e.type.kind == TypeKind.CHARACTER or (_is_constant(e) and e.type.element is None) for e in operands
     )
     if not is_padded_with_either_compatibility:
+        # Strings can be padded with strings, and arrays with arrays of the same depth.
         are_alike = len({array_depth(e.type) for e in operands if not is_null_literal(e)}) == 1
         return pad_like_postgres(context, operands) if are_alike else None
     target = DataType(TypeKind.CHARACTER, length=max(lengths))
@@ -232,6 +238,7 @@ def ignore_padding(context: Context, query: Relation) -> Relation:
                 return replace(step, items=map_items(step.items, trim_call))
             case Aggregation():
                 return group(replace(step, aggregates=map_items(step.aggregates, trim_call)))
+            # UNION removes duplicates, so it becomes a UNION ALL that is grouped by all its columns.
             case SetOperation(kind="union") if has_bpchar_column(step):
                 return group(Aggregation(replace(step, kind="union_all"), identity_items(step.columns), ()))
             case RecursiveQuery(is_distinct=True):
@@ -242,6 +249,7 @@ def ignore_padding(context: Context, query: Relation) -> Relation:
 
 
 def _has_uneven_spaces(value: Expression) -> bool:
+    """Return True for a ``bpchar`` that has not been trimmed, so that equal values may differ in their spaces."""
     return innermost(value.type) == BPCHAR and not (isinstance(value, Call) and value.function == _PAD)
 
 
@@ -263,10 +271,11 @@ def group_without_padding(context: Context, groups: Aggregation, *, shown: Expre
         Item(context.next_id(), key.name, _trim(context, key.expression)) if key in uneven else key
         for key in groups.keys
     ]
-    forms = [replace(key, expression=_any_form(key.expression, shown)) for key in uneven]
-    grouped = replace(groups, keys=tuple(keys), aggregates=(*forms, *groups.aggregates))
+    spellings = [replace(key, expression=_choose_spelling(key.expression, shown)) for key in uneven]
+    grouped = replace(groups, keys=tuple(keys), aggregates=(*spellings, *groups.aggregates))
     return Project(grouped, identity_items(output_columns(groups)))
 
 
-def _any_form(key: Expression, shown: Expression | None) -> Aggregate:
+def _choose_spelling(key: Expression, shown: Expression | None) -> Aggregate:
+    """Return the aggregate that shows a group's key: ``'a '`` for ``'a'`` and ``'a '``, or any one of some arrays."""
     return Aggregate("max" if key.type == BPCHAR else "any_value", (key,), key.type, filter=shown)

@@ -27,6 +27,7 @@ def list_indexed_columns(scope: Scope, name: tree.Name) -> list[tree.Node]:
 
 def _refer_to(source: TableSource, path: str) -> tree.Node:
     column, keys = split_path(path)
+    # An alias such as "t (a, b)" may have renamed the column.
     visible = next((name for name in source.names() if source.real_name(name) == column), column)
     reference: tree.Node = tree.Name((*filter(None, (source.schema, source.alias)), visible))
     for key in keys:

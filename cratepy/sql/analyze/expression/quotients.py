@@ -3,6 +3,10 @@
 PostgreSQL gives a quotient at least the scale of its operands. A numeric that is computed here has lost its trailing
 zeros, so the scale that the analyzer has derived (:mod:`.scales`) becomes an argument of the division. Without it, the
 mean of a ``numeric(38, 18)`` would be rounded to 16 digits, and then be shown with zeros in the place of the others.
+
+The *precision* of a numeric is the number of its digits, and the *scale* is that of its decimal *places*.
+``bounded_argument`` and ``bounded_result`` give the numeric type that knows the most digits which a value can have.
+``adopts_revision(4)`` is False while older nodes, or a stored definition, need the earlier results.
 """
 
 from __future__ import annotations
@@ -55,7 +59,8 @@ def build_dispersion(context: Context, call: _Call) -> Expression | None:
 
     Sums are exact, and nodes and rollups can merge them. Return None if the aggregate has to stay as it is.
     """
-    # `var_pop(n * 0.5)` is one of doubles once `n` is widened, and a rollup cannot get that from the stored sums.
+    # A later write may widen a column whose type was inferred. `var_pop(n * 0.5)` then becomes a variance of doubles,
+    # which a rollup could not compute from the sums that it has stored.
     if not context.widenable_ids.isdisjoint(column_ids(*call.arguments)):
         return None
     if is_volatile(call) or not context.adopts_revision(4):  # The three sums must see the same values.
@@ -69,13 +74,15 @@ def build_dispersion(context: Context, call: _Call) -> Expression | None:
     squares, *others = (sum_exactly(context, replace(call, arguments=(_compute("op_*", x, x),))) for x in parts)
     squares = _compute("op_+", squares, *others) if others else squares
     total, count = sum_exactly(context, call), replace(call, function="count", type=BIGINT)
-    spread = _compute("op_-", _compute("op_*", _as_numeric(count), squares), _compute("op_*", total, total))
+    numerator = _compute("op_-", _compute("op_*", _as_numeric(count), squares), _compute("op_*", total, total))
     divisor = Call("op_-", (count, Literal(1, BIGINT)), BIGINT) if call.function.endswith("_samp") else count
+    # A sample of one row has no variance, so the result is NULL instead of a division by zero.
     divisor_or_null = Call("nullif", (divisor, Literal(0, BIGINT)), BIGINT)
-    pairs = _compute("op_*", _as_numeric(count), _as_numeric(divisor_or_null))
+    denominator = _compute("op_*", _as_numeric(count), _as_numeric(divisor_or_null))
     ((scale, _),) = find_scales(context, value)
     function = ROOT_OF_QUOTIENT if call.function.startswith("stddev") else "_postgres_divide"
-    return Call(function, (spread, pairs, Literal(2 * scale, INTEGER)), NUMERIC)
+    # Squares have twice the scale of their values.
+    return Call(function, (numerator, denominator, Literal(2 * scale, INTEGER)), NUMERIC)
 
 
 def sum_exactly(context: Context, call: _Call) -> Expression:

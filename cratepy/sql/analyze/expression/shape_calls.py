@@ -33,6 +33,8 @@ def prepare_shape(context: Context, value: Expression) -> Expression:
     constant = value.argument if isinstance(value, Cast) else value
     if constant.type == GEO_POINT:
         return value
+    # A constant is examined now. It needs the call below only if it crosses the date line. Under the former rules it is
+    # not split, and gets no warnings then.
     if isinstance(constant, Literal):
         if (shape := _read_constant(value)) is None:
             return value
@@ -62,6 +64,7 @@ def expand_shape_list(context: Context, test: Expression) -> Expression:
     if not _is_revised(context):
         # The earlier rule compares documents, and earlier versions stored WKT without an orientation.
         shapes = [shape for shape in map(_read_constant, test.items) if shape and "orientation" in shape]
+        # So the list also gets each constant without that field.
         plain = ({key: part for key, part in shape.items() if key != "orientation"} for shape in shapes)
         return replace(test, items=(*test.items, *(Literal(shape, GEO_SHAPE) for shape in plain)))
     return build_balanced_tree("op_or", [build_shape_equality(test.operand, item) for item in test.items])

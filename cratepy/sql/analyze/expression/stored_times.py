@@ -6,6 +6,8 @@ analysis can tell which strings are moments, since the same string may be a date
 
 A *moment* is a ``timestamptz``. A *trial* is a separate analysis of the text, which records the strings that it casts
 to moments. The entry points are ``fix_expression_times``, ``fix_query_times`` and ``show_table_times``.
+
+A ``zone`` of None means UTC. ``meant`` is what an expression means in the session's zone, which no edit may change.
 """
 
 from __future__ import annotations
@@ -73,7 +75,8 @@ def fix_expression_times(
     if meant is None:
         return text
     fixed = text
-    # A day that begins at midnight in UTC has to be compared with times in UTC.
+    # A stored date_trunc('day', issued) is computed in UTC. The times that it is compared with then have to stay in UTC
+    # too, so they get no offsets.
     if not any(map(_begins_local_day, subexpressions(meant))):
         fixed = _add_expression_offsets(context, text, table, target, context.zone)
         if context.zone is not None:
@@ -188,6 +191,7 @@ def _add_expression_offsets(
 
 def _add_offsets(trial: Context, text: str, stored: Stored, analyze: Callable[[Context, tree.Query], object]) -> str:
     """Add the offset of the trial's zone to each string of a query that its analysis casts to a moment."""
+    # Without a quote or a dollar quote, the text has no strings.
     if "'" not in text and "$" not in text:
         return text
     casts: list[tuple[object, Literal, DataType]] = []
@@ -200,7 +204,8 @@ def _add_offsets(trial: Context, text: str, stored: Stored, analyze: Callable[[C
             analyze(trial, query)
     except CrateError:
         return text  # The analysis of the statement reports it.
-    # The syntax tree has no positions of strings, but it has the very objects that their tokens have.
+    # The syntax tree has no positions, but its strings are the same Python objects as those of the tokens. So id()
+    # finds the token of each constant, even if two constants have the same text.
     resolved: dict[int, str] = {}
     for constant, operand, target in casts:
         with_offsets = resolve_local_times(operand.value, operand.type, target, trial.zone or UTC)
@@ -239,8 +244,9 @@ def _fix_local_constants(
     meant, in_utc = analyze(text, zone), analyze(text, None)
     for start, end, written in reversed(_find_local_constants(text)[:LOCAL_CONSTANTS_MAX]):
         if in_utc == meant:
-            break  # For example, the default of a date would become the day before.
+            break  # The zone no longer matters. Further edits could turn a date's default into the day before.
         moment = quote_literal(resolve_local_times(written, TEXT, TIMESTAMPTZ, zone))
+        # The second type keeps microseconds, for a constant that the first one would cut.
         for name in ("timestamptz", "timestamptz(6)"):
             changed = _apply_edits(text, [(start, end, f"CAST({moment} AS {name})")])
             # Keep the change if it means the same in the session's zone, and makes a difference in UTC.

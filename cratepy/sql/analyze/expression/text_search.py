@@ -2,6 +2,10 @@
 
 Their operators have other meanings too, which the grammar cannot tell apart: ``@@`` tests a JSON path, ``<->`` measures
 the distance of vectors, and ``%`` divides. The types of the operands decide here, and what had a meaning keeps it.
+
+A *vector* is a ``tsvector`` and a *query* a ``tsquery``, except in ``_may_be_vector``, which is about embeddings. A
+*configuration* names a language, such as ``english``. A function that returns None leaves the operator to its other
+meaning. ``semantics.stored`` says what kind of stored SQL is being analyzed, if any.
 """
 
 from __future__ import annotations
@@ -43,6 +47,7 @@ def analyze_text_search_call(
     name = node.name[-1]
     if name in CONFIGURED_FUNCTIONS:
         return a.call(".".join(node.name), _with_configuration(a, name, arguments, node), node)
+    # Only a call that the grammar has made of an operator has a label. Otherwise the user has named the function.
     if not node.label:
         return None
     analyze = _analyze_match if name == "jsonb_path_match" else _analyze_distance
@@ -53,6 +58,7 @@ def _with_configuration(
     a: ExpressionAnalyzer, name: str, arguments: list[Expression], node: tree.Node
 ) -> list[Expression]:
     """Return the arguments with a configuration as the first, which is that of the session unless they have one."""
+    # ts_headline([configuration,] text, query [, options]) has two forms with three arguments.
     if name == "ts_headline" and len(arguments) == 3:
         has_configuration = arguments[1].type != TSQUERY
     else:
@@ -66,6 +72,7 @@ def _with_configuration(
 
 def _analyze_match(a: ExpressionAnalyzer, left: Expression, right: Expression, node: tree.Node) -> Expression | None:
     """Analyze ``@@``. A string constant beside a vector is a query, and a text beside a query is analyzed."""
+    # Put the document on the left, and the query on the right.
     if left.type == TSQUERY or right.type == TSVECTOR:
         left, right = right, left
     if left.type == TSVECTOR:
@@ -81,7 +88,8 @@ def _analyze_match(a: ExpressionAnalyzer, left: Expression, right: Expression, n
         return a.call(VECTOR_MATCH, [left, right], node)
     if not _are_texts(left, right) or not a.context.target.has_text_search:
         return None
-    # The test of a JSON path is immutable, which the definitions of earlier releases may rely on.
+    # Between two texts, @@ keeps testing a JSON path if the right one is such a path. If that is not a constant, it
+    # also does so in the expressions of tables, which earlier releases have stored with that meaning.
     if isinstance(right, Literal):
         if "$" in str(right.value) and is_json_path(right.value):
             return None
@@ -112,7 +120,11 @@ def _are_texts(left: Expression, right: Expression) -> bool:
 
 
 def regroup_queries(a: ExpressionAnalyzer, node: tree.Binary, left: Expression) -> Expression:
-    """Analyze ``a && b || c`` for queries, as ``(a && b) || c``. The grammar has grouped it as arrays need it."""
+    """Analyze ``a && b || c`` for queries, as ``(a && b) || c``. The grammar has grouped it as arrays need it.
+
+    The grammar gives ``a && (b || c)``. ``node.bare_operators`` counts the operators on the right that were written
+    without parentheses, here 1. ``left`` is the analyzed ``a``, which ``a.analyzed`` keeps from being analyzed again.
+    """
 
     def attach(right: tree.Node, depth: int) -> tree.Node:
         """Put ``left &&`` in front of the first operand of ``right``, which is ``depth`` operators down."""

@@ -27,6 +27,7 @@ def name_calls(query: str) -> str:
     used = {node.parts[-1] for node in walk_syntax(parse_query(cursor)) if isinstance(node, tree.Name)}
     counts = Counter(map(output_name, cursor.unnamed_items.values()))
     pieces, copied_to = [], 0
+    # The parser has recorded each item without an alias, by the index of the token after it.
     for end, item in sorted(cursor.unnamed_items.items()):
         short, whole = output_name(item), _format_item(item)
         if not isinstance(item, tree.Name) and whole != short and (counts[short] > 1 or short not in used):

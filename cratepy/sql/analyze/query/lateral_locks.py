@@ -10,6 +10,10 @@ LATERAL subquery, ``SELECT id FROM locked WHERE locked.outer IS NOT DISTINCT FRO
 
 The query for the outer values starts as ``SELECT q.id``. Each enclosing LATERAL join adds its left side to it, until it
 refers to no outer query.
+
+An `AnalyzedLocking` has the query for the ``candidates`` to lock, the ``recheck`` of a row that has changed meanwhile,
+and the ``bounds``, which compute LIMIT and OFFSET. ``context.lockings`` and ``context.materialized`` have it and its
+relation under one number. A relation is *self-contained* if it refers to no outer query.
 """
 
 from __future__ import annotations
@@ -61,6 +65,7 @@ def list_outer_values(context: Context, *relations: Relation) -> tuple[Item, ...
         ids = outer_references(relation)
         found |= {column.id: column for column in outer_columns(relation).values() if column.id in ids}
     columns = [OutputColumn(column.id, column.name, column.type) for column in found.values()]
+    # The iterator is an endless supply of new column ids.
     signs = [substitute(sign.expression, found) for sign in sign_items(columns, iter(context.next_id, 0))]
     return tuple(Item(context.next_id(), "outer", value) for value in (*found.values(), *signs))
 
@@ -111,10 +116,12 @@ def supply_outer_values(context: Context, join: Join) -> Join:
         if (values := locking.outer_values) is None or not (outer := outer_references(values) & output_ids(join.left)):
             continue
         join = replace(join, left=evaluate_once(context, join.left, "LATERAL"))
+        # Apply the outer WHERE first, so that no rows are locked for outer rows that it rejects.
         left = keep_asked_rows(join.left, context.where_condition, may_refer_to_outer=True)
         joined = build_lateral_join(context, Join("cross", left, values, None), outer)
         values = Project(joined, identity_items(output_columns(values)))
         if is_self_contained(values):
+            # The query is complete. Grouping by all its columns leaves the distinct outer values.
             values = Aggregation(values, identity_items(output_columns(values)), ())
             # The planner learns from this which other materialized relations have to be computed first.
             context.materialized[number] = Join("cross", context.materialized[number], values, None)

@@ -6,6 +6,10 @@ An *input* is a leaf of the query's joins. For ``SELECT n FROM a JOIN b USING (k
     recheck      SELECT n FROM <the newest row of a> JOIN <the candidate's row of b> USING (k) WHERE n > 0
 
 As in PostgreSQL's EvalPlanQual, a changed row is thus tested with its former partners, and finds no new ones.
+
+A *candidate* is a row of the search, whose source rows are then locked. The columns that the search returns for an
+input are *carried*. The recheck reads each input from a *slot*, a numbered relation that the executor fills. In the
+example, the inputs are ``a``, which is locked, and ``b``, which is *copied* into the candidate.
 """
 
 from __future__ import annotations
@@ -98,10 +102,13 @@ class _Splitter:
         self._context = context
         self._wanted = wanted
         self._name = name
+        #: The number of columns that a candidate has so far: those of the query, and those carried for each input.
         self._width = width
+        #: The items of FROM, by the relations that the analyzer has built for them.
         self._derived = {id(item.source.built): item for item in items if isinstance(item.source, DerivedSource)}
         self._tables = [(item.source.relation(), item) for item in items if isinstance(item.source, TableSource)]
         self.inputs: list[LockInput] = []
+        #: The keys of ``wanted`` that the walk has reached. If one is missing in the end, its lock would be lost.
         self.visited: list[int] = []
 
     def visit(self, relation: Relation, lock: tree.LockClause | None, *, is_nullable: bool) -> _Forms:
@@ -113,14 +120,17 @@ class _Splitter:
         if is_outermost:
             self.visited.append(id(node))
             lock = self._wanted[id(node)]
+        # As in PostgreSQL, a locking clause does not reach into WITH queries and functions.
         if lock is None or item.is_with_query or isinstance(node, tree.FunctionTable):
             return self._copy(relation)
         if isinstance(node, tree.DerivedTable):
+            # VALUES has nothing to lock, and a subquery with its own locking clause locks its rows itself.
             if isinstance(node.query.body, tree.ValuesNode) or (is_outermost and node.query.has_locks):
                 return self._copy(relation)
         elif isinstance(node, tree.TableName) and not isinstance(relation, relations.SystemScan):
             parts = self._context.name_after_only(node.parts, node.alias) or node.parts
             if isinstance(relation, Scan):
+                # Locking needs the privilege to write. This call checks it for a table, and the one below for a view.
                 item.catalog.table(parts, "UPDATE")
                 if is_nullable:
                     raise UnsupportedFeature(f"{lock.name} cannot be applied to the nullable side of an outer join")
@@ -140,6 +150,7 @@ class _Splitter:
                 return _Forms(search, replace(step, child=below.recheck), below.carried)
             case relations.Filter() | relations.Barrier() | relations.Sort():
                 below = self.visit(step.child, lock, is_nullable=is_nullable)
+                # The recheck keeps the order of the candidates, so it needs no sort.
                 recheck = below.recheck if isinstance(step, relations.Sort) else replace(step, child=below.recheck)
                 return _Forms(replace(step, child=below.search), recheck, below.carried)
             case relations.Apply():
@@ -157,7 +168,10 @@ class _Splitter:
         raise UnsupportedFeature(f"{self._name} {reason}")
 
     def _copy(self, relation: Relation) -> _Forms:
-        """Add an input that is not locked. A candidate has its values, and the first is NULL only without a row."""
+        """Add an input that is not locked. A candidate carries all its values.
+
+        The first of them is ``_id`` or a constant TRUE. It is NULL only if an outer join has found no row.
+        """
         if isinstance(relation, Scan):
             columns = output_columns(relation)  # The first is ``_id``.
         else:
@@ -172,10 +186,12 @@ class _Splitter:
                 f"{lock.name} is not supported with MATCH, knn_match, _score or _docid. Search in a subquery of WHERE"
             )
         table, next_id = self._context.catalog.state.tables[scan.table_uuid].definition, self._context.next_id
+        # With a primary key, the id tells the shard. Otherwise the partition and routing columns are needed too.
         paths = () if table.primary_key else (*table.partitioned_by, table.clustered_by or "")
         placing = [column for column in table.columns if column.name in {split_path(path)[0] for path in paths}]
         needed = [scan.columns[0], *(ScanColumn(next_id(), name, BIGINT, name) for name in VERSION_SOURCES)]
         needed += [ScanColumn(next_id(), column.name, column.type, f"c{column.oid}") for column in placing]
+        # The needed columns come first. One that the query reads anyway keeps the id that it has there.
         scanned = {column.source: column for column in (*needed, *scan.columns)}
         search = replace(scan, columns=tuple(scanned.values()))
         locked = LockedTable(
@@ -196,6 +212,7 @@ class _Splitter:
         table: LockedTable | None,
     ) -> _Forms:
         """Register an input whose ``carried`` columns the search returns. The recheck reads its row from a slot."""
+        # The slots count down from a negative number, far from those that the planner gives out.
         slot, start = FIRST_INPUT_SLOT - len(self.inputs), self._width
         self._width += len(carried)
         self.inputs.append(LockInput(slot=slot, start=start, end=self._width, columns=columns, table=table))

@@ -21,6 +21,7 @@ def name_relations(context: Context, result: QueryRelation) -> QueryRelation:
     for column in result.columns:
         value = Column(column.id, column.name, column.type)
         shown = analyzer.name_relation(value, tree.Name((column.name,)))
+        # name_relation returns a value of any other type unchanged, and such a column keeps its id.
         items.append(Item(column.id if shown is value else context.next_id(), column.name, shown))
     columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
     return QueryRelation(relation=Project(result.relation, tuple(items)), columns=columns)

@@ -2,6 +2,10 @@
 
 Such a query is materialized, so it runs once wherever it stands in its statement. This module decides which tables it
 locks, and ``lock_inputs`` builds what ``execution.locking.queries`` runs.
+
+To *materialize* a query is to compute and store its rows first. ``context.materialized`` lists those queries, and
+``context.lockings`` has the locks of each under the same number. In a LATERAL subquery, the *outer values* are the
+columns that it reads from the tables on its left (see ``lateral_locks``). A *leaf* is an item of FROM that is no join.
 """
 
 from __future__ import annotations
@@ -50,6 +54,8 @@ def analyze_locking_query(
     context: Context, written: tree.Query, *, parent: Scope | None, with_names: dict[str, WithBinding]
 ) -> QueryRelation:
     """Return the rows that a query has locked. Raises UnsupportedFeature for a form that cannot be locked."""
+    # A WITH query is analyzed once for each reader, but must lock its rows only once. Later readers find its number
+    # here.
     known, _ = context.locking_numbers.get(id(written), (None, None))
     if known is not None and context.lockings[known].outer_values is None:
         return _read_again(context, known, ())
@@ -61,6 +67,7 @@ def analyze_locking_query(
     select = replace(select, tables=tuple(_lock_within_limits(table, query.locks) for table in select.tables))
     wanted = {id(leaf): _choose_clause(leaf, query.locks) for leaf in _list_leaves(select.tables)}
     context.may_repeat_queries = True
+    # Collect the FROM items of this query in a new list, and restore the list of the enclosing query afterwards.
     around, context.from_items = context.from_items, []
     try:
         result = analyze_select(context, select, query.order_by, parent=parent, with_names=names)
@@ -69,17 +76,20 @@ def analyze_locking_query(
         context.from_items = around
     scope = Scope(parent=parent, with_names=names)
     locking = build_locking(context, result.relation, items, wanted, name)
+    # The query reads no table that could be locked.
     if locking is None:
         return apply_limit(context, result, query, scope)
 
     a = ExpressionAnalyzer(context, scope, clause="LIMIT")
     count, offset = analyze_limit_value(a, query.limit), analyze_limit_value(a, query.offset)
+    # LIMIT and OFFSET may have parameters and subqueries, so a query of one row computes them. NULL means no bound.
     values = (count or Literal(None, BIGINT), offset or Literal(None, BIGINT))
     bounds = Project(
         with_applies(empty_row(), a.applies, values), tuple(Item(context.next_id(), "rows", value) for value in values)
     )
     if has_outer_recursion(result.relation) or has_outer_recursion(bounds):
         raise UnsupportedFeature(f"{name} is not supported in a subquery that refers to an outer query")
+    # A later reader of a query with outer values gets this far, because it needs its own references to them.
     outer = list_outer_values(context, result.relation, bounds)
     if known is not None:
         return _read_again(context, known, outer)

@@ -33,7 +33,8 @@ def parse_index_statement(cursor: Cursor) -> Statement | None:
         cursor.parameters = cursor.positional = 0
         cursor.unenforced.clear()
         cursor.selects_into.clear()
-    cursor.new_syntax.clear()  # A node that cannot parse it prevents the index anyway.
+    # The list names syntax that older nodes cannot parse. It is not needed, since no index is made while there are any.
+    cursor.new_syntax.clear()
     return found
 
 
@@ -138,10 +139,12 @@ def _parse_key(cursor: Cursor) -> IndexKeyNode:
     parse_expression(cursor)
     end, modifiers = cursor.index, []
     # The expression has consumed the key's COLLATE, whose name may have a schema.
+    # "COLLATE schema . name" has four tokens, and "COLLATE name" has two.
     length = 4 if cursor.peek(-2) == "." else 2
     if cursor.collations and cursor.peek(-length) == "collate":
         end -= length
         modifiers.append(f"COLLATE {quoted_name(cursor.collations[-1])}")
+    # Any other word is an operator class, such as text_pattern_ops.
     if cursor.key not in ("asc", "desc", "nulls", ",", ")"):
         modifiers.append(format_identifier(*parse_qualified_name(cursor)))
         _parse_options(cursor)

@@ -2,6 +2,9 @@
 
 For example, Sequelize sends ``DO 'BEGIN CREATE TYPE …; EXCEPTION WHEN duplicate_object THEN null; END'``. Anything that
 cannot be run, such as a loop, is refused here, before a step has changed something.
+
+A *step* is one statement of a body. A valid SQL step that is not supported is an exception to the above: its error is
+returned as the ``refusal``, and the analyzer decides whether to raise it at once, or only when the step runs.
 """
 
 from __future__ import annotations
@@ -80,6 +83,7 @@ def parse_routine(cursor: Cursor, parse_sql: ParseSql) -> RoutineNode | None:
         return RoutineNode(body=parser.parse(), refusal=parser.refusal)
     or_replace = cursor.take_words("create", "or", "replace")
     is_temporary = (or_replace or cursor.take("create")) and cursor.take_words("function", PG_TEMP, ".")
+    # The cursor is at the function's name, so the token after "name (" begins the first parameter.
     if not is_temporary or cursor.peek(2) != "out" or not cursor.find_word("plpgsql"):
         cursor.rewind(start)
         return None
@@ -146,6 +150,7 @@ def _parse_raise(cursor: Cursor) -> RaiseStep:
     level = cursor.advance() if cursor.key in _LEVELS else "exception"
     if cursor.key != STRING:
         raise UnsupportedFeature("RAISE without a message is not supported. Write RAISE 'message' USING ERRCODE = …")
+    # Split the format at each placeholder: 'a % b %% c' becomes ["a ", " b % c"].
     pieces, arguments = [""], []
     for part in re.split("(%%?)", cursor.string()):
         if part == "%":
@@ -174,6 +179,7 @@ def _parse_raise_option(cursor: Cursor) -> tuple[str, str]:
     name = cursor.any_word()
     if not cursor.take(":="):
         cursor.expect("=")
+    # "ERRCODE = SQLSTATE" passes on the code of the error that a handler has caught.
     if name == "errcode" and cursor.take(CAUGHT_STATE):
         return name, CAUGHT_STATE
     if name not in ("errcode", "detail", "hint") or cursor.key != STRING or cursor.peek() not in (",", END):
@@ -226,6 +232,7 @@ class _BodyParser:
     def _parse_condition(self) -> str:
         """Parse a condition of WHEN, and return the start of its SQLSTATEs."""
         if self._cursor.take("sqlstate"):
+            # A code that ends with 000 stands for its whole class.
             return _parse_sqlstate(self._cursor).removesuffix("000")
         return _find_condition(self._cursor.any_word())
 

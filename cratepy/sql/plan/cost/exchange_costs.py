@@ -6,6 +6,9 @@ their work among the nodes. A broadcast does not: every node receives all rows a
 Take three nodes and a join of 30,000 customers with 700,000 orders, a fifth of which find a customer. A broadcast costs
 each node 30,000 × 0.7. Partitioning costs 30,000 × 0.15 for a key filter, a third of the 170,000 rows that then move,
 and the start of one more exchange.
+
+An *exchange* sends rows between nodes. To *partition* rows is to send each to the node that its key hashes to. A *key
+filter* sends the join keys of the small side first, so that rows without a partner need not move.
 """
 
 from __future__ import annotations

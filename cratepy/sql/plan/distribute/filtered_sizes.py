@@ -3,6 +3,10 @@
 In ``(customers JOIN orders) JOIN countries``, a filter on the countries may leave a fifth of the customers. Only then
 are the customers few enough to be broadcast, and only then do their own keys filter the orders. So the estimates are
 corrected from the top down, before any exchange is chosen.
+
+A *key filter* passes only the rows of one side of a join whose keys occur on the other, smaller side. Its *passing
+share* is the fraction that it keeps. ``likely_rows`` has the estimated rows of a join's left and right input. For
+example, two filters with the shares 0.2 and 0.5 on different columns lower 1,000 rows to 100.
 """
 
 from __future__ import annotations
