@@ -5,6 +5,9 @@ copy had the operations up to there on its disk. A primary that lacks one of the
 
 If a replica has logged the operations up to 150 and knows that those up to 140 are replicated, a primary that ends at
 145 is merely behind it. One that ends at 100 has lost writes.
+
+The *global checkpoint* is the last sequence number that all in-sync copies have. The *manifest* describes a copy's
+flushed files, and the *translog* has its later operations. The *primary term* rises with each new primary.
 """
 
 from __future__ import annotations
@@ -73,8 +76,11 @@ def _add_translog(history: CopyHistory, reader: TranslogReader) -> CopyHistory:
             schemas.append(decode_schema(body))
         elif header.kind == "mark":
             checkpoint = max(checkpoint, header.first_seq_no)
+        # A "birth" record only holds the manifest of a new copy. All remaining kinds hold operations.
         elif header.kind != "birth":
-            if last is None:  # A replica logs its unapplied operations again in each new file.
+            # A replica logs its unapplied operations again in each new file, so the file may begin before the end of
+            # the known history. The terms from there on are taken from this file.
+            if last is None:
                 terms = tuple(term for term in terms if term[0] < header.first_seq_no)
             terms, last = with_term(terms, header.first_seq_no, header.primary_term), (header, body)
             if header.kind == "series":
@@ -88,6 +94,8 @@ def _add_translog(history: CopyHistory, reader: TranslogReader) -> CopyHistory:
                 count = len(decoder.decode(body, schemas[schema]))
         last_seq_no = header.first_seq_no + count - 1
     logged = TermHistory(terms, last_seq_no)
-    if CopyHistory(logged, -1).is_prefix_of(history.logged):  # A crash may have interrupted that repetition.
+    # If a crash has interrupted a replica while it logged operations again, the earlier files reach further. The
+    # checkpoint -1 is a placeholder, which the comparison does not read.
+    if CopyHistory(logged, -1).is_prefix_of(history.logged):
         logged = history.logged
     return CopyHistory(logged, min(checkpoint, logged.last_seq_no))

@@ -26,6 +26,8 @@ def describe_indexes(relation: Relation, state: ClusterState, parents: Sequence[
     declared = list_declared(Layout(table.definition))
     names = [f"the index {name}" if name else "its primary key" for name in declared]
     matcher = IndexMatcher(relation, [spec.parts for spec in declared.values()])
+    # Each match is one way to answer the filter from indexes. ``key.number`` is an index's position in ``declared``.
+    # The dicts serve as sets that keep their order.
     searches = (
         dict.fromkeys(names[key.number] for key in list_keys(match)) for match in matcher.match_filter().matches
     )

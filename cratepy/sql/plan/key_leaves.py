@@ -11,6 +11,10 @@ constants of the scan's filter, including the values of subqueries, or they come
 
 Such rows are as fresh as those of any read by key. Start at ``split_key_reads``. ``direct_reads`` finds the keys in a
 filter.
+
+The *handler* is the node that the client is connected to. A *part* is a query that runs first, and a *slot* is the
+number under which its rows are kept. A *link* is an equality of a join, whose ``key`` is on the side that is looked up,
+and whose ``value`` is on the side that supplies the keys. A *path* is the child indexes that lead to an operator.
 """
 
 from __future__ import annotations
@@ -71,6 +75,7 @@ class _Splitter:
         self._skipped = skipped
 
     def visit(self, relation: Relation) -> Relation:
+        # The scans of a PromQL query stay scans.
         if isinstance(relation, SeriesEvaluation):
             return relation
         if isinstance(relation, Scan):
@@ -102,6 +107,7 @@ class _Splitter:
             with_keys = msgspec.structs.replace(scan, filter=conjunction([*equalities, *conjuncts(scan.filter)]))
             read = self._find_read(with_keys)
             if read is not None and self._has_few_rows(other):
+                # The placeholders are -1, -2, …, which count from the end, so the values are listed in reverse.
                 kept, key_rows = self._keep_keys(other, [link.value.expression for link in reversed(links)])
                 found = self._cut_read(msgspec.structs.replace(read, filter=scan.filter, key_rows=key_rows))
                 with_kept_side = replace_at(join, links[0].value.path, kept)

@@ -43,6 +43,8 @@ def _verify_query(logical: Iterable[Relation], physical: QueryPlan) -> None:
 
 
 def _verify_plan(plan: QueryPlan) -> None:
+    # A plan can have several variants, each with alternative lists of phases. In each list, what a phase sends must
+    # have the types that the ExchangeInput of the receiving phase declares.
     for form in list_all_forms(plan):
         for subplan in form.subplans:
             _verify_plan(subplan.plan)

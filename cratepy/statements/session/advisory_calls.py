@@ -2,6 +2,8 @@
 
 ``SELECT pg_advisory_lock(42)`` waits until no other session holds the key 42, for example. A lock belongs to the
 session, or with ``pg_advisory_xact_lock`` to its transaction. ``model.plan.advisory_calls`` lists the functions.
+
+A function of the type ``void`` returns the empty string. ``context.warnings`` is a dict that serves as an ordered set.
 """
 
 from __future__ import annotations
@@ -48,7 +50,9 @@ async def call_advisory(session: Session, context: StatementContext, name: str, 
             transaction=session.transaction.current if call.ends_with_transaction else None,
             disconnect=session.terminate,
         )
-    if is_locked:  # The last holder may have been a migration that has lost its connection.
+    # The last holder may have been a migration that lost its connection. Its DDL has to be undone before the new holder
+    # looks at the schema.
+    if is_locked:
         await session.transaction.wait_for_abandoned_ddl()
     return "" if call.is_void else is_locked
 
@@ -59,4 +63,5 @@ async def unlock_all(session: Session) -> None:
         locks = session.services.execution.transactions.advisory
         await locks.confirm_release(locks.unlock_all(session.id))
         session.uses_advisory_locks = session.id in locks.holders
+        # The planner's settings include ``uses_advisory_locks``, and a new version makes the session derive them again.
         session.settings.version += 1

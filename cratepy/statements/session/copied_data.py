@@ -6,6 +6,10 @@ lose both. A transaction therefore remembers which of its writes may have copied
 For example, ``ADD COLUMN b``, ``UPDATE t SET b = a`` and ``DROP COLUMN a`` are committed up to the UPDATE before ``a``
 is dropped. ``schema_changes`` asks ``would_lose_copy`` before each step of DDL. A *place* names a table or a column by
 the table's uuid, as plans do. A *subject* names it by oids, as the undo log does.
+
+Both are pairs of a table and a column, in which ``WHOLE`` stands for the table itself. A *flow* lists the places that
+one statement has ``read``, ``stored`` values in, and ``replaced`` values in. *Older* data existed before the
+transaction. A *move* copies older values and then overwrites or deletes them.
 """
 
 from __future__ import annotations
@@ -81,6 +85,7 @@ def would_lose_copy(copied: CopiedData, plan: plans.Plan, created: Collection[Su
     if isinstance(plan, plans.CommandPlan) and isinstance(plan.command, commands.SwapTables):
         if older and older != destroyed:  # The undo would drop the new table, which has the older one's name by then.
             return True
+    # A copy that this same step destroys does not count.
     return any(not is_within(copy, older) for copy in copied.find_copies(older, state))
 
 
@@ -94,6 +99,7 @@ def would_commit_half_a_move(
 
     def is_kept(copy: Subject) -> bool:
         oid, column = copy
+        # A rollback removes a new column. New rows are at risk if it removes their table or any of its columns.
         may_vanish = oid in changed_tables if column == WHOLE else is_within(copy, created)
         return oid in table_oids and not may_vanish
 

@@ -21,7 +21,8 @@ from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT, UNDEFINED, D
 from cratepy.types.input_casts import convert_parameter
 from cratepy.types.postgres_output import output_text
 
-#: The escapes for an E string. Comments select the meaning of stored SQL, so no value may look like one.
+#: The escapes for an E string. In stored SQL, comments such as ``/* revised rules */`` select the rules by which it is
+#: read. The asterisk is therefore escaped, so that no value looks like such a comment.
 _ESCAPES: Final = str.maketrans({"\\": "\\\\", "*": "\\u002a"})
 
 
@@ -61,6 +62,7 @@ def _format_constant(value: Any, data_type: DataType) -> str:
         return _quote(cast_to_text(value, data_type))
     if data_type.kind == TypeKind.OBJECT:
         return f"CAST({_quote(cast_to_text(value, data_type))} AS OBJECT)"
+    # Any other value is cast from its text. A timestamp with microseconds has to name that precision.
     precision = "(6)" * data_type.has_micros
     name = type_text(data_type, 0, "", {}, {}).replace("TIMESTAMP ", f"TIMESTAMP{precision} ")
     return f"CAST({_quote(output_text(value, data_type, None))} AS {name})"

@@ -1,4 +1,10 @@
-"""Describes the sessions of this node that have a transaction or a lock, and ends those for KILL."""
+"""Describes the sessions of this node that have a transaction or a lock, and ends those for KILL.
+
+A session's ``transaction_status`` is that of PostgreSQL's protocol: "I" outside a block, "T" within BEGIN and COMMIT,
+and "E" in a block that has failed. A transaction has ``contacted`` the nodes on which it wrote or locked rows, and has
+an ``undo_log`` once it has run DDL. ``has_drafts`` is true if it has either. The ``job_id`` of a KILL may also be the
+id of a transaction or of an advisory lock, and is None for KILL ALL.
+"""
 
 from __future__ import annotations
 
@@ -68,6 +74,8 @@ def kill_holders(sessions: Iterable[Session], request: KillJobs) -> Killed:
             if not is_open or request.job_id not in (None, transaction.id):
                 transaction = None  # The request does not concern it.
         holder = execution.transactions.advisory.holders.get(session.id)
+        # A lock is lost if the request names it, or if the killed transaction holds it, in which case it has a
+        # ``step``.
         loses_lock = holder is not None and any(
             request.job_id in (None, held.claim.id) or (transaction is not None and held.step is not None)
             for held in holder.locks.values()
@@ -76,6 +84,7 @@ def kill_holders(sessions: Iterable[Session], request: KillJobs) -> Killed:
         if not is_affected or session.running_job_id == request.except_job_id:
             continue
         if request.user not in (SUPERUSER, session.user):
+            # KILL ALL skips the sessions of other users without an error.
             is_refused = not is_all
             continue
         if not (is_all and session.running_job_id):  # KILL ALL has counted a running statement already.

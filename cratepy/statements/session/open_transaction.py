@@ -8,6 +8,10 @@ committed. DDL takes effect at once, and is recorded in an *undo log*. DDL that 
 
 Three counters say what a rollback to a savepoint affects: the *step* for rows and locks, the *statement* for DDL, and
 the *epoch* for cursors and portals.
+
+The session's ``transaction_status`` is "I" outside a block. ``Transaction.contacted`` has the nodes that were sent a
+write or a lock, ``failure`` is set once the database has rolled the transaction back, and ``keys`` has the writes that
+foreign keys have yet to check. A *lasting* change is one that a later ROLLBACK will report as not undone.
 """
 
 from __future__ import annotations
@@ -155,6 +159,7 @@ class OpenTransaction:
             self._follow_undo()
 
     def _follow_undo(self) -> None:
+        """Bring the session's list of temporary relations up to date with what an undo has changed."""
         if self._session.temporary_relations is not None:
             self._session.temporary_relations.follow_undo(self._session.services.cluster.state)
 
@@ -200,6 +205,7 @@ class OpenTransaction:
     def check(self, outcome: object = None) -> None:
         """Raise the error of a transaction that the database has rolled back, unless ``outcome`` says more.
 
+        ``outcome`` is the result or the error of the statement that has just run.
         No write of a transaction has an unknown outcome, because the transaction is rolled back instead.
         """
         if self.current is None:
@@ -207,6 +213,7 @@ class OpenTransaction:
         if isinstance(outcome, CrateError) and outcome.sqlstate == CommitUnknown.sqlstate:
             self._session.services.execution.transactions.fail(self.current, "a node did not confirm one of its writes")
         elif isinstance(outcome, BaseException):
+            # The statement's own error is more informative, unless it only reports a missing node or shard.
             if not isinstance(outcome, CrateError) or not outcome.sqlstate.startswith(_OUTAGES):
                 return
         self.current.check()
@@ -315,6 +322,8 @@ class OpenTransaction:
         """
         rest = self.current
         assert rest is not None
+        # The writes to these tables are split off as a transaction of their own, which is the current one while it
+        # commits.
         self.current = part = await self._session.services.execution.transactions.split(rest, table_uuids)
         if commits_ddl:
             part.undo_log, rest.undo_log = rest.undo_log, None
@@ -388,7 +397,9 @@ class OpenTransaction:
         if transaction is not None and transaction.undo_log is not None:
             self._ended_log = transaction.undo_log
         if transaction is not None and not self._session.settings.uses_transactions:
-            self._session.settings.version += 1  # The closed paths open again.
+            # The setting was switched off during the transaction. A new version makes the session derive its settings
+            # again, which allows the optimizations that a transaction rules out.
+            self._session.settings.version += 1
         return transaction
 
 
@@ -400,6 +411,7 @@ def is_transactional(bound: BoundStatement) -> bool:
 def is_schema_change(plan: plans.Plan, bound: BoundStatement) -> bool:
     """Return True if a statement changes something other than rows."""
     if type(plan) is plans.DeallocatePlan:
+        # This plan also serves DISCARD, whose forms ALL and TEMPORARY drop temporary tables.
         return plan.discards_session or plan.only == "temporary"
     return type(plan) is plans.CreateTableAsPlan or not is_transactional(bound)
 

@@ -2,6 +2,8 @@
 
 Drivers and migration tools branch on these codes. A table in a missing schema is 3F000 in CrateDB, for example, but a
 program for PostgreSQL expects 42P01. Clients and the handlers of DO get them with ``profile = 'postgres'``.
+
+An error's ``fault`` names its cause more exactly than its class does. Errors without one are recognized by their text.
 """
 
 from __future__ import annotations
@@ -32,11 +34,13 @@ _STATE_OF_FAULT: Final[dict[Fault | None, str]] = {
     Fault.WRONG_COLUMN_COUNT: "42601",
 }
 #: The errors of single values may come from other nodes, which send only their class and their message.
+#: This finds the value and the type in "Cannot cast value `abc` to type `integer`", without quotes or ``::type``.
 _FAILED_CAST: Final = re.compile(
     r"Cannot cast (?:value |expression )?`'?(?P<value>[^`']*?)'?(?:::\w+)?`.* `(?P<type>[^`]+)`"
 )
-#: A message can quote a value of any length.
+#: A message can quote a value of any length, so only this much of its start or its end is searched.
 _SEARCHED_CHARS_MAX: Final = 1_000
+#: The end of the message of a failed cast to ``tsvector`` or ``tsquery``, which is a syntax error in PostgreSQL.
 _NO_SEARCH_TEXT: Final = re.compile(r" `ts(?:vector|query)(?:_array)?`$")
 _TOO_LONG: Final = re.compile(r"' is too long for the (?P<kind>\w+) type of length: (?P<length>\d+)$")
 _NUMBER: Final = re.compile(r"\s*[-+]?\d+\s*")
@@ -89,6 +93,8 @@ def find_handler_state(error: CrateError, *, has_postgres_profile: bool) -> str:
 def _find_cast_state(value: str, type_name: str) -> str:
     """Tell a value that is out of a type's range from one that is malformed."""
     if type_name.startswith(("date", "time", "interval")):
+        # 22008 is a date with a field out of range, and 22007 a malformed one. 22003 and 22P02 are the same for
+        # numbers.
         return "22008" if _DATE.fullmatch(value) else "22007"
     if type_name.startswith(("smallint", "integer", "bigint", "numeric")):
         digits = value.replace(".", "", 1) if type_name.startswith("numeric") else value

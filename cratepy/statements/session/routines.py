@@ -2,6 +2,9 @@
 
 Each step is an ordinary statement of the session, with its privileges, its timeout and its entry in the audit log.
 A block whose error is caught is rolled back as to a savepoint, and what stays is reported as after a ROLLBACK.
+
+A change *stays* if it cannot be undone, as in a session without transactions. A ``TransactionBlock`` records such
+changes, and ``describe_changes`` returns a sentence about them, or "". The status "I" means that no BEGIN is open.
 """
 
 from __future__ import annotations
@@ -53,6 +56,7 @@ async def run_routine(session: Session, compiled: CompiledStatement, _parameters
     """Run a DO statement, or create, call or drop a temporary function."""
     plan = compiled.plan
     assert isinstance(plan, RoutinePlan)
+    # This creates the function of that name, or drops it if the plan has no routine.
     if plan.stored_as:
         if session.protocol == "http":
             raise UnsupportedFeature("A temporary function needs a client that speaks PostgreSQL's protocol")
@@ -95,6 +99,7 @@ class _Call:
     def __init__(self, session: Session, routine: Routine) -> None:
         self._session = session
         self._fields = {parameter.name: parameter.fields for parameter in routine.parameters}
+        #: The values of each OUT parameter, one for each of its fields.
         self.values: dict[str, Sequence[Any]] = {name: [None] * len(fields) for name, fields in self._fields.items()}
         self.changes = TransactionBlock()
         self.notices: list[str] = []
@@ -136,6 +141,7 @@ class _Call:
             variables = {CAUGHT_STATE: caught_state, CAUGHT_MESSAGE: caught.message}
         elif step.sqlstate == CAUGHT_STATE:
             raise SQLParseError("SQLSTATE cannot be used outside an exception handler")
+        # The pieces are the message, cut at each %. The values of the arguments go between them.
         message = step.pieces[0]
         for argument, piece in zip(step.arguments, step.pieces[1:], strict=True):
             name = argument.lower()
@@ -152,6 +158,7 @@ class _Call:
             self.notices.append(message)
 
     async def _format_argument(self, argument: str) -> str:
+        # The line break keeps a trailing -- comment in the argument from hiding the parenthesis.
         rows, (kind,) = await self._run_text(f"SELECT (SELECT {argument}\n)")  # It has exactly one row.
         value = rows[0][0]
         return "<NULL>" if value is None else output_text(value, kind, self._session.settings.zone)
@@ -178,6 +185,7 @@ class _Call:
                 raise
             if is_refused:
                 self.warnings.append(f"A handler has caught a statement that is not supported: {error.message}")
+            # ``left`` has the statements of DDL that could not be undone.
             left = await transaction.undo(savepoint)
             if staying := changes.describe_changes(since, left):
                 if self._session.settings.show(ROLLBACK_AFTER_WRITES) == "error":

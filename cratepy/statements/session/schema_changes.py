@@ -7,6 +7,14 @@ The whole transaction so far is committed if it may have the only copy of older 
 For example, after ``BEGIN; INSERT INTO t …``, a ``CREATE UNIQUE INDEX ON t`` commits that insert, and warns of it.
 The session wraps each statement in ``run_schema_change``, and calls ``prepare_step`` and ``run_step`` for its steps.
 The *held* tables are those in which the transaction has written or locked rows.
+
+The *undo log* is in the cluster state, and says how a ROLLBACK takes back each command. A *subject* is the oid of a
+table with that of a column, or with ``WHOLE``. ``has_drafts`` is true if the transaction has rows, locks or DDL to
+commit. A change *stays*, or is *lasting*, if a ROLLBACK cannot undo it.
+
+Dropping a unique or foreign key needs more care (``_guard_keys``). Its table is first marked as *guarded*. Other
+sessions then *announce* their writes to it in the cluster state, so that a rollback knows that the key may no longer
+hold.
 """
 
 from __future__ import annotations
@@ -102,6 +110,7 @@ async def prepare_step(session: Session, plan: plans.Plan) -> None:
         if would_lose_copy(copied, plan, _list_created(session), state):
             await _commit_all(session)
     await _commit_tables(session, plan, partial(_list_needed_tables, plan))
+    # ``RECORDER`` is set only while commands go into an undo log. Otherwise no rollback could restore a key.
     if isinstance(plan, plans.CommandPlan) and isinstance(plan.command, commands.ChangeTable) and RECORDER.get():
         await _guard_keys(session.services.execution.cluster, plan.command.definition)
 
@@ -123,6 +132,7 @@ async def _guard_keys(cluster: ClusterService, table: TableDefinition) -> None:
     for known in tables:
         with trio.move_on_after(limits.OPEN_TRANSACTION_WAIT_S) as scope:
             await wait_for_earlier_writes(cluster, known.uuid, spares_transactions=True)
+        # If earlier writes are still running, announce a write on their behalf instead of waiting any longer.
         if scope.cancelled_caught:
             await cluster.submit(commands.AnnounceWrite(table=known.name, subjects=((known.oid, WHOLE),)))
 
@@ -148,6 +158,7 @@ async def run_step(session: Session, plan: plans.Plan, run: Callable[[], Awaitab
                 await has_ended.wait()
                 return
             waits = [wait for wait in await collect_waits(cluster) if (cluster.node_id, session.id) in wait.holders]
+            # These are the uuids of the tables in which others wait for this session's locks.
             blocked = {wait.shard[0] for wait in waits if wait.shard is not None}
             if not has_ended.is_set():
                 await _commit_tables(session, plan, partial(_list_awaited_tables, plan.awaits_writes_to, blocked))
@@ -186,8 +197,10 @@ async def _commit_tables(
         await _commit_all(session)
         return
     written = [write for write in list_own_writes(current, state) if write.table in needed]
+    # Writes to a table or a column that the transaction has created do not last, because a rollback drops that.
     lasting = {write.table for write in written if not is_within(write.subject, created)}
     description = f"the earlier writes to {', '.join(sorted(map(str, lasting or needed)))}"
+    # With only locks to release, or without earlier DDL, the undo log is not concerned.
     if not written or not _list_steps(session):
         await transaction.commit_early(uuids, description if written else "")
     elif lasting and isinstance(plan, _PLANS_FOR_ANY_TABLE):
@@ -211,6 +224,7 @@ async def _commit_all(session: Session) -> None:
     transaction, state = session.transaction, session.services.cluster.state
     current = transaction.current
     assert current is not None
+    # The parts of the description that the warning and a later ROLLBACK show.
     parts = ["the earlier DDL"] if _list_steps(session) else []
     if names := {str(write.table) for write in list_own_writes(current, state)}:
         parts.append(f"the earlier writes to {', '.join(sorted(names))}")
@@ -280,6 +294,7 @@ def _list_needed_tables(plan: plans.Plan, held: set[RelationName], state: Cluste
             return held & {source, target}
         case plans.UniquePlan():
             return held & {plan.command.definition.name}
+    # Any other statement, and the cases above that have not returned, need the table that they alter.
     return held & {find_altered_relation(plan, state)}
 
 

@@ -9,6 +9,10 @@
    Only then does the index become valid.
 
 If the statement ends in any other way, the master removes the index and gives the table its former number of shards.
+
+To *shrink* a table is to give it one shard, on which all equal keys meet. That is unnecessary if the index *follows the
+routing*, so that its keys decide a row's shard. An index is *scattered* if equal keys may be on several shards. A
+*verification* is an entry in the table's ``unverified`` list, which says that the older rows are still being checked.
 """
 
 from __future__ import annotations
@@ -64,7 +68,7 @@ if TYPE_CHECKING:
 
 #: How long a statement without a timeout waits for another one that is adding the same index.
 OTHER_ADDITION_WAIT_S: Final = 600.0
-#: The errors below status 500 that say nothing about the table or its rows.
+#: The temporary errors among those with an HTTP status below 500. They say nothing about the table or its rows.
 _PASSING_ERRORS: Final = (CircuitBreaking, JobKilled, RequestTimeout, TooManyRequests, VersionConflict)
 
 
@@ -100,7 +104,7 @@ async def _check_beforehand(session: Session, table: TableDefinition) -> bool:
         return False
     check_shrinkable(table, index, rows=rows)
     if rows > 1:
-        # The primaries will decide.
+        # This is only an early check (step 1). If its query cannot run, the search of step 4 still finds duplicates.
         with contextlib.suppress(CircuitBreaking, SQLParseError, UnsupportedFeature):
             await _compare_shards(session, table, index)
     return True
@@ -165,7 +169,8 @@ async def _add_and_verify(
     may_shrink: bool,
 ) -> Result:
     """Publish a definition with a new index, and check the rows once no writer can add a duplicate."""
-    # Another statement that has shrunk the table may still fail, and leave it to this one to undo that.
+    # Find the number of shards to return to after a failure. Another statement may have shrunk the table already. If
+    # that one fails first, this one has to restore the number from before both.
     shards = max([(table.running_resize or table).shards, *(other.former_shards for other in table.unverified)])
     shrinks = may_shrink and max(shards, table.shards) > 1 and not follows_routing(table, index)
     verifications = session.services.execution.verifications
@@ -249,6 +254,7 @@ async def _query_duplicate(
     keys = {f"k{number}": printer.format_expression(key) for number, key in enumerate(index.keys)}
     condition = "true" if index.condition is None else printer.format_expression(index.condition)
     items = ", ".join(f"{sql} AS {key}" for key, sql in keys.items())
+    # For an index on lower(email), the query groups by ``lower(email) AS k0`` and returns a group of several rows.
     rows = f"SELECT _seq_no AS seq_no, {items} FROM {name} WHERE {condition}"
     is_compared = "true" if index.nulls_are_equal else " AND ".join(f"{key} IS NOT NULL" for key in keys)
     query = (

@@ -2,6 +2,9 @@
 
 A unique index asks here which buffered rows may have the key of a new row (:mod:`cratepy.storage.unique.stored_keys`).
 The hashes of small writes go into a dict, and those of large ones into arrays, so a search looks in both.
+
+A *dead* row is one that a later write has replaced or deleted. A hash has fewer than 64 bits, and ``shift`` is the
+number of bits that it lacks.
 """
 
 from __future__ import annotations
@@ -56,6 +59,7 @@ class KeyHashes:
 
     def mark_known(self, hashes: np.ndarray, are_known: np.ndarray) -> None:
         """Set ``are_known`` for each hash that a row may have."""
+        # The first result of ``find_many`` has the indexes of the hashes that may be present.
         are_known[self._batches.find_many(hashes << self._shift)[0]] = True
         if self._singles:
             are_known |= np.fromiter(map(self._singles.__contains__, hashes.tolist()), bool, len(hashes))

@@ -1,6 +1,10 @@
 """Turns a draft into its net changes, and encodes those for the commit table.
 
 A row that was inserted and then updated twice is one change, and one that was inserted and deleted is none.
+
+A *draft* is what one transaction has written on one shard. The *commit table* keeps the changes of a commit, so that a
+new primary can apply them again. A row's *base* is the committed version that the draft replaces. A ``TupleRow`` is a
+single row as Python values, instead of an Arrow batch.
 """
 
 from __future__ import annotations
@@ -71,6 +75,7 @@ def collect_changes(draft: Draft, layout: Layout) -> DraftChanges:
         block, position = buffer.locate(live[0])
         if len(live) == 1 and isinstance(block, TupleBlock):
             rows = TupleRow(block.schema, block.rows[position])
+            # ``version_info`` returns the sequence number, the primary term and the version.
             versions = [buffer.version_info(live[0])[2]]
         else:
             fields = [field for field in layout.stored_schema(buffer.schemas()) if field.name not in SYSTEM_TYPES]

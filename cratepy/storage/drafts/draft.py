@@ -11,6 +11,9 @@ Each write or lock is an *entry*, and has the *step* of its transaction, which r
     undo from step 1          7a and 7b are dead, and a copy of 7a is live
 
 A row's *base* is the committed version that the draft replaces. A *claim* is a unique key that one of its rows has had.
+
+A *view* is the shard's rows as one statement sees them, with the draft laid over them (``views``). A *range* is some
+buffered rows that scans read like a segment. A write whose ``rows`` are None is a delete.
 """
 
 from __future__ import annotations
@@ -157,6 +160,7 @@ class Draft:
         self._entries: list[_Entry] = []
         #: The size of the entries, and that of the undone ones whose rows are still in the buffer.
         self._size_bytes = self._undone_bytes = 0
+        #: The strongest LockMode in which each id is locked.
         self.locks: dict[str, int] = {}
         self.buffer = WriteBuffer()
         #: The committed version of each id that the draft has written or deleted.
@@ -238,7 +242,8 @@ class Draft:
         self._size_bytes -= size_bytes
         self._undone_bytes += size_bytes
         with self.view_lock:
-            # Taking entries back leaves their rows in the buffer. Once those are half of it, the others are replayed.
+            # Taking entries back leaves their dead rows in the buffer. Once those make up half of it, the buffer is
+            # built anew from the kept entries instead.
             if self._undone_bytes < self._size_bytes:
                 for entry in undone:
                     self._take_back(entry)
@@ -264,12 +269,17 @@ class Draft:
         # The committed rows that this write was the first to replace are visible again. They are the last in the list.
         restored = [row_id for row_id in write.bases if self.bases.pop(row_id) is not None]
         del self.replaced_ids[len(self.replaced_ids) - len(restored) :]
+        # The cached views must stop hiding those rows.
         for hidden in self.hidden_rows.values() if restored else ():
             hidden.searched_count, hidden.last_view = min(hidden.searched_count, len(self.replaced_ids)), None
             hidden.positions -= BitMap([hidden.by_id.pop(row_id) for row_id in hidden.by_id.keys() & restored])
 
     def _append_again(self, id_of: Mapping[int, str], undone: DraftWrite) -> None:
-        """Append copies of dead rows of the buffer. They take the sequence numbers of the undone write."""
+        """Append copies of dead rows of the buffer. They take the sequence numbers of the undone write.
+
+        ``id_of`` has the id for each row number. A copy keeps its version, which is the third field of
+        ``version_info``.
+        """
         buffer, rows, first = self.buffer, np.array(sorted(id_of)), 0
         for block, positions in list(buffer.group_by_block(rows)):
             assert not isinstance(block, HeadRows)
@@ -323,6 +333,7 @@ class Draft:
         return ranges
 
     def _set_ranges(self, ranges: tuple[LiveRange, ...]) -> None:
+        """Replace the ranges, and let the cache free the columns of those that are no longer needed."""
         before, self._ranges = self._ranges, ranges
         if before or ranges:
             kept = set() if self.is_dropped else {live.segment.key for live in ranges}

@@ -5,6 +5,10 @@ up in each of the other drafts. A writer without a transaction has no draft, and
 
 Nothing waits here. A write that meets a lock raises :class:`RowLocked` without any effect, and its statement queues in
 :mod:`cratepy.shards.transactions.lock_queues`.
+
+``writer`` is the draft of the transaction that wants to write, or None for a writer without one. The keys of a draft's
+``bases`` are the ids that it has written, and a base of None means that the row is new. Its ``claims`` are its unique
+keys. The *commit table* keeps the changes of recent commits, so that a new primary can apply them again.
 """
 
 from __future__ import annotations
@@ -127,6 +131,7 @@ class ShardDrafts:
         for draft in self.by_id.values():
             if draft is not writer:
                 for row_id in draft.locks.keys() & ids:
+                    # A writer that holds the row in this mode or a stronger one already does not wait again.
                     if mode.conflicts_with(draft.locks[row_id]) and held.get(row_id, 0) < mode:
                         yield row_id, draft
 
@@ -152,6 +157,7 @@ class ShardDrafts:
     def end_reservations(self, ids: Collection[str]) -> None:
         """Record that a writer without a transaction has had its turn with these rows."""
         for reserved in self._reserved:
+            # A reservation that spares earlier transactions belongs to a writer that is still queuing, and is kept.
             if reserved.spares_until_ms < 0:
                 reserved.ids.difference_update(ids)
         self._update_activity()

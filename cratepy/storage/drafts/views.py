@@ -5,6 +5,10 @@ and the *head* is the buffer of a time series.
 
 If a draft has updated the row 7, the view has a copy of its segment's deletes in which that row is dead, and the
 draft's rows as a further range. Scans need to know nothing else.
+
+``spend_work`` announces an estimated time in nanoseconds. If that is too much for the event loop, it raises, and the
+work is repeated on a thread. ``leave_event_loop`` always asks for that. ``last_view`` caches a pair: a segment, and the
+same segment without the hidden rows.
 """
 
 from __future__ import annotations
@@ -141,6 +145,7 @@ def _search_range(segment: BufferedSegment, ids: Sequence[str]) -> list[tuple[st
     if len(ids) <= _FEW_IDS:
         newest = {row_id: row for row_id in ids if (row := block.buffer.find(row_id)) is not None}
         pairs = [(row_id, row - block.first) for row_id, row in newest.items() if block.first <= row < block.end]
+        # If the newest row is a delete (a negative number) or lies after this range, the range may have an older one.
         searched = [row_id for row_id, row in newest.items() if not 0 <= row < block.end]
     if searched:
         spend_work(_SEARCHED_ROW_NS * block.row_count)

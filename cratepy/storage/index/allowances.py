@@ -174,6 +174,7 @@ class CheckTerms(Terms):
 
 _TERMS: Final = ContextVar("index_terms", default=Terms())  # noqa: B039
 _lock: Final = threading.Lock()
+#: The allowances of this node. Each lives as long as something uses its index.
 _allowances: Final = weakref.WeakValueDictionary[IndexId, Allowance]()
 #: The failures that the cluster state does not have yet, of which there is at most one for each index.
 _failed: Final[dict[IndexId, Allowance]] = {}
@@ -216,6 +217,7 @@ class Meter:
         self._check_allowance()
         self._started_s = self._paid_s = processor_seconds()[0]
         self._due_at = _now() + _CHECK_INTERVAL_S
+        # Running expressions call IS_ABANDONED to ask whether to stop. The meter puts its own check in front of that.
         self._is_abandoned = IS_ABANDONED.get()
         self._token = IS_ABANDONED.set(self._should_stop)
         return self
@@ -241,6 +243,7 @@ class Meter:
         if self._paid_s - self._started_s > _EVENT_LOOP_S:
             leave_event_loop()
         self._terms.check()
+        # On a worker thread, pause briefly if the event loop has work to do.
         give_way()
         self._due_at = _now() + _CHECK_INTERVAL_S
         return self._is_abandoned()

@@ -11,6 +11,10 @@ Texts whose last words are left out are *cut*. A search may then find a few rows
 
 Texts are never compared as such. The distinct ones are sorted by one word after the other, and only until the words
 tell nearly all rows apart. An index of UUIDs thus keeps 8 of their 36 bytes.
+
+A *section* is one sorted run of the index. If keys repeat, it stores each key once, with the *start* of its rows among
+the positions, which makes a *posting list*. The index of a unique key has only the hashes of its keys
+(``sort_hashes``). ``bulk.run_bytes()`` is the memory that one sort may use.
 """
 
 from __future__ import annotations
@@ -42,14 +46,16 @@ _VALUE_COPIES: Final = 4
 _HASH_ENTRY_BYTES: Final = 40
 #: The assumed length of a text that has not been read yet.
 _USUAL_TEXT_BYTES: Final = 64
-#: So few distinct texts are not cut, and neither are those of posting lists.
+#: Texts are not cut if there are at most this many distinct ones, or if they are stored as posting lists.
 _FEW_TEXTS: Final = 4_096
 #: The words of a part may always take this much.
 _NEGLIGIBLE_BYTES: Final = 256 * KIB
-#: Texts are cut once at most one in so many shares its words with another, and no such words have more than a few rows.
+#: Texts are cut once at most one in 50 has the same leading words as another, and no words that several texts share
+#: belong to more than 8 rows.
 _SHARED_FRACTION: Final = 50
 _SHARED_ROWS: Final = 8
 #: For each number of bytes that a text has left, the mask that keeps them in a word.
+#: For example, the mask for 2 bytes is 0xFFFF_0000_0000_0000.
 _BYTE_MASKS: Final = np.array([2**64 - 2 ** (64 - 8 * count) for count in range(WORD_BYTES + 1)], np.uint64)
 
 
@@ -95,6 +101,7 @@ def _hash_blocks(
 
 def sort_hashes(batches: Iterable[np.ndarray]) -> Iterator[Section]:
     """Yield the sections of an index whose only part is the hash of a unique key. Rows without a key are left out."""
+    # A row's number must fit into SPARE_BITS. Half of that range is left for the batch that crosses the limit.
     rows_max = min(bulk.run_bytes() // _HASH_ENTRY_BYTES, 2**SPARE_BITS // 2)
     waiting: list[np.ndarray] = []
     first = end = 0
@@ -113,10 +120,12 @@ def _sort_hashes(batches: Sequence[np.ndarray], first_row: int) -> Iterator[Sect
     packed = np.concatenate(batches) << SPARE_BITS
     packed |= np.arange(len(packed), dtype=np.uint64)
     packed.sort()
+    # The rows without a key have the lowest hash, so they now come first, and are cut off.
     packed = packed[packed.searchsorted(np.uint64((NO_KEY + 1) << SPARE_BITS)) :]
     if len(packed):
         yield Section(
             key_count=len(packed),
+            # The only part has two words: the flag for NULL, which is always 0, and the hash.
             parts=((WordColumn(0, None), WordColumn(0, (packed >> SPARE_BITS).data)),),
             are_cut=(False,),
             starts=None,
@@ -129,6 +138,7 @@ def estimate_build_bytes(rows: int, spec: IndexSpec) -> int:
     """Estimate the memory that :func:`build_sections` holds at once."""
     if isinstance(spec, UniqueKey):
         return min(rows * _HASH_ENTRY_BYTES, bulk.run_bytes())
+    # Only an index with expressions has an allowance. One with elements has an entry for each element of an array.
     if spec.allowance is not None and spec.has_elements:
         return bulk.run_bytes()  # Nothing tells how many elements an expression will give.
     are_numbers = (part.form in (Form.INTEGER, Form.FLOAT) and not part.has_elements for part in spec.parts)
@@ -147,6 +157,7 @@ def _sort(batches: Sequence[Entries]) -> Section:
     parts = [_rank(pa.concat_arrays(arrays), is_whole_key=len(by_part) == 1) for arrays in by_part]
     columns = [column for part in parts for column in (part.nulls, part.ranks) if column is not None]
     order = _find_order(columns)
+    # ``firsts`` has the index in ``order`` at which each distinct key begins.
     firsts = _mark_changes([column[order] for column in columns]).nonzero()[0]
     # If keys have two rows on average, each key is stored once, with the start of its rows.
     has_starts = 2 * len(firsts) <= len(order)
@@ -174,6 +185,7 @@ def _rank(values: pa.Array, *, is_whole_key: bool) -> _RankedPart:
     if encoded is None:
         return _RankedPart(nulls, numbers)
     texts = encoded.dictionary
+    # Predict how many keys the section will store: one for each text in a posting list, else one for each entry.
     key_count = len(texts) if is_whole_key and 2 * len(texts) < len(values) else len(values)
     may_cut = len(texts) > _FEW_TEXTS and 2 * key_count > len(present)
     ranks, words, is_cut = _rank_texts(texts, np.bincount(present), key_count=key_count, may_cut=may_cut)
@@ -197,6 +209,9 @@ def _rank_texts(
     word_at: np.ndarray = np.ndarray(size + 1, ">u8", raised, strides=1)
     needed = int((ends - starts).max()) // WORD_BYTES + 1
     # A few long texts must not widen all of many keys.
+    # ``needed`` words hold the longest text with its end mark. A key gets at most twice the sum of the average length
+    # and one word, and what fits into memory. It may always have one word, or a negligible total. With texts of 20
+    # bytes on average, that is 56 bytes, so the ``depth`` is at most 7 words.
     usual_bytes = 2 * (int((ends - starts) @ counts) // int(counts.sum()) + WORD_BYTES)
     key_bytes = max(min(usual_bytes, bulk.run_bytes() // key_count), _NEGLIGIBLE_BYTES // key_count, WORD_BYTES)
     depth = min(needed, min(key_bytes, INDEX_TEXT_BYTES_MAX) // WORD_BYTES)
@@ -209,6 +224,7 @@ def _rank_texts(
         word = word_at[starts] & _BYTE_MASKS[lengths]
         words.append(word)
         starts = starts + lengths
+        # Once each text has a rank of its own, further words cannot change the order.
         if len(examples) < len(texts):
             # Sort by the word, and then stably by the rank so far.
             order = word.argsort()
@@ -224,6 +240,7 @@ def _are_told_apart(ranks: np.ndarray, counts: np.ndarray, rank_count: int) -> b
     """Return True if a search for any of the texts would find few rows of the others."""
     if (len(ranks) - rank_count) * _SHARED_FRACTION > len(ranks):
         return False
+    # The first bincount has the rows of each rank. The second selects the ranks that several texts share.
     return bool(np.bincount(ranks, counts)[np.bincount(ranks) > 1].max(initial=0) <= _SHARED_ROWS)
 
 
@@ -233,6 +250,8 @@ def _find_order(columns: Sequence[np.ndarray]) -> np.ndarray:
     If the columns and an entry's number fit into one integer, sorting those is ten times as fast as ``lexsort``.
     """
     count = len(columns[0])
+    # From the high bits to the low ones, an integer has the first column, the later ones, and the entry's number. Each
+    # column is stored as its distance from its lowest value, in just the bits that it needs.
     packed: np.ndarray = np.arange(count, dtype=np.uint64)
     bits = count.bit_length()
     for column in reversed(columns):
@@ -265,6 +284,7 @@ def _list_words(part: _RankedPart, entries: np.ndarray) -> tuple[WordColumn, ...
 
 
 def _to_column(words: np.ndarray) -> WordColumn:
+    """Store words as distances from the smallest: 1000, 1003 and 1001 become the base 1000 with 0, 3 and 1."""
     base = words.min()
     return WordColumn(int(base), None if base == words.max() else _shrink((words - base).view(np.uint64)))
 

@@ -5,6 +5,10 @@ the keys of one side should filter the other before it is sent, and up to how ma
 
 The *passing share* is the fraction of rows that such a filter leaves. If 10 of 1,000 shops are joined with their sales,
 it is about 0.01.
+
+To *broadcast* a side is to send all its rows to every node. To *move* it is to send each row to the one node that its
+key selects. The *width* of a row is the cost of sending it. ``DROPS[side]`` has the kinds of joins that drop the
+unmatched rows of that side, and only in those may that side be filtered.
 """
 
 from __future__ import annotations
@@ -37,6 +41,7 @@ def estimate_passing_share(join: Join, source: Side, pair: KeyPair, estimates: E
     if join.kind not in DROPS[source.other]:
         return 1.0
     selectivity = equi_join_selectivity(list(zip(pair, children(join), strict=True)), estimates)
+    # The selectivity is the share of all pairs that match, so the product is the expected partners of one row.
     return min(1.0, join.likely_rows[source] * selectivity)
 
 

@@ -14,6 +14,11 @@ therefore never wait for each other in a circle.
 
 Filtering by hashes in the sender would work for computed keys too, but only after all columns of all rows have been
 read.
+
+A *phase* is a part of the plan that runs on some nodes. It sends its rows through an *exchange*, which the next phase
+reads as an ``ExchangeInput``. The *source* is the side that supplies the keys. ``likely_rows`` has the estimated rows
+of a join's sides. ``pays`` returns the condition that it is given, or True if a test forces all optimizations.
+``Declined`` tells the user why there is no filter.
 """
 
 from __future__ import annotations
@@ -56,12 +61,14 @@ def add_key_filters(join: Join, sides: Sides, builder: FragmentBuilder) -> Sides
 
     Return None if neither side reads another phase.
     """
+    # Without ``has_placed_joins``, some node is too old to apply key filters.
     if not builder.has_placed_joins or not any(_reads_exchange(side.relation) for side in sides):
         return None
     smaller = find_smaller_side(join)
     # Without estimates, either side may be the smaller one.
     sources = (smaller, smaller.other) if join.likely_rows is None else (smaller,)
     for source in sources:
+        # A side may be filtered only if the join drops its unmatched rows anyway.
         if join.kind in DROPS[source.other]:
             filters = _KeyFilters(join, sides, source, builder)
             for pair in find_equi_join_keys(join):
@@ -106,6 +113,8 @@ class _KeyFilters:
         The phases that it reads are changed too. ``phase_id`` is None for the join's own phase, which needs no filter.
         """
         phases = self._builder.phases
+        # The filter moves into the sending phase, unless other readers need all rows of that phase (``is_shared``). A
+        # summary has only the keys or totals of rows that another leaf reads, so it is left alone.
         if isinstance(relation, ExchangeInput) and not relation.is_shared:
             if not relation.is_summary:
                 filtered = self._push_down(phases[relation.phase].relation, keys, relation.phase, filter_rows)
@@ -114,6 +123,7 @@ class _KeyFilters:
         traced = trace_keys_to_children(relation, keys)
         # If only some branches of a union were filtered, the groups of the other keys would lack some of their rows.
         is_kept_whole = isinstance(relation, SetOperation) and keys.needs_whole_groups
+        # If the filter can get no lower, it goes here. All of ``keys.ids`` hold the key, so any of them will do.
         if is_kept_whole or not any(of_child.ids for of_child in traced):
             return relation if phase_id is None else filter_rows(relation, min(keys.ids), phase_id)
         below = [
@@ -142,6 +152,7 @@ class _KeyFilters:
     def _join_with_keys(self, rows: Relation, column: Column, key: Column, phase_id: int) -> Join:
         """Make the source side send the values of ``key`` to a phase, and return the filter of ``rows`` by them."""
         builder, source = self._builder, self.sides[self._source]
+        # Only a phase of its own can send its keys before the join runs.
         if not isinstance(source.relation, ExchangeInput):
             source = builder.compute_first(source, source.nodes or self.sides[self._source.other].nodes)
         self.sides = self.sides.replacing(self._source, source)

@@ -8,6 +8,10 @@ each node lists its own values of each group, and sends only those near the want
     phase 2   Aggregation [k] [_merge_percentile(values, weights, …)]
 
 :mod:`cratepy.execution.distributed.rank_trimming` shortens the lists.
+
+A value's *rank* is its position in the sorted group, and a *fraction* is the argument of a percentile, such as 0.5.
+When a list is shortened, one value stands for each run of dropped ones, and its *weight* is the length of that run. The
+nodes find the ranks from *samples*: one in every ``RANK_SAMPLE_STEP`` of their sorted values.
 """
 
 from __future__ import annotations
@@ -40,6 +44,7 @@ def is_mergeable_percentile(call: Expression) -> bool:
     if value.type.kind not in INTEGER_KINDS | FLOAT_KINDS or is_volatile(call) or not all(map(is_constant, constants)):
         return False
     fraction = _find_rank(call).fraction
+    # A single fraction is always accepted. An array must be a literal, so that its length is known.
     if fraction.type.element is None:
         return True
     return isinstance(fraction, Literal) and len(fraction.value or ()) <= _FRACTIONS_MAX
@@ -47,6 +52,7 @@ def is_mergeable_percentile(call: Expression) -> bool:
 
 def has_large_groups(aggregation: Aggregation, builder: FragmentBuilder, *, nodes: int) -> bool:
     """Return True if the nodes can recognize each other's groups, and each is likely to have many rows of a group."""
+    # Equal keys must have the same bytes on all nodes, which 0.0 and -0.0 do not.
     if not all(key.expression.type.kind in IDENTICAL_KINDS for key in aggregation.keys):
         return False
     rows = estimate_cardinality(aggregation.child, builder.estimates) or 0
@@ -93,4 +99,5 @@ def _find_rank(call: Aggregate) -> WantedRank:
             return WantedRank(Literal(0.5, DOUBLE), FALSE)
         case "percentile":
             return WantedRank(call.arguments[1], FALSE)
+    # The further arguments of percentile_cont and percentile_disc are the fraction and whether the order descends.
     return WantedRank(*call.arguments[1:])

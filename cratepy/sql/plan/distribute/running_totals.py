@@ -11,6 +11,9 @@ joined to the total of all nodes.
 
 The ranges come from samples of the rows, because statistics would give one node most rows if the keys are skewed or
 filtered. Reading the table again for the totals would need no buffer, but could see other rows after a refresh.
+
+A *grand total* covers all rows, as in ``OVER ()``. A *fragment* is a part of the plan with the nodes that run it. The
+column ``is_own`` is false only in the carry row, which therefore sorts first, and is removed after the window.
 """
 
 from __future__ import annotations
@@ -208,6 +211,7 @@ def _split_call(call: Window, new_id: Callable[[], int]) -> tuple[list[_Carried]
         pairs = zip(split.partial, split.merge, strict=True)
         return [_carry(partial.expression, call.frame, merged.id) for partial, merged in pairs], split.final
     if call.function in ("row_number", "rank"):
+        # For rank, the node's own rows add nothing, so the running sum stays at the count in the carry row.
         step = _ONE if call.function == "row_number" else _ZERO
         part = _Carried(step, Aggregate("count", (), BIGINT), _ROWS_SO_FAR, new_id())
     else:
@@ -216,6 +220,7 @@ def _split_call(call: Window, new_id: Callable[[], int]) -> tuple[list[_Carried]
 
 
 def _carry(total: Expression, frame: WindowFrame | None, column_id: int) -> _Carried:
+    """Describe a running aggregate. For ``count(x)``, a row adds 0 if ``x`` is NULL, and otherwise 1."""
     assert isinstance(total, Aggregate)
     if total.function != "count":
         value = _cast(total.arguments[0], total.type)
@@ -254,5 +259,6 @@ def _merge_totals(
     parts = split_aggregates(tuple(totals), new_id)
     assert parts is not None, "all supported functions have a partial form"
     columns = output_columns(Aggregation(received, (), parts.partial))
+    # With ``PeerTotals``, each node aggregates what it has received, and this leaf reads those partial results.
     of_nodes = ExchangeInput(received.phase, columns, peer_step=PeerTotals(parts.partial, of_earlier_nodes))
     return Project(Aggregation(of_nodes, (), parts.merged), parts.final)

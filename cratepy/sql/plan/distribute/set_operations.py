@@ -3,6 +3,11 @@
 UNION ALL stays on the nodes of its branches if they can share a phase. The other operations compare whole rows, so
 large branches are partitioned by their columns, and each node finishes its share. Anything else runs on the handler
 node.
+
+A *branch* is one input of the operation, and a *fragment* is its plan with the nodes that run it. A *phase* is what
+runs between two exchanges of rows. The *handler* is the node that the client is connected to. A fragment is *row-local*
+if each of its rows derives from one stored row. The *layout* of a partitioning is the way in which the keys choose a
+node.
 """
 
 from __future__ import annotations
@@ -64,6 +69,7 @@ def _combine_partitioned(
     In ``SELECT id FROM a EXCEPT SELECT x FROM b``, with ``a`` clustered by ``id``, only the rows of ``b`` move.
     """
     # The largest branch that is partitioned by some of its columns, on all the nodes, decides where the rows meet.
+    # ``placed`` has the positions of each branch's partitioning keys, or None. ``stays`` is that branch's index.
     placed = [_find_key_positions(branch, positions) if builder.can_send_to(branch) else None for branch in branches]
     candidates = [at for at, keys in enumerate(placed) if keys is not None and branches[at].nodes == nodes]
     stays = max(candidates, key=lambda at: builder.estimates.rows(operation.children[at]) or 0, default=None)
@@ -74,6 +80,7 @@ def _combine_partitioned(
         keys = [reference(output_columns(branch.relation)[position]) for position in positions]
         if stays is None:
             branch = builder.repartition_by(branch, keys, nodes)
+        # Another branch can stay too only if it has the same nodes, key positions and layout.
         elif at not in candidates or placed[at] != positions or _layout(branch) != _layout(branches[stays]):
             branch = builder.repartition_like(branch, keys, branches[stays])
         else:

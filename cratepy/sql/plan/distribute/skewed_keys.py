@@ -32,6 +32,7 @@ def spread_frequent_keys(
     if any(builder.placement.key_uses[column] > 1 for column in column_ids(join.condition)):
         return Declined("another join or grouping by the same columns would then need an exchange")
     larger = find_smaller_side(join).other
+    # A side can be spread only if the other may be copied (``REPLICABLE``). The larger side is tried first.
     spread = next((side for side in (larger, larger.other) if join.kind in REPLICABLE[side.other]), None)
     if spread is None:
         return Declined("the join keeps unmatched rows of both sides")
@@ -39,6 +40,7 @@ def spread_frequent_keys(
     if spread not in moved:
         return None
     if copied not in moved:
+        # Without ``has_placed_joins``, some node is too old to run the further phase that is added below.
         if spread is not larger or not builder.has_placed_joins:
             return None
         # Only an exchange can copy rows to all nodes, so the side that would have stayed gets one.
@@ -50,5 +52,6 @@ def spread_frequent_keys(
 
 
 def _find_sender(side: Fragment) -> int:
+    """Return the id of the phase that sends the rows of a side."""
     assert isinstance(side.relation, ExchangeInput)
     return side.relation.phase

@@ -2,6 +2,10 @@
 
 With ``number_of_replicas = '0-all'`` for ``shops``, each node can run ``sales JOIN shops`` by itself: it reads its own
 share of the sales, and all shops. This also holds for a side that joins or groups several such tables.
+
+A *fragment* is a part of the plan with the nodes that run it. One without nodes gives the same rows anywhere. The
+*holders* are the nodes that have all shards of a side's tables. ``REPLICABLE[side]`` has the kinds of joins whose
+result stays right if every node has all rows of that side.
 """
 
 from __future__ import annotations
@@ -55,11 +59,14 @@ def _list_nodes_with_side(join: Join, side: Side, builder: FragmentBuilder) -> s
     if rows is None or other_rows is None:
         return set()
     read = sum(estimates.rows(step) or 0 for step in operators(relation) if isinstance(step, Scan))
+    # With 4 holders, each reads a quarter of the other side, so the tables may have an eighth of its rows. A side with
+    # a small result only must not read more rows than the other side has.
     share_max = 1 if estimates.is_small(relation) else _ROWS_SHARE_MAX / len(holders)
     if read > other_rows * share_max:
         return set()
     # All nodes have to get the same rows.
     is_repeatable = is_repeatable_relation(relation) and not depends_on_row_order(relation)
+    # A query that combines a rollup with its table is tied to one copy of each shard, and cannot read the others.
     return holders if is_repeatable and not placement.reads_rollups else set()
 
 

@@ -2,6 +2,9 @@
 
 ``(SELECT count(*) FROM calls c WHERE p.id IN (c.caller, c.callee))`` becomes a left join of the numbered people with
 their calls, which is grouped by that number.
+
+An ``Apply`` evaluates the subquery ``right`` for each row of ``left``, the *outer* rows. To *pull up* its predicates is
+to take out the conditions that read outer columns, which become the condition of the join.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from cratepy.sql.plan.join_rules.expansion import find_expansion
 
 def join_aggregate_subquery(apply: Relation, context: RuleContext) -> Relation | None:
     """Rewrite such a subquery, unless its outer values repeat. The engine computes it only once for each of them."""
+    # A subquery with a guard, as within CASE, must not fail for the rows whose value is not read.
     if not isinstance(apply, Apply) or apply.kind != "scalar" or apply.guard is not None:
         return None
     top, outer = apply.right, output_ids(apply.left)
@@ -31,6 +35,7 @@ def join_aggregate_subquery(apply: Relation, context: RuleContext) -> Relation |
     join = Join("left", apply.left, pulled.relation, conjunction(pulled.predicates))
     columns = list(map(reference, output_columns(apply.left)))
     named = column_ids(*pulled.predicates)
+    # The rewrite helps only if ``expansion`` can then give the join keys to hash.
     if not find_expansion(join, context):
         return None
     if all(context.repeats(column, apply.left) for column in columns if column.id in named):

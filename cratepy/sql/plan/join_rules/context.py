@@ -2,6 +2,9 @@
 
 Every rule gets one ``RuleContext``. Most ask ``has_many_pairs`` first: two inputs of 10,000 rows whose key has 10
 values form 10 million pairs, so a rewrite pays, whereas with a unique key they form at most 10,000.
+
+A *pair* is a left and a right row that a join has to test. The *engine* executes the finished plan. An *item* is a
+named expression that gives an operator's output a column. ``is_forced`` is for tests, whose tables are small.
 """
 
 from __future__ import annotations
@@ -79,7 +82,10 @@ class RuleContext:
         return Marked(rows, is_true(item_reference(marker)))
 
     def with_key_columns(self, join: Join, written: Join) -> Join:
-        """Compute the keys that a rule has added below the join. The engine does not hash deeply nested ones."""
+        """Compute the keys that a rule has added below the join. The engine does not hash deeply nested ones.
+
+        ``written`` is the join before the rule changed it. Its own terms stay as they are.
+        """
         sides, terms = Sides(join), conjuncts(join.condition)
         items: tuple[list[Item], list[Item]] = [], []
         for index, term in enumerate(terms):
@@ -140,6 +146,7 @@ class RuleContext:
             looks_unique = looks_unique or distinct == self._estimates.rows(side)
         if fears_skew and not looks_unique and right <= _PRECAUTION_FACTOR * left:
             return True
+        # If the key's values are spread evenly, one in ``values`` of all pairs has equal keys.
         return left * right / values > pairs_max
 
 

@@ -2,6 +2,9 @@
 
 ``SELECT DISTINCT a.name FROM a JOIN b USING (country)`` only asks whether ``b`` has the country, and so becomes a semi
 join. ``SELECT a.id, max(b.t) … GROUP BY a.id`` needs one row of ``b`` for each country, with its greatest ``t``.
+
+A join has *many pairs* if its keys leave far more pairs of rows than its inputs have rows. A *mixed* term of its
+condition reads both sides, and is no equality. A side is *tested* if it only matters whether it has a partner.
 """
 
 from __future__ import annotations
@@ -40,6 +43,7 @@ def drop_duplicates_early(groups: Relation, context: RuleContext) -> Relation | 
     """Rewrite a join below an aggregation that ignores duplicates as a semi join, or as a join of groups."""
     if isinstance(groups, Join) and groups.kind in ("semi", "anti") and _multiplies_rows(groups.right, context):
         # A test for existence ignores duplicates too. Its new DISTINCT is rewritten in its turn.
+        # The empty aggregation only wraps the join for ``_group_side``, which then puts a DISTINCT on its right side.
         tested = _group_side(Aggregation(groups, (), ()), RIGHT, context).child
         return None if tested is groups else tested
     if not isinstance(groups, Aggregation):
@@ -50,6 +54,7 @@ def drop_duplicates_early(groups: Relation, context: RuleContext) -> Relation | 
     if not isinstance(join, Join) or not _multiplies_rows(join, context):
         return None
     if isinstance(groups.child, Project):
+        # Remove the projection, which only renames, by using the join's own columns in the aggregation.
         columns = {item.id: item.expression for item in groups.child.items}
         groups = map_expressions(groups, lambda expression: substitute(expression, columns))
         assert isinstance(groups, Aggregation)

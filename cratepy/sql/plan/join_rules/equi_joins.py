@@ -6,6 +6,10 @@ of its list (``expansion``). ``a.x IS NOT DISTINCT FROM b.x`` becomes two ordina
 An outer join of repeated rows pads every repetition that finds no partner. The rows are therefore numbered before they
 are repeated. Afterwards they are sorted by that number with their matches first, and a padded row stays only if it is
 the first of its number.
+
+A *key* is an equality between the two sides. To *pad* a row is to give it NULLs in place of a partner. A term *guards*
+another if it rejects the rows on which that one would fail, as ``n <> 0`` guards ``1 / n``. To *mark* the left rows is
+to give each a value that says whether it has a partner. An ``Apply`` evaluates a subquery for each row.
 """
 
 from __future__ import annotations
@@ -47,6 +51,7 @@ def hash_null_matches(join: Relation, context: RuleContext) -> Relation | None:
     hashes_columns = join.kind != "full" or len(conjuncts(join.condition)) == 1
     for term in conjuncts(join.condition):
         key = Sides(join).find_key(term) if isinstance(term, Call) and term.function != "op_=" else None
+        # A plain IS NOT DISTINCT FROM of two columns (``key[:2]``) stays, because the engine hashes it by itself.
         if key is None or (
             hashes_columns and len(disjuncts(term)) == 1 and all(isinstance(value, Column) for value in key[:2])
         ):
@@ -91,6 +96,7 @@ def hash_alternatives(join: Relation, context: RuleContext) -> Relation | None:
     if (expansion := find_expansion(join, context)) is None:
         return None
     is_kept = join.kind in ("left", "full"), join.kind in ("right", "full")
+    # These sides keep their unmatched rows and are also repeated, so they can get surplus padded rows.
     padded = [side for side in (LEFT, RIGHT) if is_kept[side] and expansion.sets[side]]
     inputs: list[Relation] = []
     numbers: list[Expression] = []
@@ -114,6 +120,7 @@ def hash_alternatives(join: Relation, context: RuleContext) -> Relation | None:
         if expansion.repeats_pairs:
             match_terms.append(is_new_partner)
         is_match = conjunction(match_terms)
+        # Keep the unmatched rows of the other side, the first row of each number, and every real match.
         rows = Filter(rows, disjunction([is_null(kept), is_first, is_match]))
     return rows
 
@@ -123,12 +130,14 @@ def mark_by_expansion(join: Join, context: RuleContext) -> Marked | None:
     if (expansion := find_expansion(join, context)) is None:
         return None
     right, condition = expansion.repeat_rows(RIGHT, join.right), conjunction(expansion.terms)
+    # If the left rows are not repeated, and each has at most one partner, they need no numbers.
     if not expansion.sets[LEFT] and (reduced := reduce_right_side(Join("semi", join.left, right, condition), context)):
         return context.join_with_marker(reduced)
     left, number = context.number_rows(join.left)
     repeated = Join("semi", expansion.repeat_rows(LEFT, left, keeps_all=True), right, condition)
     repeated = context.with_key_columns(repeated, join)
     rows, is_matched = context.join_with_marker(reduce_right_side(repeated, context) or repeated)
+    # Of the repetitions of a left row, keep only the first, which is a matched one if there is any.
     rows, (is_first, _) = _compare_with_previous(rows, number, negate(is_matched), context)
     return Marked(Filter(rows, is_first), is_matched)
 

@@ -8,6 +8,10 @@ For example, ``WHERE EXISTS (SELECT FROM b WHERE b.k = a.k AND b.t > a.t)`` is a
 
 The subquery is not always grouped. If the outer rows are few or unique, the join is linear anyway, and the groups would
 need memory for every key of a large table.
+
+An ``Apply`` evaluates the subquery ``right`` for each row of ``left``. Its ``operand`` is the ``x`` of ``x < ANY (…)``,
+and None for EXISTS. Its ``guard`` is true for the rows whose result is read, as within CASE, and the subquery must not
+fail for the others. With ``fears_skew``, a join counts as costly as soon as its key repeats on both sides.
 """
 
 from __future__ import annotations
@@ -76,6 +80,7 @@ def mark_subquery(apply: Relation, context: RuleContext) -> Relation | None:
     """Compute a correlated EXISTS, ANY or ALL from marks. ALL is true unless the opposite holds for ANY."""
     if not isinstance(apply, Apply) or (apply.kind != "exists" and apply.operator not in _OPPOSITES):
         return None
+    # ``operands`` becomes the two values that ANY or ALL compares: the outer one, and that of the subquery.
     rows, outer = apply.right, output_ids(apply.left)
     if apply.operand is None:
         rows, operands = simplify_for_existence(rows), []
@@ -83,11 +88,13 @@ def mark_subquery(apply: Relation, context: RuleContext) -> Relation | None:
         rows, operands = rows.child, [apply.operand, localize_outer_columns(computed, outer)]
     else:
         operands = [apply.operand, reference(output_columns(rows)[0])]
+    # The subquery's conditions on outer columns are pulled out of it, and become the condition of a join.
     if not is_joinable(rows, outer) or (pulled := pull_up_predicates(rows, outer)) is None:
         return None
     terms = list(pulled.predicates)
     if apply.guard is not None:
         keys = Sides(Join("semi", apply.left, pulled.relation, None)).classify(conjunction(terms)).keys
+        # A join computes its keys for all rows, so the guard could not keep them from failing.
         if any(map(may_fail, [apply.guard, *operands, *(key.as_term() for key in keys)])):
             return None
         terms.insert(0, apply.guard)
@@ -100,6 +107,7 @@ def mark_subquery(apply: Relation, context: RuleContext) -> Relation | None:
         operator = str(apply.operator) if apply.kind == "any" else _OPPOSITES[str(apply.operator)]
         if operator == "op_=" and any(map(may_fail, operands)):
             return None  # They would become keys, which are computed for all rows.
+        # If no comparison is true, ANY is NULL if one of them has a NULL operand, and otherwise false.
         is_unknown = disjunction([is_null(part) for value in operands for part in _list_null_causes(value)])
         marked = mark_any(join, [Call(operator, tuple(operands), BOOLEAN)], [is_unknown], context)
     if marked is None:
@@ -136,6 +144,7 @@ def find_unmatched_rows(relation: Relation, context: RuleContext) -> Relation | 
     # The filter also keeps the pairs in which the column is NULL by itself.
     if not may_copy(padded) or (marked := mark_matches(_read_right_again(anti, context), context)) is None:
         return None
+    # Join only the partners that have the NULL. Keep those pairs, and the rows that have no partner at all.
     pairs = context.join_with_marker(Join("left", marked.rows, Filter(padded, is_null(tested)), join.condition))
     return keep_rows(pairs.rows, [disjunction([pairs.is_matched, negate(marked.is_matched)]), *others])
 

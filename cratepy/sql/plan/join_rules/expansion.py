@@ -7,6 +7,11 @@ only in the first branch that is true for it, so it appears once. Each side is s
 For that OR, a row with the email ``e`` and the phone ``p`` becomes two rows with the keys ``(0, e)`` and ``(1, p)``.
 If the phone is an integer, the types cannot share a column, and the keys are ``(0, e, 0)`` and ``(1, '', p)``.
 A *set* is a call of ``unnest`` that repeats the rows of one side, for the branches or for an array's elements.
+
+A *term* is one operand of the ANDs of a condition. It is *mixed* if it reads both sides and is no key. A term *guards*
+another if it rejects the rows on which that one would fail, as ``n <> 0`` guards ``1 / n``. Keys are computed for all
+rows, so a guarded expression must not become one. A *filler* is a constant that both sides use where a branch has no
+value for a key, such as the ``0`` and the ``''`` above. ``key[:2]`` is the left and the right operand of a key.
 """
 
 from __future__ import annotations
@@ -53,7 +58,9 @@ class Expansion:
 
     def __init__(self, join: Join, context: RuleContext) -> None:
         self._context, self._sides = context, Sides(join)
+        # A semi or anti join only asks whether there is a partner, so it does no harm if a pair appears twice.
         self._counts_pairs = join.kind not in ("semi", "anti")
+        #: The sets of the left side, and those of the right side.
         self.sets: tuple[list[Item], list[Item]] = [], []
         self.terms = conjuncts(join.condition)
         #: True if two rows meet once for each element that their arrays share.
@@ -76,7 +83,9 @@ class Expansion:
         """Repeat the rows of a side. With ``keeps_all``, a row with an empty array stays, and its element is NULL."""
         for item in self.sets[side]:
             items = [item]
-            if keeps_all and item.name == "element":  # The shorter of two sets is padded.
+            # Sets of one ProjectSet advance together, and the shorter is padded with NULL. A second set with one
+            # element therefore makes an empty array give one row.
+            if keeps_all and item.name == "element":
                 self._context.add_item(items, "padding", _count_up_to(1))
             rows = ProjectSet(rows, tuple(items))
         return rows
@@ -97,7 +106,11 @@ class Expansion:
         return term if are_key_types(*(value.type.element or value.type for value in term.arguments)) else None
 
     def _unnest(self, test: Call) -> Expression:
-        """Return the equality of elements that replaces ``= ANY`` or ``&&``."""
+        """Return the equality of elements that replaces ``= ANY`` or ``&&``.
+
+        ``a.x = ANY(b.list)`` becomes ``a.x = element``, and the right side gets a set for the elements of ``list``. An
+        equality without arrays is returned as it is.
+        """
         self.repeats_pairs |= test.function == "array_overlap"
         operands = []
         for value in test.arguments:
@@ -117,6 +130,7 @@ class Expansion:
         is_empty = equal(Call("cardinality", (part,), INTEGER), Literal(0, INTEGER))
         has_first = Call("op_any_=", (first, whole), BOOLEAN)
         found = self._expand_branches([has_first, is_empty], are_exclusive=True)
+        # The candidates still have to pass the real test.
         return found and [*found, is_true(test)]
 
     # --- OR ---
@@ -130,30 +144,35 @@ class Expansion:
             arrays = [test for term in terms.mixed if (test := self._match_array_test(term, _ARRAY_TESTS))]
             values += [value for key in terms.keys for value in key[:2] if not _find_overflow(value)]
             values += [value for test in arrays for value in test.arguments]
+            # Within the OR, a branch can guard by its further terms, or by being a mere test without a key.
             has_guards |= len(conjuncts(branch)) > 1 or not (terms.keys or arrays)
         return not (has_guards and any(map(may_fail, values)))
 
     def _expand_branches(self, branches: list[Expression], *, are_exclusive: bool = False) -> list[Expression] | None:
         """Return the terms that replace an OR, or None if a branch compares the sides without any equality."""
-        #: Comparisons of the same function, sides and types share a key. Each key has at most one of each branch.
+        # Comparisons of the same function, sides and types share one key of the join, which has at most one of each
+        # branch. For two texts, this is ``{signature: {0: a.email = b.email, 1: a.phone = b.phone}}``.
         shared: dict[tuple[object, ...], dict[int, Call]] = {}
         # For each branch and each side, the terms that read only that side.
         filters: list[list[list[Expression]]] = []
         # A row whose key would overflow meets all rows in a further branch, where the OR fails unless it is guarded.
         values = (value for branch in branches for key in self._sides.classify(branch).keys for value in key[:2])
         overflows = list(filter(None, map(_find_overflow, values)))
+        # The OR itself is tested again if a pair could otherwise appear twice, or if the keys are not all of it.
         needs_test = bool(overflows) or (self._counts_pairs and not are_exclusive)
         for number, branch in enumerate(branches + overflows):
             terms = self._sides.classify(branch)
             keys = [Key(_avoid_overflow(key.left), _avoid_overflow(key.right), key.matches_null) for key in terms.keys]
             tests = [Call("op_=", part[:2], BOOLEAN) for key in keys for part in key.without_nulls()]
+            # Only a branch's first array test becomes a key. Its *rest* is what neither keys nor filters will test.
             arrays = [test for term in terms.mixed if (test := self._match_array_test(term, _ARRAY_TESTS))][:1]
             has_rest = len(terms.mixed) > len(arrays) or any(map(may_fail, terms.left + terms.right))
             if has_rest and not tests and not arrays:
                 return None
             for place, test in enumerate(tests + arrays):
-                form = place, test.function, *((self._sides.find_side(value), value.type) for value in test.arguments)
-                shared.setdefault(form, {})[number] = test
+                operands = [(self._sides.find_side(value), value.type) for value in test.arguments]
+                signature = place, test.function, *operands
+                shared.setdefault(signature, {})[number] = test
             filters.append([[term for term in of_side if not may_fail(term)] for of_side in (terms.left, terms.right)])
             needs_test |= has_rest
         numbers = [self._add_set(side, "branch", _count_up_to(len(filters))) for side in (LEFT, RIGHT)]
@@ -168,7 +187,11 @@ class Expansion:
         return found
 
     def _share_key(self, tests: dict[int, Call], numbers: list[Column]) -> Expression:
-        """Return one equality that makes each branch's comparison, and is true in the other branches."""
+        """Return one equality that makes each branch's comparison, and is true in the other branches.
+
+        Each of its operands is like ``CASE branch WHEN 0 THEN email WHEN 1 THEN phone ELSE filler END``. ``numbers``
+        has the column with the branch's number on each side.
+        """
         model, operands = next(iter(tests.values())), []
         for index, value in enumerate(model.arguments):
             number = numbers[RIGHT if self._sides.find_side(value) == RIGHT else LEFT]
@@ -180,6 +203,7 @@ class Expansion:
 
 
 def _count_up_to(count: int) -> Expression:
+    """Return a set of the numbers from 0 to ``count - 1``."""
     return Call("unnest", (Literal(list(range(count)), array_of(INTEGER)),), INTEGER)
 
 

@@ -3,6 +3,9 @@
 ``EXISTS (SELECT FROM b WHERE b.k = a.k AND b.t > a.t)`` is true exactly if the greatest ``t`` of that key is above
 ``a.t``. A value differs from some ``t`` if it differs from the least or the greatest. Two comparisons that must hold
 for the same row cannot be decided in this way.
+
+``terms`` sorts the join's condition into ``keys`` (equalities of both sides), terms of only the ``left`` or the
+``right`` side, and ``mixed`` ones, which are the other comparisons of both sides.
 """
 
 from __future__ import annotations
@@ -40,6 +43,8 @@ def reduce_right_side(join: Join, context: RuleContext, *, may_read_left: bool =
     aggregates: list[Item] = []
     alternatives = [part for term in terms.mixed for part in disjuncts(term)]
     tests = [test for part in alternatives if (test := _test_group(part, sides, aggregates, context))]
+    # Give up if two comparisons must hold for one row, if an alternative of the OR cannot be decided from aggregates,
+    # or if a later alternative can fail, which an earlier one may have prevented.
     if len(terms.mixed) > 1 or len(tests) < len(alternatives) or any(map(may_fail, alternatives[1:])):
         return None
     rows: Relation | None = keep_rows(join.right, terms.right)
@@ -54,7 +59,8 @@ def reduce_right_side(join: Join, context: RuleContext, *, may_read_left: bool =
         return None
     keys: list[Item] = []
     kept = [key._replace(right=context.add_item(keys, "key", key.right)).as_term() for key in terms.keys]
-    if not keys:  # There is a group even if there are no rows.
+    # An aggregation without keys returns one row even for no input, so the join has to test ``count > 0``.
+    if not keys:
         count = context.add_item(aggregates, "count", Aggregate("count", (), BIGINT))
         kept.append(Call("op_>", (count, make_filler(BIGINT)), BOOLEAN))
     # The order stays, because a term may guard a later one.
@@ -73,6 +79,7 @@ def _test_group(test: Expression, sides: Sides, aggregates: list[Item], context:
     if column_ids(test).isdisjoint(sides.ids[RIGHT]):
         return test
     if sides.find_side(test) == RIGHT:
+        # The maximum of a boolean is true if any row of the group passes.
         return aggregate("max", test)
     if not isinstance(test, Call) or test.function not in _EXTREMES:
         return None
@@ -110,5 +117,6 @@ def _keep_matched_rows(join: Join, terms: list[Expression], context: RuleContext
     if not may_copy(join.left):
         return None
     left, columns = context.copy(join.left)
+    # The mirrored join must not mirror itself again, which ``may_read_left=False`` prevents.
     mirrored = Join("semi", join.right, left, substitute(conjunction(terms), columns))
     return reduce_right_side(mirrored, context, may_read_left=False)

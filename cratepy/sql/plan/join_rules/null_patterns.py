@@ -6,6 +6,9 @@ left can be compared by hashing. Real tables have few patterns, however many row
 
 Take ``(1, NULL)`` on the left and ``(1, 2)`` on the right. For the left row's pattern, the right row replaces its 2 by
 a constant, and the left row does the same with its NULL. Both are then ``(1, 0)``, and a hash join finds the pair.
+
+To *mark* the left rows is to give each a value that says whether it has a partner. ``terms`` sorts the join's condition
+into ``keys`` (plain equalities), terms of only the ``left`` or the ``right`` side, and ``mixed`` ones.
 """
 
 from __future__ import annotations
@@ -52,6 +55,7 @@ def mark_by_null_patterns(join: Join, context: RuleContext) -> Marked | None:
     if not may_copy(left) or not may_copy(right):
         return None
     lefts, rights = [key.left for key in loose], [key.right for key in loose]
+    # Each gives the distinct patterns of a side as rows, such as (false, true) for (1, NULL), and their columns.
     left_patterns, left_nulls = _list_patterns(left, lefts, context)
     right_patterns, right_nulls = _list_patterns(right, rights, context)
     tests = [key.as_term() for key in terms.keys]
@@ -59,6 +63,7 @@ def mark_by_null_patterns(join: Join, context: RuleContext) -> Marked | None:
         # Each row meets the repetition of its partner that was made for its own pattern.
         tests += [equal(is_null(first), first_is_null), equal(second_is_null, is_null(second))]
         tests.append(equal(_blank_out(first, second_is_null), _blank_out(second, first_is_null)))
+    # The search reads a copy of the left rows, because the final join reads them too.
     asked, columns = context.copy(left)
     repeated = Join("cross", asked, right_patterns, None), Join("cross", right, left_patterns, None)
     matched = context.with_key_columns(Join("semi", *repeated, substitute(conjunction(tests), columns)), join)

@@ -18,6 +18,7 @@ def limit_cross_join(limit: Relation, context: RuleContext) -> Relation | None:
     """Limit the sides of a cross join below a top-k, unless a sort key combines both."""
     if not isinstance(limit, Limit) or not isinstance(sort := limit.child, Sort):
         return None
+    # ``above`` collects the operators over the join, which are put back on top of the new join at the end.
     above: list[Relation] = [limit, sort]
     join, keys = sort.child, sort.keys
     if isinstance(join, Project) and isinstance(join.child, Join):
@@ -26,6 +27,7 @@ def limit_cross_join(limit: Relation, context: RuleContext) -> Relation | None:
         join, keys = join.child, map_keys(keys, lambda key: substitute(key, values))
     if not isinstance(join, Join) or join.kind != "cross" or (wanted := max_input_rows(limit)) is None:
         return None
+    # For each sort key, the side that it reads: 0, 1, or None for both or neither. ``wanted`` is LIMIT plus OFFSET.
     owners = [Sides(join).find_side(key.expression) for key in keys]
     if None in owners or any(is_volatile(key.expression) for key in keys) or not context.has_many_pairs(join):
         return None

@@ -65,6 +65,7 @@ def rewrite_joins(relation: Relation, estimates: Estimates, paths: PlanningScope
     rewriter = _Rewriter(RuleContext(estimates, unused_ids(relation), is_forced=is_forced(paths)))
     with count_steps_apart(), suppress(StatementTooComplex):  # The plan is complete without these rules.
         rewritten = rewriter.rewrite(relation, ())
+        # ``take_path`` records that the rules were used, and returns False if a setting has switched them off.
         if rewriter.steps and take_path(AccessPath.JOIN_RULES, paths):
             relation = remove_redundant_projects(prune_columns(rewritten))
             steps += rewriter.steps
@@ -78,6 +79,7 @@ class _Rewriter:
 
     def rewrite(self, operator: Relation, above: tuple[Relation, ...]) -> Relation:
         """Rewrite an operator and then its inputs. ``above`` are the operators on the way to it from the top."""
+        # A SeriesEvaluation is a PromQL query, whose inputs are left as they were planned.
         if isinstance(operator, SeriesEvaluation) or len(self.steps) >= JOIN_REWRITES_MAX:
             return operator
         is_asof_join = isinstance(operator, Join) and operator.kind == ASOF
@@ -93,5 +95,6 @@ class _Rewriter:
             rows = with_output(self.rewrite(changed, above), output_columns(operator))
             # The engine would move a condition from above to rows that the original operator has kept from it.
             conditions = (term for step in above if isinstance(step, Filter | Join) for term in expressions_of(step))
+            # A Barrier prevents that: it is a limit that is never reached, and no condition is moved below a limit.
             return Barrier(rows, ALL_ROWS) if any(map(may_fail, conditions)) else rows
         return with_children(operator, [self.rewrite(child, (*above, operator)) for child in children(operator)])

@@ -6,6 +6,9 @@ can still skip partitions and use indexes.
 
 Where the list does not just filter rows, as under NOT or in the select list, the join computes a *mark*: a column that
 is true, false or NULL, as the OR would be.
+
+The *operands* are the compared values, here ``shop`` and ``receipt``. The *form* of a branch is its operands with the
+types of their constants. ``early`` terms of a filter are tested before the join, and ``late`` ones in or after it.
 """
 
 from __future__ import annotations
@@ -82,11 +85,15 @@ def join_row_list(operator: Relation, context: RuleContext) -> Relation | None:
         # A term that can fail waits for the list, which may guard it.
         late = [term for term in terms if any(node is found.written for node in subexpressions(term)) or may_fail(term)]
         early = [term for term in terms if term not in late]
+        # If the list is a whole term of the filter, and its OR has no other branches, a semi join is enough.
         if found.written in late and not found.others:
+            # Transposing the rows gives each operand its own IN list.
             early += map(InList, found.operands, zip(*found.rows, strict=True))
             late.remove(found.written)
             return Join("semi", _with_terms(operator, early), values, conjunction(equalities + late))
         operator = Filter(_with_terms(operator, early), conjunction(late))
+    # The OR is NULL if no listed row is equal, but one might be if the NULLs were known. If the list has no NULL, that
+    # can only happen where an operand is NULL.
     if_unknown = list(map(might_equal, found.operands, listed))
     if all(isinstance(value, Literal) and value.value is not None for row in found.rows for value in row):
         if_unknown.append(disjunction(list(map(is_null, found.operands))))
@@ -120,6 +127,7 @@ def _find_list(pending: list[Expression], rows_min: int) -> _RowList | None:
 
 def _collect_rows(written: Expression, branches: list[Expression]) -> _RowList | None:
     """Collect the branches that compare the same operands with constants of the same types as most others do."""
+    # For each form, the branches by their indexes, as in ``{form: {0: [(shop, 1), (receipt, 7)], 1: …}}``.
     forms: dict[object, dict[int, list[tuple[Expression, Expression]]]] = {}
     for index, branch in enumerate(branches):
         terms = conjuncts(branch)

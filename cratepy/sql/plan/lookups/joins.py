@@ -19,6 +19,14 @@ large joins, because they test up to a million keys far faster than such a list 
 A *slot* holds the rows of an input that has run first. A scan is *narrowed* once it has the condition with the keys. A
 *page* is the result of a LIMIT. If the join may drop rows, the page is computed in *rounds*, each from more of its
 input's first rows than the last (``pages``).
+
+A ``Link`` is an equality of a join: the rows of its ``key`` side are needed only if they match its ``value`` side. A
+``Path`` is the child indexes that lead to an operator. A *step* is something that runs before the rest: a ``Part``
+fills a slot, a ``KeyList`` lists its keys, and ``PageStart`` and ``PageEnd`` enclose the steps of a round. If a step
+finds too many keys, the lookups are *given up*, and the query runs as a plain join.
+
+``paths`` has the switches of optimizations. ``may_try`` and ``take_path`` return False for one that is switched off,
+and the latter also records its use. Tests can *force* them whatever the sizes, and ``pays`` then ignores its estimate.
 """
 
 from __future__ import annotations
@@ -117,6 +125,7 @@ def split_lookups(
     split.rest = planner.hand_over_keys(limited)
     if not pays(paths, not _regroups_in_rounds(split, sizes)):
         return None
+    # An early LIMIT is always worth it. Lookups alone have to spare most of the rows that the query would read.
     if limited is not query or (split.steps and pays(paths, sizes.spares_most_rows(split.rest))):
         return split
     return None
@@ -158,6 +167,7 @@ class _Planner:
 
     def limit_early(self, relation: Relation) -> Relation:
         """Apply each LIMIT of a tree before the joins and subqueries that allow it."""
+        # Nothing is taken out of a recursive query or a PromQL query.
         if isinstance(relation, RecursiveQuery | SeriesEvaluation):
             return relation
         if isinstance(relation, Limit) and (paged := self._plan_page(relation)) is not None:
@@ -170,6 +180,7 @@ class _Planner:
         if wanted is None or not _may_run_first(limit):
             return None
         inputs = [found for found in list_page_inputs(limit, self._split.estimates) if self._has_large_scan(found.rows)]
+        # An input is complete if each of its rows gives a result, so it needs no rounds. The last is the deepest.
         if complete := [found for found in inputs if not found.may_drop]:
             if not take_path(AccessPath.EARLY_LIMITS, self._paths):
                 return None
@@ -209,6 +220,7 @@ class _Planner:
         share = min((self._sizes.estimate_share(lookup.scan, lookup.key, lookup.size) for lookup in others), default=1)
         # If a fortieth of the rows has a partner, rounds read 40 pages, and a direct lookup a fortieth of the table.
         page_rows = self._sizes.estimate(Limit(first.rows, wanted)).rows
+        # Rounds thus win if page_rows / share < share * table_rows. A share of 1 means that no other lookup helps.
         return share == 1 or page_rows < share * share * (estimate_cardinality(first.rows, self._split.estimates) or 0)
 
     def _read_in_rounds(self, limit: Limit, first: PageInput, wanted: Expression) -> Relation:
@@ -224,6 +236,7 @@ class _Planner:
         return Sort(page, limit.child.keys)
 
     def _start_page(self, count: Expression) -> SubqueryValue:
+        """Add a step that sets how many of an input's first rows are read, and return a reference to that number."""
         start = PageStart(value_slot=next(self._value_slots), count=count)
         self._split.steps.append(start)
         return SubqueryValue(start.value_slot, BIGINT)
@@ -294,6 +307,7 @@ class _Planner:
         """Make sure that the rows are kept with these values. Return their scan, and the source of each value."""
         if isinstance(rows, MaterializedScan) and rows.filter is None:
             sources = [column.source for value in values for column in rows.columns if reference(column) == value]
+            # Rows that are kept already can be reused if they store every value. Their position is not a stored value.
             if len(sources) == len(values) and ROW_POSITION not in sources:
                 return rows, sources
         size = self._sizes.estimate(rows)

@@ -3,6 +3,9 @@
 Each row of ``orders`` gives at least one row of ``orders LEFT JOIN customers``, so the first 25 results by
 ``orders.created`` come from the first 25 orders. An inner join may drop some of those. Its page is complete only if it
 turns out to be full, and is otherwise computed again from more orders.
+
+The *page* is the result of the LIMIT. A *path* is the child indexes that lead from the LIMIT to an operator. An
+``Apply`` evaluates a subquery for each row of its first input.
 """
 
 from __future__ import annotations
@@ -57,6 +60,7 @@ class PageInput(NamedTuple):
     #: Whether one of its rows may give no result, and whether it may give several.
     may_drop: bool = False
     may_repeat: bool = False
+    #: True if a join or a subquery lies between it and the LIMIT. Only then does an earlier limit save work.
     is_joined: bool = False
     #: The keys of the highest GROUP BY above, if any. Its groups stay whole only if these tell all rows apart.
     group_keys: tuple[Expression, ...] = ()
@@ -94,6 +98,7 @@ def _step_down(above: PageInput, estimates: Estimates) -> PageInput | None:
     indexes: tuple[int, ...] = (0,)
     match step := above.rows:
         case Project(items=items) | Aggregation(keys=items) if items:
+            # Express the sort keys and the group keys in the columns of the operator's input.
             values = {item.id: item.expression for item in items}
             above = above._replace(
                 order=map_keys(above.order, lambda key: substitute(key, values)),
@@ -109,6 +114,7 @@ def _step_down(above: PageInput, estimates: Estimates) -> PageInput | None:
             above = above._replace(is_joined=True)
         case Join(kind=kind) if kind in _KEPT_SIDE:
             indexes, other = (_KEPT_SIDE[kind],), 1 - _KEPT_SIDE[kind]
+            # A kept row gives several results unless the join's keys are unique on the other side.
             equated = [pair[other] for pair in find_equi_join_keys(step)]
             may_repeat = above.may_repeat or not _is_unique(children(step)[other], equated, estimates)
             above = above._replace(is_joined=True, may_repeat=may_repeat)
@@ -132,6 +138,7 @@ def _find_deciding_keys(order: tuple[SortKey, ...], rows: Relation, estimates: E
 
     def is_computable(key: SortKey) -> bool:
         is_small = count_nodes(key.expression, up_to=TRACED_NODES_MAX) < TRACED_NODES_MAX
+        # The key must read at least one column, and only columns of ``rows``.
         return is_small and frozenset() < column_ids(key.expression) <= ids and not may_fail(key.expression)
 
     leading = tuple(takewhile(is_computable, order))

@@ -5,6 +5,9 @@ The estimates are hopeful, because the real number of keys decides: an attempt t
 For example, ``users WHERE email = $1`` is *guessed* to be small if there are no statistics of ``email``, because
 applications use such a condition to find few rows. Its ids are then worth handing to a scan of a million orders, but
 not to one of a hundred. ``joins`` asks all such questions through one ``Sizes`` for each query.
+
+To *narrow* a scan is to give it a condition with such keys. Its *partners* are the rows that have one of them. A
+*restriction* is a scan's filter as a tree of AND (``AllOf``), OR, and single comparisons (``Term``).
 """
 
 from __future__ import annotations
@@ -114,6 +117,8 @@ class Sizes:
         if self._is_forced:
             return limits.LOOKUP_VALUES_MAX
         values, rows = self._count_values(scan, key), self._estimates.rows(scan) or 1
+        # Each key finds ``rows / values`` rows. With a million rows and 100,000 values, 819 keys find the most partners
+        # that are allowed, and 128 count as few. The larger number applies, within the two general limits.
         with_few_partners = values * LOOKUP_PARTNERS_MAX / rows
         few = max(min(keys, values * share) for keys, share in _FEW_KEYS)
         return int(min(limits.LOOKUP_VALUES_MAX, values * LOOKUP_SELECTIVITY_MAX, max(few, with_few_partners)))
@@ -162,6 +167,7 @@ class Sizes:
                 return _MAYBE_SMALL
             case Aggregation(keys=()):
                 return Size(is_guess=False, rows=1)
+            # A Barrier is a Limit that is never reached, so it says nothing about the size.
             case Limit(count=count) if count is not None and not isinstance(rows, Barrier):
                 size = Size(is_guess=False, rows=(count.value or math.inf) if isinstance(count, Literal) else _FEW_ROWS)
                 return size if size.is_small else self.estimate(rows.child)
@@ -178,6 +184,7 @@ class Sizes:
         """Return True for a condition that applications use to find few rows, and that statistics cannot judge."""
         if not isinstance(restriction, Term):
             found = (self._may_be_selective(part, scan) for part in restriction.parts)
+            # One selective part is enough for an AND, whereas an OR needs all of its parts to be selective.
             return any(found) if isinstance(restriction, AllOf) else all(found)
         if restriction.is_negated or isinstance(restriction.operand, SubqueryValue):
             return False
@@ -190,6 +197,7 @@ class Sizes:
                 return isinstance(value.value, str) and value.type.kind is not TypeKind.NUMERIC
             return not isinstance(value, SubqueryValue)
         if restriction.operator in _PATTERNS:
+            # A pattern counts as selective unless it is known to begin with a wildcard.
             return not (isinstance(value, Literal) and str(value.value).startswith("%"))
         # Among the others are the tests of one column, such as "$1 = ANY(tags)" and "paid IS NULL".
         return len(column_ids(restriction.condition)) == 1

@@ -3,6 +3,10 @@
 In ``a LEFT JOIN (SELECT k, count(*) FROM b GROUP BY k) g ON g.k = a.id``, only those rows of ``b`` are needed whose
 ``k`` is an ``id`` of ``a``. ``list_links`` finds the equality, ``find_scans`` follows ``g.k`` to the scan of ``b``, and
 ``list_sources`` follows ``a.id``.
+
+A ``Barrier`` separates a view from its reader, whose expressions must not see the rows that the view hides. An
+``Apply`` evaluates a correlated subquery, in which an *outer* column is one of the enclosing query. ``frozenset() < ids
+<= others`` says that there is at least one id, and that all are among the others.
 """
 
 from __future__ import annotations
@@ -170,6 +174,8 @@ def _find_filterable_inputs(key: Operand) -> tuple[int, ...]:
             return _PRESERVED_SIDES[kind]
         case SetOperation(kind="union_all", children=branches):
             return tuple(range(len(branches)))
+        # A grouping or a window can lose whole groups, so the key may read only the columns that define those. Types
+        # whose equal values have several forms, such as 0.0 and -0.0, are left out: a filter could split a group.
         case Aggregation(keys=items):
             groups = [{item.id for item in items if not has_several_forms(item.expression.type)}]
         case WindowCalculation(items=items):

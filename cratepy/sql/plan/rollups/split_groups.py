@@ -28,6 +28,7 @@ def find_splitting_times(rollup: Rollup, aggregates: Iterable[Item]) -> Spans:
     lower, expired = rollup.lower, rollup.progress.expired
     if lower is None or expired is None or not rollup.progress.has_expired_rows:
         return ()
+    # ``outputs`` has the expression of each column of the lower rollup, and ``below`` the aggregates that those use.
     outputs = {column.oid: output for column, output in zip(lower.table.columns, lower.outputs, strict=False)}
     below = {item.id: item.expression for item in lower.groups.aggregates}
     # These columns of the lower rollup use none of its aggregates, so they are equal in both parts of a group.
@@ -37,6 +38,7 @@ def find_splitting_times(rollup: Rollup, aggregates: Iterable[Item]) -> Spans:
         """Return True if the aggregate has the same result whether a lower group arrives whole or in parts."""
         assert isinstance(aggregate, Aggregate)
         if column_ids(aggregate) <= keys:
+            # An aggregate of keys sees the same value once for each part, so it must ignore repetitions.
             return aggregate.is_distinct or aggregate.function in _IDEMPOTENT
         if aggregate.filter is not None and not column_ids(aggregate.filter) <= keys:
             return False
@@ -49,6 +51,7 @@ def find_splitting_times(rollup: Rollup, aggregates: Iterable[Item]) -> Spans:
     grouped_by = column_ids(*rollup.groups.conditions, *(key.expression for key in rollup.groups.keys))
     if not lower.having and grouped_by <= keys and all(is_exact(item.expression) for item in aggregates):
         return ()
+    # The result is one span: all times before the point up to which rows have expired.
     return unite([(EARLIEST, expired.to_ticks(lower.bucketing.column.type.unit))])
 
 

@@ -16,6 +16,7 @@ from cratepy.types.data_types import TSQUERY
 
 def inline_search_queries(relation: Relation) -> Relation:
     """Replace the columns in ``@@`` that hold the same query in all rows by the expressions of those queries."""
+    # A scalar function in FROM is planned as a projection of VALUES. Without one, the tree need not be rebuilt.
     rows = (step for step in operators(relation) if isinstance(step, Project) and isinstance(step.child, Values))
     return map_relations(relation, _inline) if any(map(_find_queries, rows)) else relation
 
