@@ -52,6 +52,8 @@ All fixtures were made by killing the nodes.
   of which one is a single row, and one has several rows and a delete.
 - ``nodes_32``: an enforced foreign key, a check that is NOT VALID, the types of PostgreSQL's text search with an index
   of lexemes, and the undo log of an open transaction that has created a table, added a column and renamed another.
+- ``nodes_33``: a database, an index that is only recorded, a view that compares trigrams, a foreign key that sets one
+  of its columns to NULL, and a renamed table.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -833,6 +835,24 @@ def test_enforced_keys_lexemes_and_an_undo_log_outlast_an_upgrade(tmp_path: Path
             (0, "'7':3 'kettl':2 'new':1", "'new'", "simple"),
             (7, "'7':3 'kettl':2 'leak':1", "'kettl' & 'leak'", "english"),
         ]
+
+
+def test_a_database_and_a_recorded_index_outlast_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_33.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    with cluster, psycopg.connect(cluster.nodes[0].dsn, autocommit=True) as client:
+        wait_until_green(cluster.nodes[0])
+        client.execute("SET profile = 'postgres'")
+        assert client.execute("SELECT * FROM alike").fetchall() == [("kettle",)]
+        client.execute("DROP INDEX children_data")
+        client.execute("DELETE FROM parents WHERE id = 2")
+        assert client.execute("SELECT id, tenant, parent FROM children").fetchall() == [(1, 1, None)]
+        key_names = "SELECT conname FROM pg_constraint WHERE conrelid = 'keyed'::regclass"
+        assert client.execute(key_names).fetchall() == [("renamed_pkey",)]
+        assert client.execute("SELECT * FROM tests.inside").fetchall() == []
+        client.execute("DROP DATABASE tests")
+        with pytest.raises(psycopg.errors.UndefinedTable):
+            client.execute("SELECT * FROM tests.inside")
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
