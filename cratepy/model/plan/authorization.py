@@ -196,10 +196,10 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             _require_on_all(access, "DDL", command.names)
             _authorize_dependent_views(command.names, state, access, cascade=command.cascade)
         case commands.CreateSchema(is_database=True):
-            _authorize_database(command.name, access.without_database())
+            authorize_database(command.name, access.without_database())
         case commands.DropSchema(is_database=True):
             for schema in command.names:
-                _authorize_database(schema, access.without_database())
+                authorize_database(schema, access.without_database())
                 _authorize_drop_schema(schema, state, access.without_database(), cascade=True)
         case commands.CreateSchema() if command.name in state.databases:
             access.require("DDL", command.name)  # Tools empty a database by dropping and creating its schema.
@@ -455,7 +455,7 @@ def _authorize_swap(command: commands.SwapTables, state: ClusterState, access: A
         _authorize_dependent_views((command.source,), state, access, cascade=False)
 
 
-def _authorize_database(name: str, access: Access) -> None:
+def authorize_database(name: str, access: Access) -> None:
     """Require DDL on the schema of a database, which need not exist."""
     if not access.may("DDL", name):
         grant = f"GRANT ALL ON SCHEMA {quote_identifier(name)} TO {quote_identifier(access.user)}"

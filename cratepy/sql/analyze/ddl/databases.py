@@ -7,6 +7,7 @@ from typing import Final
 from cratepy.errors import DatabaseInUse, UnsupportedFeature
 from cratepy.model.catalog.names import RelationName, check_relation_name, quote_identifier
 from cratepy.model.cluster.commands import CreateSchema, DropSchema
+from cratepy.model.plan.authorization import authorize_database
 from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse.statement_tree import CreateDatabaseNode, DropDatabaseNode
@@ -37,6 +38,7 @@ _ADVICE: Final = {
 
 def create_database(context: Context, node: CreateDatabaseNode) -> Plan:
     """Return the plan for CREATE DATABASE. Raise UnsupportedFeature for an option that would not be obeyed."""
+    authorize_database(node.name, context.catalog.access.without_database())
     # Only the name of the schema is to be checked, so any valid name will do for the table.
     check_relation_name(RelationName(node.name, "t"))
     for option, value in node.options:
@@ -60,5 +62,6 @@ def drop_database(context: Context, node: DropDatabaseNode) -> Plan:
     if node.if_exists and not is_visible:
         context.catalog.has_hidden_object |= node.name in context.catalog.state.databases
         return NoOperationPlan(notice=f'database "{node.name}" does not exist, skipping')
+    authorize_database(node.name, access.without_database())
     command = DropSchema(names=(node.name,), if_exists=node.if_exists, cascade=True, is_database=True)
     return CommandPlan(command=command)

@@ -68,6 +68,8 @@ NEEDS = {
     "REFRESH MATERIALIZED VIEW m": "DDL doc.m",
     "DROP VIEW v": "DDL doc.v",
     "DROP SCHEMA IF EXISTS n": "DDL n",
+    "CREATE DATABASE n": "DDL n",
+    "DROP DATABASE n": "DDL n",
     "CREATE ANALYZER a (TOKENIZER standard)": "DDL",
     "DROP ANALYZER a": "DDL",
     "ALTER TABLE t ADD COLUMN z int": "DDL doc.t",
