@@ -35,11 +35,11 @@ class MetRows:
         if conflicting:
             self.has_conflicts = True
             positions = sorted(conflicting)
-            has_conflict = np.zeros(len(ids), bool)
+            has_conflict: np.ndarray = np.zeros(len(ids), bool)
             has_conflict[positions] = True
             stored = pa.array(list(map(conflicting.get, positions)), pa.string())
             met = pc.replace_with_mask(met, pa.array(has_conflict), stored)
-        is_written = np.ones(len(ids), bool)
+        is_written: np.ndarray = np.ones(len(ids), bool)
         is_written[list(skipped)] = False
         self._ids.append(met)
         self._are_written.append(is_written)

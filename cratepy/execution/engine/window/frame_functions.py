@@ -259,7 +259,7 @@ def _collect(function: FrameFunction, arguments: Sequence[Any], ranges: list[Ran
     # The running total of the bytes of the frames. A new piece begins wherever it passes a multiple of the limit.
     gathered = (bytes_before[ends] - bytes_before[starts]).sum(axis=1).cumsum()
     pieces, result_bytes = [], 0
-    cuts = np.flatnonzero(np.diff(gathered // _GATHERED_BYTES)) + 1
+    cuts: np.ndarray = np.flatnonzero(np.diff(gathered // _GATHERED_BYTES)) + 1
     for frames in np.split(np.arange(len(starts)), cuts):
         function.check()
         lengths = (ends[frames] - starts[frames]).ravel()

@@ -127,7 +127,7 @@ def _line_up(layout: Layout, key: pa.Array, far: int, *, is_descending: bool) ->
     Partitions are far from each other, and so are NULL and the other keys. If ``far`` is 3, a partition with the keys
     1, 2, 50 and another with the key 3 become 0, 1, 4, 7.
     """
-    signed = to_numbers(key.view(pa.int32()) if key.type == pa.date32() else key).astype(np.int64)
+    signed: np.ndarray = to_numbers(key.view(pa.int32()) if key.type == pa.date32() else key).astype(np.int64)
     numbers: np.ndarray = signed.view(np.uint64)  # The difference of two signed numbers could overflow.
     # Inverting the bits reverses the order, which makes the gaps of a descending key positive.
     gaps = np.minimum(np.diff(~numbers if is_descending else numbers), np.uint64(far)).astype(np.int64)

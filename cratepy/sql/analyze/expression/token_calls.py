@@ -22,7 +22,8 @@ def add_custom_analyzers(context: Context, function: str, arguments: tuple[Expre
         return arguments
     defaults = (Literal(DEFAULT_ANALYZER, TEXT), Literal(NEWEST_ANALYZER_VERSION, INTEGER))
     given_options = len(arguments) - 1
-    text, name, version = (*arguments, *defaults[given_options:])
+    completed = [*arguments, *defaults[given_options:]]
+    text, name, version = completed
     custom = context.catalog.state.analyzers.values()
     wanted = [analyzer for analyzer in custom if not isinstance(name, Literal) or name.value == analyzer.name]
     return text, name, version, Literal(msgspec.json.encode(wanted).decode(), TEXT)
