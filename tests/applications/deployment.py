@@ -1,7 +1,6 @@
 """Runs an application through its driver in ``programs``, and starts it again after a fault, as a supervisor would."""
 
 import contextlib
-import json
 import os
 import subprocess
 import sys
@@ -49,7 +48,7 @@ class Deployment:
         assert fault.has_happened, f"{step} has ended too early: {self.relay.errors[-5:]}\n{self._read_end_of_log()}"
 
     def read_results(self):
-        return json.loads((self.directory / "results.json").read_text())
+        return (self.directory / "results.json").read_text()
 
     def _run_once(self, step):
         programs = INSTALLED / f"application-{self.name}" / "bin"

@@ -5,6 +5,8 @@ killed before another COMMIT, and stays away. PostgreSQL loses all connections i
 refused statements of the two runs are then compared. The user is prepared by the statements of the manual.
 """
 
+import difflib
+import pprint
 from typing import NamedTuple
 
 import psycopg
@@ -46,7 +48,7 @@ pytestmark = [pytest.mark.long, pytest.mark.processes, pytest.mark.timeout(1_800
 
 
 class Outcome(NamedTuple):
-    results: object
+    results: str
     schema: dict
     errors: list
 
@@ -96,8 +98,14 @@ def test_the_program_survives_faults_and_has_the_results_that_it_has_on_postgres
         pytest.skip("needs PostgreSQL: apt-get install postgresql")
     expected = run_on_postgres(name, tmp_path / "postgres")
     found = run_on_cratepy(name, tmp_path / "cratepy")
-    assert found.results == expected.results
-    assert found.schema == expected.schema
     usual = {(error.sqlstate, error.statement) for error in expected.errors}
     further = [error for error in found.errors if (error.sqlstate, error.statement) not in usual]
-    assert [error for error in further if not error.statement.startswith(PROGRAMS[name].refused)] == []
+    # A run takes minutes, so one failure reports all that differs.
+    differences = {
+        "results": list(difflib.unified_diff(expected.results.splitlines(), found.results.splitlines())),
+        "errors": [error for error in further if not error.statement.startswith(PROGRAMS[name].refused)],
+        **{f"missing {subject}": expected.schema[subject] - found.schema[subject] for subject in SCHEMA},
+        **{f"further {subject}": found.schema[subject] - expected.schema[subject] for subject in SCHEMA},
+    }
+    if any(differences.values()):
+        pytest.fail(pprint.pformat(differences, width=120))

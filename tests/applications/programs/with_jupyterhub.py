@@ -61,10 +61,12 @@ def enrol(name):
 
 def describe(name):
     user = api("GET", f"users/{name}?include_stopped_servers")
+    tokens = api("GET", f"users/{name}/tokens")["api_tokens"]
     return {
-        **{key: user[key] for key in ("name", "admin", "groups", "roles")},
+        **{key: user[key] for key in ("name", "admin", "groups")},
+        "roles": sorted(user["roles"]),
         "servers": [(server["stopped"], server["user_options"]) for server in user["servers"].values()],
-        "tokens": [(token["note"], token["scopes"]) for token in api("GET", f"users/{name}/tokens")["api_tokens"]],
+        "tokens": [(token["note"], sorted(token["scopes"])) for token in tokens],
         "shares": sorted(share["server"]["user"]["name"] for share in api("GET", f"users/{name}/shared")["items"]),
     }
 
