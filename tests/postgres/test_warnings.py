@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from datetime import datetime
 
 import pytest
 
@@ -74,6 +75,34 @@ def test_a_client_that_fetches_only_the_first_row_is_warned(cluster, query):
         return told
 
     assert count_guesses(with_asyncpg(cluster.nodes[0], fetch_first)) == 1
+
+
+@pytest.mark.parametrize("way", ["one by one", "batch", "copy"])
+def test_infinite_timestamps_become_finite_with_one_warning(cluster, way):
+    # asyncpg sends these two as -infinity and infinity.
+    rows = [(n, moment, [None, moment]) for n, moment in enumerate([datetime.min, datetime.max] * 100)]
+    insert = "INSERT INTO extremes VALUES ($1, $2, $3)"
+
+    async def write_and_read(connection):
+        told = []
+        connection.add_log_listener(lambda _, notice: told.append(notice.message))
+        await connection.execute("CREATE TABLE extremes (n INT, moment TIMESTAMP(6), moments TIMESTAMP(6)[])")
+        if way == "copy":
+            await connection.copy_records_to_table("extremes", records=rows)
+        elif way == "batch":
+            await connection.executemany(insert, rows)
+        else:
+            for row in rows:
+                await connection.execute(insert, *row)
+        assert [tuple(row) for row in await connection.fetch("SELECT * FROM extremes ORDER BY n")] == rows
+        assert [warning for warning in told if "infinity" in warning] == [
+            "-infinity and infinity became 0001-01-01 and 9999-12-31, because timestamps are finite"
+        ]
+        between = "SELECT count(*) FROM extremes WHERE moment >= $1::timestamptz AND moment <= $2"
+        assert await connection.fetchval(between, datetime.min, datetime.max) == len(rows)
+        await connection.execute("DROP TABLE extremes")
+
+    with_asyncpg(cluster.nodes[0], write_and_read)
 
 
 def test_warnings_that_arise_with_the_rows_reach_the_client_once(cluster, connect, tmp_path):

@@ -19,8 +19,8 @@ from cratepy.errors import CrateError
 from cratepy.execution.column_values import column_of_raw_values
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.plan.external import ForeignQuery
-from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.changed_values import CUT_DIGITS, MOVED_BOUNDS, describe_changed_texts
+from cratepy.protocols.postgres.infinite_times import REPLACED_INFINITY, replace_infinities
 from cratepy.protocols.postgres.oids import CHAR_OID, OID_OID, PARAMETER_TYPES
 from cratepy.protocols.postgres.parameters import ARRAY_DIMENSIONS_MAX, Decoder, column_decoder, parameter_decoder
 from cratepy.types.arrow import arrow_type
@@ -56,9 +56,8 @@ _BINARY_KINDS: Final = (
         TypeKind.TIMETZ,
     }
 )
-#: PostgreSQL's ``-infinity`` and ``infinity`` are read as the first and last instants of the years 1 to 9999.
+#: PostgreSQL's ``infinity`` is read as a moment of this day.
 _LAST_DAY: Final = YEAR_10000 - TICKS_PER_DAY
-_LAST_TIMESTAMP: Final = YEAR_10000 - 1
 _OID_ARRAY_OID: Final = 1028
 _MONEY_OID: Final = 790
 #: Where a binary array has its number of dimensions and its first index.
@@ -168,21 +167,16 @@ def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa
     remote = PARAMETER_TYPES.get(oid, TEXT)
     if innermost(declared).has_micros:
         remote = with_micros(remote)
+    if innermost(remote).kind in DATETIME_KINDS:
+        cells = replace_infinities(cells, remote)
     if not is_read_in_binary(oid):
         is_list = declared.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR)
         values = column_decoder(declared if is_list else TEXT, 0, is_binary=False)(cells)
     elif remote.element is not None:
         is_json = declared.element is not None and declared.element.kind in JSON_TEXT_KINDS
         element = declared.element if is_json and remote.element.kind == TypeKind.OBJECT else remote.element
-        for infinite, moment in (
-            _infinity_replacements(remote.element).items() if remote.element.kind in DATETIME_KINDS else ()
-        ):
-            size = struct.pack(">i", len(moment))  # The length prefix of each element.
-            cells = [cell and cell.replace(size + infinite, size + moment) for cell in cells]
         values = [None if cell is None else _array_decoder(element, oid, cell[3])(cell) for cell in cells]
     else:
-        if remote.kind in DATETIME_KINDS and not (finite := _infinity_replacements(remote)).keys().isdisjoint(cells):
-            cells = [cell and finite.get(cell, cell) for cell in cells]
         values = column_decoder(remote, oid, is_binary=True)(cells)
     if innermost(declared).has_micros and is_read_in_binary(oid) and remote != declared:
         values = [convert(value, remote, declared) for value in values]
@@ -200,13 +194,10 @@ def describe_change(cells: Sequence[bytes | None], oid: int, declared: DataType,
     remote = PARAMETER_TYPES[oid]
     values = list(filter(None, cells))
     if innermost(remote).kind in DATETIME_KINDS:
-        joined = b"".join(values)
-        for infinite in _infinity_replacements(innermost(remote)):
-            as_element = struct.pack(">i", len(infinite)) + infinite
-            if infinite in values or (remote.element is not None and as_element in joined):
-                return "-infinity and infinity became 0001-01-01 and 9999-12-31. Declare it as text to keep them"
+        if replace_infinities(list(values), remote) != values:
+            return f"{REPLACED_INFINITY}. Declare it as text to keep them"
         if remote.is_timestamp and declared.is_timestamp and not declared.has_micros:
-            return CUT_DIGITS if (np.frombuffer(joined, ">i8") % 1000).any() else None
+            return CUT_DIGITS if (np.frombuffer(b"".join(values), ">i8") % 1000).any() else None
     if remote.element is not None and not is_crate:
         packed_1 = struct.pack(">i", 1)
         if any(value[_FIRST_INDEX] not in (packed_1, b"") for value in values):
@@ -225,10 +216,3 @@ def _array_decoder(element: DataType, oid: int, dimensions: int) -> Decoder:
     for _ in range(min(max(dimensions, 1), ARRAY_DIMENSIONS_MAX)):
         element = array_of(element)
     return parameter_decoder(element, oid, is_binary=True)
-
-
-def _infinity_replacements(remote: DataType) -> dict[bytes, bytes]:
-    """Return a map from the binary encodings of the two infinities to the finite values that replace them."""
-    code, bits, last = (">i", 31, _LAST_DAY) if remote.kind == TypeKind.DATE else (">q", 63, _LAST_TIMESTAMP)
-    encode = binary_encoder(DataType(remote.kind))
-    return {struct.pack(code, -(2**bits)): encode(YEAR_1), struct.pack(code, 2**bits - 1): encode(last)}

@@ -18,7 +18,7 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
-from cratepy.errors import ProtocolViolation, UnsupportedFeature
+from cratepy.errors import ConversionError, ProtocolViolation, UnsupportedFeature
 from cratepy.execution.results import Result
 from cratepy.functions.exact_values import ValueChanged, keep_value, read_text
 from cratepy.functions.scalar.operators import array_depth
@@ -30,6 +30,7 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.settings.client_encodings import Encoding
 from cratepy.protocols.postgres.binary import to_result_type
 from cratepy.protocols.postgres.encoder import column_formats
+from cratepy.protocols.postgres.infinite_times import REPLACED_INFINITY, replace_infinities
 from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.oids import UNSPECIFIED_OIDS, parameter_type
 from cratepy.protocols.postgres.parameters import (
@@ -157,7 +158,7 @@ class PreparedStatement:
     ) -> None:
         #: Decoders add to this list, and its owner sends the warnings. Each is given once for the statement.
         self.warnings = [] if warnings is None else warnings
-        self._cut_keys: set[str] = set()
+        self._given_warnings: set[str] = set()
         self._converts_text = converts_text
         self.name = name
         self.text = text
@@ -327,6 +328,7 @@ class PreparedStatement:
             # Each step wraps the decoders so far, so the last one, the conversion to UTF-8, sees the bytes first.
             found = self._in_zone(found, formats, decode_in_zone)
             self._spell_digits(found, formats, decode_spelled)
+            self._accept_infinities(found, formats)
             self._watch_keys(found, formats)
             self._convert_text(found, formats, _decode_converted)
             self._decoders[formats] = found
@@ -376,6 +378,7 @@ class PreparedStatement:
         ]
         found = self._in_zone(found, formats, decode_column_in_zone)
         self._spell_digits(found, formats, decode_spelled_column)
+        self._accept_infinities(found, formats)
         self._watch_keys(found, formats)
         self._convert_text(found, formats, _decode_converted_column)
         return found
@@ -387,6 +390,30 @@ class PreparedStatement:
         for i, (data_type, is_binary) in enumerate(self._wire_forms(formats)):
             if convert := value_converter(data_type, encoding.to_utf8, is_binary=is_binary, oid=self._declared_oid(i)):
                 decoders[i] = partial(wrapper, decoders[i], convert)
+
+    def _accept_infinities(self, decoders: list[Any], formats: tuple[int, ...]) -> None:
+        """Wrap the decoders of timestamps in binary format, so that an infinite one becomes finite with a warning."""
+        for i, (data_type, is_binary) in enumerate(self._wire_forms(formats)):
+            if is_binary and innermost(data_type).is_timestamp:
+                decoders[i] = partial(self._decode_infinite, decoders[i], data_type)
+
+    def _decode_infinite(self, decode: Callable[[Any], Any], data_type: DataType, data: Any) -> Any:
+        """Decode one parameter or a column of them. Infinities are rare, so they are only sought after an error."""
+        try:
+            return decode(data)
+        except ConversionError:
+            if isinstance(data, bytes):
+                decoded = decode(replace_infinities([data], data_type)[0])
+            else:
+                cells = data.items() if isinstance(data, RepeatedColumn) else data
+                decoded = decode(replace_infinities(list(cells), data_type))
+        self._warn_once(f"{REPLACED_INFINITY}, because timestamps are finite")
+        return decoded
+
+    def _warn_once(self, warning: str) -> None:
+        if warning not in self._given_warnings:
+            self._given_warnings.add(warning)
+            self.warnings.append(warning)
 
     def _watch_keys(self, decoders: list[Any], formats: tuple[int, ...]) -> None:
         """Wrap the decoders of the parameters that may lose digits or bounds, so that they warn of it."""
@@ -410,15 +437,13 @@ class PreparedStatement:
         loss = find_parameter_loss(
             (data,) if isinstance(data, bytes) else data, target, is_binary_array=is_binary_array
         )
-        if loss is not None and loss not in self._cut_keys:
-            self._cut_keys.add(loss)
-            self.warnings.append(loss)
+        if loss is not None:
+            self._warn_once(loss)
         return decoded
 
     def _warn_of_digits(self, warning: str, times: Any, *, are_numbers: bool) -> None:
-        if warning not in self._cut_keys and has_finer_parameters(times, are_numbers=are_numbers):
-            self._cut_keys.add(warning)
-            self.warnings.append(warning)
+        if warning not in self._given_warnings and has_finer_parameters(times, are_numbers=are_numbers):
+            self._warn_once(warning)
 
     def _decode_range(self, decode: Callable[[Any], Any], warning: str, is_binary: bool, data: Any) -> Any:
         """Decode one range of times or a column of them, and add the warning if a bound loses digits."""
