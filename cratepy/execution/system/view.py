@@ -31,7 +31,7 @@ from cratepy.types.registry import postgres_type_oid
 
 #: Matches a default that calls ``nextval``, as it is stored.
 _NEXTVAL: Final = re.compile(r"nextval\('((?:[^']|'')*)'::regclass\)")
-_STRING: Final = re.compile(r"'(?:[^']|'')*+'")
+_STRING: Final = re.compile(r"'(?>[^']|'')*+'")
 #: How PostgreSQL shows the common defaults, in whichever case they were written.
 _SPELLINGS: Final = {
     "null": None,
