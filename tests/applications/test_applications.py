@@ -36,13 +36,12 @@ PROGRAMS = {
 }
 #: The classes of SQLSTATEs that faults and races cause: connections, constraints, transactions, locks and shutdowns.
 EXPECTED_ERRORS = ("08", "23", "25P02", "40", "55P03", "57")
-#: PostgreSQL cuts names to 63 bytes, and cratepy keeps them whole. One of Wagtail's constraints has 64.
 SCHEMA = {
     "columns": """SELECT table_name, column_name, data_type, character_maximum_length, is_nullable
         FROM information_schema.columns WHERE table_schema = 'public'""",
-    "constraints": """SELECT relname, left(conname, 63), contype, convalidated FROM pg_constraint
+    "constraints": """SELECT relname, conname, contype, convalidated FROM pg_constraint
         JOIN pg_class ON pg_class.oid = conrelid WHERE relnamespace = 'public'::regnamespace""",
-    "indexes": "SELECT tablename, left(indexname, 63) FROM pg_indexes WHERE schemaname = 'public'",
+    "indexes": "SELECT tablename, indexname FROM pg_indexes WHERE schemaname = 'public'",
 }
 
 pytestmark = [pytest.mark.long, pytest.mark.processes, pytest.mark.timeout(1_800)]

@@ -409,3 +409,40 @@ def test_explain_analyze_takes_all_details_at_once(connect):
     (plan,) = session.execute(statement).fetchone()
     assert "Access Paths" in str(plan)
     assert run(connect(), statement) == "42601"
+
+
+@pytest.mark.parametrize("filling", ["x" * 70, "é" * 35])
+def test_long_names_of_indexes_and_constraints_are_cut(compare, filling):
+    a, b, c, d, e, f, g, h = (f"{letter}_{filling}" for letter in "abcdefgh")
+    listings = [
+        "SELECT indexname FROM pg_indexes WHERE tablename = 'named' ORDER BY 1",
+        "SELECT conname, convalidated FROM pg_constraint WHERE conrelid = 'named'::regclass ORDER BY 1",
+    ]
+    changes = [
+        f"""CREATE TABLE named (id int CONSTRAINT {a} PRIMARY KEY, n int CONSTRAINT {b} CHECK (n > 0), m int,
+            CONSTRAINT {c} UNIQUE (n), CONSTRAINT {d} FOREIGN KEY (m) REFERENCES t DEFERRABLE)""",
+        f"CREATE INDEX {e} ON named (m)",
+        f"CREATE INDEX {e}_differs_later ON named (n)",
+        f"ALTER INDEX {e} RENAME TO {f}",
+        f"DROP INDEX {f.encode()[:63].decode(errors='ignore')}",
+        f"INSERT INTO named VALUES (1, 1, 1) ON CONFLICT ON CONSTRAINT {c} DO NOTHING",
+        f"BEGIN; SET CONSTRAINTS {d} DEFERRED; INSERT INTO named VALUES (2, 2, 9); DELETE FROM named; COMMIT",
+        f"ALTER TABLE named ADD CONSTRAINT {e} CHECK (m > 0) NOT VALID",
+        f"ALTER TABLE named VALIDATE CONSTRAINT {e}",
+        f"ALTER TABLE named RENAME CONSTRAINT {e} TO {f}",
+        f"ALTER TABLE named ADD COLUMN k int CONSTRAINT {g} UNIQUE CONSTRAINT {h} REFERENCES t",
+        f"ALTER TABLE named DROP CONSTRAINT {b}, DROP CONSTRAINT {h}",
+        f"ALTER TABLE named DROP CONSTRAINT {a}, ADD CONSTRAINT {b} PRIMARY KEY (id, n)",
+    ]
+    compare([statement for change in changes for statement in (change, *listings)])
+
+
+def test_a_long_name_from_before_the_profile_can_still_be_used(connect):
+    name = "i" * 70
+    earlier = connect()
+    earlier.execute(f"CREATE TABLE doc.long_named (n int); CREATE INDEX {name} ON doc.long_named (n)")
+    listing = "SELECT indexname FROM pg_indexes WHERE tablename = 'long_named'"
+    assert earlier.execute(listing).fetchall() == [(name,)]
+    connect(options="-c profile=postgres").execute(f"DROP INDEX doc.{name}")
+    assert earlier.execute(listing).fetchall() == []
+    earlier.execute("DROP TABLE doc.long_named")

@@ -10,13 +10,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cratepy.model.catalog.foreign_keys import list_foreign_keys
 from cratepy.model.catalog.index_text import ListedIndex, list_indexes, name_index_columns
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition, primary_key_name, with_primary_key_name
 from cratepy.model.cluster.state import ClusterState
 
 #: PostgreSQL cuts longer names, so two indexes of a dump could get the same one.
-_NAME_BYTES: Final = 63
+NAME_BYTES_MAX: Final = 63
 
 
 def find_indexes(state: ClusterState, name: RelationName) -> list[ListedIndex]:
@@ -32,6 +33,15 @@ def list_taken_names(state: ClusterState, schema: str, *, without_table: Relatio
         if table.name.schema == schema and table.is_relation and table.name != without_table:
             names += (table.name, *(index.name for index in list_indexes(table)))
     return {name.name for name in names if name.schema == schema}
+
+
+def list_constraint_names(table: TableDefinition) -> set[str]:
+    """Return the names of a table's checks, foreign keys and indexes, which include that of its primary key."""
+    return {
+        *(check.name for check in table.checks),
+        *(index.name.name for index in list_indexes(table)),
+        *(key.name for key in list_foreign_keys(table)),
+    }
 
 
 def name_indexes(state: ClusterState, table: TableDefinition) -> TableDefinition:
@@ -68,10 +78,10 @@ def choose_name(table: str, columns: str, ending: str, taken: Collection[str]) -
 
 def _join_name(table: str, columns: str, ending: str) -> str:
     """Join the parts of a name, and shorten the longer of the first two until it fits, as PostgreSQL does."""
-    table, columns = table[:_NAME_BYTES], columns[:_NAME_BYTES]
+    table, columns = table[:NAME_BYTES_MAX], columns[:NAME_BYTES_MAX]
     while True:
         name = "_".join(filter(None, (table, columns, ending)))
-        if len(name.encode()) <= _NAME_BYTES:
+        if len(name.encode()) <= NAME_BYTES_MAX:
             return name
         if len(table) > len(columns):
             table = table[:-1]

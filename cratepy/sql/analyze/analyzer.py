@@ -43,6 +43,7 @@ from cratepy.sql.analyze.expression.operand_types import widen_shared_parameters
 from cratepy.sql.analyze.expression.option_values import ValuesWanted
 from cratepy.sql.analyze.expression.scales import find_column_scales
 from cratepy.sql.analyze.expression.session_calls import extract_session_calls
+from cratepy.sql.analyze.long_names import cut_long_names
 from cratepy.sql.analyze.option_parameters import describe_without_values
 from cratepy.sql.analyze.query import shows
 from cratepy.sql.analyze.query.lateral_locks import check_outer_values
@@ -167,6 +168,7 @@ def _analyze_statement(
         meant := context.name_after_only(node.name, node.alias)
     ):
         node = msgspec.structs.replace(node, name=meant, alias=None)
+    node = cut_long_names(context, node)
     check_statement_privileges(context, node)
     if parsed.parameter_places:
         raise ValuesWanted

@@ -30,12 +30,11 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.foreign_keys import format_foreign_key, list_foreign_keys, stop_enforcing
-from cratepy.model.catalog.index_text import list_indexes
 from cratepy.model.catalog.key_targets import check_key_columns, format_child_index, has_child_index
 from cratepy.model.catalog.names import AUDIT_LOG, BLOB_SCHEMA, quoted_name
 from cratepy.model.catalog.schema import NO_ACTION, ForeignKey, TableDefinition
 from cratepy.model.catalog.temporary_schemas import is_temporary
-from cratepy.model.cluster.index_names import choose_name
+from cratepy.model.cluster.index_names import choose_name, list_constraint_names
 from cratepy.model.plan.plans import ScriptPlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
@@ -104,7 +103,7 @@ def define_enforced_key(context: Context, table: TableDefinition, written: Forei
     """Return a new enforced key of a table, with its name. Raise PostgreSQL's error if it is wrong."""
     if written.match_type not in ("simple", "full"):
         raise UnsupportedFeature(f"MATCH {written.match_type.upper()} is not supported. Use MATCH SIMPLE or MATCH FULL")
-    taken = _list_constraint_names(table)
+    taken = list_constraint_names(table)
     if written.name in taken:
         raise DuplicateObject(f'constraint "{written.name}" for relation "{table.name.name}" already exists')
     parent = find_parent(context, table, written.target)
@@ -229,7 +228,7 @@ def _add_key(table: TableDefinition, key: ForeignKey, *, may_replace: bool) -> T
     # A key without a name equals one of any name, and it does not matter whether that one is enforced.
     if any(replace(key, name=key.name or other.name) == stop_enforcing(other) for other in known):
         return table
-    taken = _list_constraint_names(table)
+    taken = list_constraint_names(table)
     replaceable = {other.name for other in known if may_replace and not other.is_enforced}
     if key.name in taken - replaceable:
         raise SQLParseError(f'the table has another constraint named "{key.name}"')
@@ -244,11 +243,3 @@ def append_key(table: TableDefinition, key: ForeignKey) -> TableDefinition:
         raise SQLParseError(f"a table has at most {TABLE_FOREIGN_KEYS_MAX} foreign keys")
     first = column_at(table, key.columns[:1])
     return with_column(table, replace(first, foreign_keys=(*first.foreign_keys, key)))
-
-
-def _list_constraint_names(table: TableDefinition) -> set[str]:
-    return {
-        *(check.name for check in table.checks),
-        *(index.name.name for index in list_indexes(table)),
-        *(key.name for key in list_foreign_keys(table)),
-    }

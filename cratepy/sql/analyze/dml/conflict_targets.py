@@ -31,6 +31,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.stored_expressions import parse_stored_sql, table_scope
 from cratepy.sql.analyze.expression.stored_times import fold_constants
+from cratepy.sql.analyze.long_names import cut_name
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.statement_tree import OnConflict
 from cratepy.types.data_types import TEXT, TypeKind
@@ -49,13 +50,13 @@ def find_arbiters(
     None stands for the primary key and all unique indexes.
     """
     indexes = [index for index in table.unique_indexes if table.is_verified(index)]
-    if written.constraint is not None:
-        if table.primary_key and written.constraint == primary_key_name(table):
+    if (constraint := cut_name(context, written.constraint)) is not None:
+        if table.primary_key and constraint == primary_key_name(table):
             return (PRIMARY_KEY,)
-        found = [index for index in indexes if index.is_constraint and index.name == written.constraint]
+        found = [index for index in indexes if index.is_constraint and index.name == constraint]
         if not found:
             error = InvalidConflictTarget(
-                f"Conflict target {written.constraint} is not the primary key of {table.name}, nor one of its "
+                f"Conflict target {constraint} is not the primary key of {table.name}, nor one of its "
                 "enforced unique constraints"
             )
             error.sqlstate = "42704"  # PostgreSQL's undefined_object
