@@ -423,6 +423,7 @@ def test_long_names_of_indexes_and_constraints_are_cut(compare, filling):
             CONSTRAINT {c} UNIQUE (n), CONSTRAINT {d} FOREIGN KEY (m) REFERENCES t DEFERRABLE)""",
         f"CREATE INDEX {e} ON named (m)",
         f"CREATE INDEX {e}_differs_later ON named (n)",
+        f"SELECT '{e}'::regclass::text, to_regclass('{e}')::text",
         f"ALTER INDEX {e} RENAME TO {f}",
         f"DROP INDEX {f.encode()[:63].decode(errors='ignore')}",
         f"INSERT INTO named VALUES (1, 1, 1) ON CONFLICT ON CONSTRAINT {c} DO NOTHING",
@@ -435,6 +436,9 @@ def test_long_names_of_indexes_and_constraints_are_cut(compare, filling):
         f"ALTER TABLE named DROP CONSTRAINT {a}, ADD CONSTRAINT {b} PRIMARY KEY (id, n)",
     ]
     compare([statement for change in changes for statement in (change, *listings)])
+    compare(
+        [f"CREATE TABLE {'t' * 61} (id int PRIMARY KEY)", "SELECT conname FROM pg_constraint WHERE conname ~ '^ttt'"]
+    )
 
 
 def test_a_long_name_from_before_the_profile_can_still_be_used(connect):
@@ -443,6 +447,10 @@ def test_a_long_name_from_before_the_profile_can_still_be_used(connect):
     earlier.execute(f"CREATE TABLE doc.long_named (n int); CREATE INDEX {name} ON doc.long_named (n)")
     listing = "SELECT indexname FROM pg_indexes WHERE tablename = 'long_named'"
     assert earlier.execute(listing).fetchall() == [(name,)]
-    connect(options="-c profile=postgres").execute(f"DROP INDEX doc.{name}")
+    later = connect(options="-c profile=postgres")
+    # The name is still cut for another table.
+    later.execute(f"CREATE TABLE doc.other (n int CONSTRAINT {name} CHECK (n > 0))")
+    later.execute(f"ALTER TABLE doc.other DROP CONSTRAINT {name}; DROP TABLE doc.other")
+    later.execute(f"DROP INDEX doc.{name}")
     assert earlier.execute(listing).fetchall() == []
     earlier.execute("DROP TABLE doc.long_named")

@@ -23,7 +23,7 @@ from cratepy.model.catalog.dump_hints import ENFORCED_HINT, UNENFORCED_HINT, for
 from cratepy.model.catalog.foreign_keys import format_foreign_key, format_key_state, resolve_foreign_keys
 from cratepy.model.catalog.index_text import IndexPrinter, ListedIndex, list_indexes, list_unique_constraints
 from cratepy.model.catalog.keywords import format_identifier
-from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName
+from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName, truncate_name
 from cratepy.model.catalog.oids import constraint_oid, schema_oid, system_relation_oids
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.rule_text import make_carrier
@@ -44,7 +44,7 @@ from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.visibility import filter_visible
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.settings.session_settings import COMPATIBILITY, DUMP, DUMP_MODE, POSTGRES
+from cratepy.model.settings.session_settings import COMPATIBILITY, DUMP, DUMP_MODE, POSTGRES, PROFILE
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
@@ -204,12 +204,17 @@ def split_qualified_name(text: str) -> tuple[str, ...]:
 def _to_regclass(context: StatementContext, text: str) -> int | None:
     """Return the oid of the relation with this possibly qualified name, or None."""
     index = _get_catalog_index(context)
-    match split_qualified_name(text):
-        case (name,):
-            return _resolve_on_search_path(context, index, name)
-        case (*_, schema, name):
-            return index.oids.get(RelationName(schema, name))
-    return None
+    *qualifiers, name = split_qualified_name(text)
+
+    def find(name: str) -> int | None:
+        if qualifiers:
+            return index.oids.get(RelationName(qualifiers[-1], name))
+        return _resolve_on_search_path(context, index, name)
+
+    oid = find(name)
+    if oid is None and context.settings.get(PROFILE) == POSTGRES:  # The profile cuts the long names of indexes.
+        return find(truncate_name(name))
+    return oid
 
 
 def find_relation_name(context: StatementContext, relation: str | int) -> RelationName | None:

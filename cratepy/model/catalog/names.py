@@ -19,6 +19,8 @@ DEFAULT_SEARCH_PATH: Final = ("pg_catalog", "doc")
 CATALOG_NAME: Final = "crate"
 #: The user who has all privileges.
 SUPERUSER: Final = "crate"
+#: PostgreSQL cuts longer names, so two indexes of a dump could get the same one.
+POSTGRES_NAME_BYTES_MAX: Final = 63
 
 
 class RelationName(msgspec.Struct, frozen=True, gc=False, order=True):
@@ -101,3 +103,8 @@ def quote_identifier(name: str) -> str:
 def quoted_name(*parts: str) -> str:
     """Return a qualified name as SQL text with every component quoted, such as ``"doc"."select"``."""
     return ".".join('"' + part.replace('"', '""') + '"' for part in parts)
+
+
+def truncate_name(name: str) -> str:
+    """Return the part of a name that PostgreSQL would keep. A character is never split."""
+    return name.encode()[:POSTGRES_NAME_BYTES_MAX].decode(errors="ignore")

@@ -6,18 +6,14 @@ The state also has entries for partitions and for the hidden targets of resizes.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final
 
 from msgspec.structs import replace
 
 from cratepy.model.catalog.foreign_keys import list_foreign_keys
 from cratepy.model.catalog.index_text import ListedIndex, list_indexes, name_index_columns
-from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.names import POSTGRES_NAME_BYTES_MAX, RelationName, truncate_name
 from cratepy.model.catalog.schema import TableDefinition, primary_key_name, with_primary_key_name
 from cratepy.model.cluster.state import ClusterState
-
-#: PostgreSQL cuts longer names, so two indexes of a dump could get the same one.
-NAME_BYTES_MAX: Final = 63
 
 
 def find_indexes(state: ClusterState, name: RelationName) -> list[ListedIndex]:
@@ -60,11 +56,15 @@ def name_indexes(state: ClusterState, table: TableDefinition) -> TableDefinition
 
 
 def name_primary_key(state: ClusterState, table: TableDefinition) -> TableDefinition:
-    """Call an unnamed primary key ``t_pkey1`` if ``t_pkey`` is taken, as after an earlier ``t`` was renamed."""
+    """Call an unnamed primary key ``t_pkey1`` if ``t_pkey`` is taken, as after an earlier ``t`` was renamed.
+
+    The name of a table is shortened in it if that of the key would be too long for PostgreSQL.
+    """
     if not table.primary_key or table.primary_key_name is not None:
         return table
     taken = list_taken_names(state, table.name.schema, without_table=table.name)
-    if primary_key_name(table) not in taken:
+    name = primary_key_name(table)
+    if name not in taken and name == truncate_name(name):
         return table
     return with_primary_key_name(table, choose_name(table.name.name, "", "pkey", taken))
 
@@ -78,10 +78,10 @@ def choose_name(table: str, columns: str, ending: str, taken: Collection[str]) -
 
 def _join_name(table: str, columns: str, ending: str) -> str:
     """Join the parts of a name, and shorten the longer of the first two until it fits, as PostgreSQL does."""
-    table, columns = table[:NAME_BYTES_MAX], columns[:NAME_BYTES_MAX]
+    table, columns = table[:POSTGRES_NAME_BYTES_MAX], columns[:POSTGRES_NAME_BYTES_MAX]
     while True:
         name = "_".join(filter(None, (table, columns, ending)))
-        if len(name.encode()) <= NAME_BYTES_MAX:
+        if len(name.encode()) <= POSTGRES_NAME_BYTES_MAX:
             return name
         if len(table) > len(columns):
             table = table[:-1]

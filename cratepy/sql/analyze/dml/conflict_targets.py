@@ -50,7 +50,8 @@ def find_arbiters(
     None stands for the primary key and all unique indexes.
     """
     indexes = [index for index in table.unique_indexes if table.is_verified(index)]
-    if (constraint := cut_name(context, written.constraint)) is not None:
+    if written.constraint is not None:
+        constraint = cut_name(context, written.constraint, [table])
         if table.primary_key and constraint == primary_key_name(table):
             return (PRIMARY_KEY,)
         found = [index for index in indexes if index.is_constraint and index.name == constraint]

@@ -18,6 +18,7 @@ from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.limits import ARRAY_DEPTH_MAX
 from cratepy.model.catalog.cut_keys import WarningText
+from cratepy.model.catalog.names import truncate_name
 from cratepy.model.cluster.state import relation_oid
 from cratepy.model.plan.expressions import (
     Aggregate,
@@ -342,6 +343,10 @@ def _resolve_regclass(a: ExpressionAnalyzer, text: str) -> Expression:
         oid = sequence.oid
     if oid is None and (index := a.context.catalog.find_index(split_qualified_name(text))) is not None:
         oid = index.oid
+    if oid is None and a.context.has_postgres_profile:
+        *schema, name = split_qualified_name(text)
+        index = a.context.catalog.find_index((*schema, truncate_name(name)))
+        oid = None if index is None else index.oid
     if oid is None:
         raise RelationUnknown(f"Relation '{text}' unknown")
     return Literal(oid, REGCLASS)
