@@ -249,6 +249,7 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     key_parameters: dict[int, str] = {}
     numeric_keys: dict[int, DataType] = {}
     lossy_parameters: dict[int, DataType] = {}
+    rounded_parameters: dict[int, DataType] = {}
     may_overflow: bool = False
     search_parameters: tuple[int, ...] = ()
     is_cacheable: bool = True

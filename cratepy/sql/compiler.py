@@ -173,6 +173,7 @@ def compile_text(
                 key_parameters=analysis.key_parameters,
                 numeric_keys=analysis.numeric_keys,
                 lossy_parameters=analysis.lossy_parameters,
+                rounded_parameters=analysis.rounded_parameters,
                 may_overflow=analysis.may_overflow,
                 search_parameters=analysis.search_parameters,
                 parameter_places=parsed.parameter_places,

@@ -135,8 +135,11 @@ def decode_byte(data: bytes) -> int:
 
 
 def decode_date(data: bytes) -> int:
-    """Decode a date from PostgreSQL's binary format to milliseconds since 1970."""
-    return int(unpack_one(">i", data)) * TICKS_PER_DAY + POSTGRES_EPOCH
+    """Decode a date from PostgreSQL's binary format to milliseconds since 1970. Raises ValueError for infinity."""
+    days = int(unpack_one(">i", data))
+    if days in (2**31 - 1, -(2**31)):
+        raise ValueError("infinity")
+    return days * TICKS_PER_DAY + POSTGRES_EPOCH
 
 
 def decode_numeric(data: bytes) -> str:

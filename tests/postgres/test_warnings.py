@@ -3,7 +3,7 @@
 import json
 import subprocess
 import sys
-from datetime import datetime
+from datetime import date, datetime
 
 import pytest
 
@@ -96,13 +96,37 @@ def test_infinite_timestamps_become_finite_with_one_warning(cluster, way):
                 await connection.execute(insert, *row)
         assert [tuple(row) for row in await connection.fetch("SELECT * FROM extremes ORDER BY n")] == rows
         assert [warning for warning in told if "infinity" in warning] == [
-            "-infinity and infinity became 0001-01-01 and 9999-12-31, because timestamps are finite"
+            "-infinity and infinity became 0001-01-01 and 9999-12-31, because dates and timestamps are finite"
         ]
         between = "SELECT count(*) FROM extremes WHERE moment >= $1::timestamptz AND moment <= $2"
         assert await connection.fetchval(between, datetime.min, datetime.max) == len(rows)
         await connection.execute("DROP TABLE extremes")
 
     with_asyncpg(cluster.nodes[0], write_and_read)
+
+
+@pytest.mark.parametrize(
+    ("declared", "infinity", "stored"),
+    [
+        ("DATE", date.max, date.max),
+        ("DATE", date.min, date.min),
+        ("TIMESTAMP", datetime.max, datetime.max),
+        ("TIMESTAMP(3)", datetime.max, datetime.max.replace(microsecond=999_000)),
+        ("TIMESTAMP(0)", datetime.max, datetime.max.replace(microsecond=0)),
+    ],
+)
+def test_infinity_is_not_rounded_into_the_year_10000(cluster, declared, infinity, stored):
+    async def write_and_read(connection):
+        await connection.execute("SET compatibility = postgres")
+        await connection.execute(f"CREATE TABLE rounded (moment {declared})")
+        await connection.execute("INSERT INTO rounded VALUES ($1)", infinity)
+        await connection.executemany(f"INSERT INTO rounded VALUES ($1::{declared})", [[infinity]] * 2)
+        await connection.copy_records_to_table("rounded", records=[[infinity]])
+        found = await connection.fetch("SELECT moment FROM rounded WHERE moment <= $1", infinity)
+        await connection.execute("DROP TABLE rounded")
+        return [moment for (moment,) in found]
+
+    assert with_asyncpg(cluster.nodes[0], write_and_read) == [stored] * 4
 
 
 def test_warnings_that_arise_with_the_rows_reach_the_client_once(cluster, connect, tmp_path):

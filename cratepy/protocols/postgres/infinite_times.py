@@ -14,19 +14,11 @@ from cratepy.types.temporal import MICROS, TICKS_PER_DAY, YEAR_1, YEAR_10000
 from cratepy.types.wire_formats import encode_date, encode_timestamp, pack_int4
 
 REPLACED_INFINITY: Final = "-infinity and infinity became 0001-01-01 and 9999-12-31"
-_FINITE_DATES: Final = {
-    struct.pack(">i", -(2**31)): encode_date(YEAR_1),
-    struct.pack(">i", 2**31 - 1): encode_date(YEAR_10000 - TICKS_PER_DAY),
-}
-_FINITE_TIMESTAMPS: Final = {
-    struct.pack(">q", -(2**63)): encode_timestamp(MICROS.year_1, MICROS),
-    struct.pack(">q", 2**63 - 1): encode_timestamp(MICROS.year_10000 - 1, MICROS),
-}
 
 
 def replace_infinities(cells: list[bytes | None], data_type: DataType) -> list[bytes | None]:
     """Return dates, timestamps or arrays of them in binary format, with a finite value for each infinite one."""
-    replacements = _FINITE_DATES if innermost(data_type).kind == TypeKind.DATE else _FINITE_TIMESTAMPS
+    replacements = _map_infinities(innermost(data_type))
     if data_type.element is None:
         if replacements.keys().isdisjoint(cells):
             return cells
@@ -35,3 +27,14 @@ def replace_infinities(cells: list[bytes | None], data_type: DataType) -> list[b
         length = pack_int4(len(finite))  # It precedes each element.
         cells = [cell and cell.replace(length + infinite, length + finite) for cell in cells]
     return cells
+
+
+def _map_infinities(data_type: DataType) -> dict[bytes, bytes]:
+    """Return the finite value for each of the two infinities of a date or timestamp type."""
+    if data_type.kind == TypeKind.DATE:
+        first, last = encode_date(YEAR_1), encode_date(YEAR_10000 - TICKS_PER_DAY)
+        return {struct.pack(">i", -(2**31)): first, struct.pack(">i", 2**31 - 1): last}
+    # With more digits than the type keeps, the last moment would be rounded up into the year 10000.
+    step = 1 if data_type.precision is None else 10 ** (MICROS.digits - data_type.precision)
+    first, last = encode_timestamp(MICROS.year_1, MICROS), encode_timestamp(MICROS.year_10000 - step, MICROS)
+    return {struct.pack(">q", -(2**63)): first, struct.pack(">q", 2**63 - 1): last}

@@ -60,6 +60,7 @@ from cratepy.statements.session.session import Session
 from cratepy.types.casts import cast_json_value
 from cratepy.types.data_types import (
     BYTEA,
+    DATETIME_KINDS,
     DOUBLE,
     NUMERIC_KINDS,
     OBJECT,
@@ -392,22 +393,24 @@ class PreparedStatement:
                 decoders[i] = partial(wrapper, decoders[i], convert)
 
     def _accept_infinities(self, decoders: list[Any], formats: tuple[int, ...]) -> None:
-        """Wrap the decoders of timestamps in binary format, so that an infinite one becomes finite with a warning."""
+        """Wrap the decoders of binary dates and timestamps, so that an infinite one becomes finite with a warning."""
         for i, (data_type, is_binary) in enumerate(self._wire_forms(formats)):
-            if is_binary and innermost(data_type).is_timestamp:
-                decoders[i] = partial(self._decode_infinite, decoders[i], data_type)
+            if is_binary and innermost(data_type).kind in DATETIME_KINDS:
+                decoders[i] = partial(self._decode_infinite, decoders[i], i, data_type)
 
-    def _decode_infinite(self, decode: Callable[[Any], Any], data_type: DataType, data: Any) -> Any:
+    def _decode_infinite(self, decode: Callable[[Any], Any], position: int, data_type: DataType, data: Any) -> Any:
         """Decode one parameter or a column of them. Infinities are rare, so they are only sought after an error."""
         try:
             return decode(data)
         except ConversionError:
+            if self.compiled is not None and innermost(data_type).is_timestamp:
+                data_type = self.compiled.rounded_parameters.get(position, data_type)
             if isinstance(data, bytes):
                 decoded = decode(replace_infinities([data], data_type)[0])
             else:
                 cells = data.items() if isinstance(data, RepeatedColumn) else data
                 decoded = decode(replace_infinities(list(cells), data_type))
-        self._warn_once(f"{REPLACED_INFINITY}, because timestamps are finite")
+        self._warn_once(f"{REPLACED_INFINITY}, because dates and timestamps are finite")
         return decoded
 
     def _warn_once(self, warning: str) -> None:

@@ -133,6 +133,7 @@ def analyze(
         key_parameters=context.key_parameters,
         numeric_keys=context.numeric_keys,
         lossy_parameters=context.lossy_parameters,
+        rounded_parameters=context.rounded_parameters,
         may_overflow=context.may_overflow,
         search_parameters=tuple(sorted(context.search_parameters)),
         tag=tag,

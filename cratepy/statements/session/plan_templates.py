@@ -383,6 +383,7 @@ def _set_plan(template: PlanTemplate, generic: CompiledStatement) -> None:
         raw_parameters=literal.raw_parameters,
         key_parameters=literal.key_parameters,
         lossy_parameters=literal.lossy_parameters,
+        rounded_parameters=literal.rounded_parameters,
         cuts_intervals=literal.cuts_intervals,
         path_notes=literal.path_notes,
         shape=literal.shape,

@@ -38,6 +38,7 @@ from cratepy.types.data_types import (
     array_of,
     innermost,
     with_element,
+    with_micros,
 )
 from cratepy.types.shapes import has_heights
 from cratepy.types.temporal import MILLIS, RELATIVE_TIMES
@@ -89,6 +90,8 @@ def _adapt_operand(context: Context, operand: Expression, target: DataType) -> E
             context.require("A shape with heights")
     if isinstance(operand, Parameter) and target.element is not None:
         context.lossy_parameters.setdefault(operand.index, target)
+    if isinstance(operand, Parameter) and innermost(target).has_micros and with_micros(target) != target:
+        context.rounded_parameters[operand.index] = target
     if innermost(target).kind in CHARACTER_KINDS or innermost(target).kind in JSON_TEXT_KINDS:
         operand = write_objects_as_json(context, operand)
     if not context.is_postgres:
