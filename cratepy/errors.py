@@ -46,6 +46,8 @@ class Fault(StrEnum):
     DUPLICATE_CONSTRAINT = "duplicate constraint"
     DUPLICATE_ALIAS = "duplicate alias"
     DUPLICATE_RELATION = "duplicate relation"
+    #: The table has the block that the flood stage watermark sets.
+    FULL_DISK = "full disk"
     INVALID_DEFINITION = "invalid definition"
     INVALID_SETTING = "invalid setting"
     #: ORDER BY or GROUP BY refers to something that the select list lacks.
@@ -1102,6 +1104,8 @@ _WIRE_WORDING: Final[tuple[tuple[type[CrateError], re.Pattern[str], Fault | None
     (ValueConversionError, re.compile(r"' is too long for the \w+ type of length: \d+$"), Fault.WRONG_LENGTH),
     (SQLParseError, re.compile(r"' is too long for the \w+ type of length: \d+$"), Fault.WRONG_LENGTH),
     (SQLParseError, re.compile(r"^bit string length \d+ does not match type"), Fault.WRONG_LENGTH),
+    (OperationOnInaccessibleRelation, re.compile("while a disk is nearly full$"), Fault.FULL_DISK),
+    (PartitionBlocked, re.compile("while a disk is nearly full$"), Fault.FULL_DISK),
 )
 
 

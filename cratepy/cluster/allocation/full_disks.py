@@ -3,6 +3,9 @@
 Nodes report which disk watermark they exceed. New copies avoid such nodes (:mod:`cratepy.cluster.allocation.deciders`),
 and existing copies move off them (:mod:`cratepy.cluster.allocation.balance`). This module is the last resort: it sets
 and releases CrateDB's ``blocks.read_only_allow_delete``.
+
+The commit table gets no block. Its rows last only for a moment, and a block would stop the commits of all tables,
+including those on other disks and the deletes that free this one.
 """
 
 from __future__ import annotations
@@ -12,6 +15,8 @@ from typing import Final
 
 import msgspec
 
+from cratepy.cluster.allocation.shard_copies import hand_over_primary, list_in_sync_replicas
+from cratepy.model.catalog.names import COMMIT_TABLE
 from cratepy.model.catalog.schema import FULL_DISK_BLOCK, SettingValue
 from cratepy.model.cluster.rollup_space import stores_rollup
 from cratepy.model.cluster.state import ClusterState, TableState
@@ -19,6 +24,9 @@ from cratepy.protocols.node.capabilities import Capability
 
 replace = msgspec.structs.replace
 _FLOOD: Final = "flood_stage"
+#: A primary that hands over gives up its copy, and a full disk gets no new one. This many copies have to remain, so
+#: that disks which fill one after the other do not leave the commit table with a single copy.
+_REMAINING_COPIES_MIN: Final = 2
 
 
 def record_disk_level(state: ClusterState, node_id: str, level: str) -> ClusterState:
@@ -57,6 +65,24 @@ def unblock_relocated_tables(before: ClusterState, after: ClusterState) -> Clust
     return _unblock_tables(after, moved)
 
 
+def protect_commit_table(state: ClusterState) -> ClusterState:
+    """Promote a replica of the commit table if its primary is above the flood stage, and the replicas have space.
+
+    A replica whose disk fills up completely is only dropped, but such a primary would refuse all commits.
+    """
+    if _FLOOD not in state.full_disks.values() or (table := state.table(COMMIT_TABLE)) is None:
+        return state
+    [routing] = table.routing
+    primary = routing.copies[0]
+    if primary.state != "started" or state.full_disks.get(primary.node_id or "") != _FLOOD:
+        return state
+    with_space = [copy for copy in list_in_sync_replicas(routing) if state.full_disks.get(copy.node_id or "") != _FLOOD]
+    if len(with_space) < _REMAINING_COPIES_MIN or any(copy.is_extra for copy in routing.copies):
+        return state
+    moved = replace(table, routing=(hand_over_primary(routing, with_space[0]),))
+    return replace(state, tables={**state.tables, table.definition.uuid: moved})
+
+
 def unblock_rollups_after_upgrade(before: ClusterState, after: ClusterState) -> ClusterState:
     """Release the rollups on full disks if the last node that blocks rollups has left between the two states.
 
@@ -73,13 +99,18 @@ def _may_block_rollups(state: ClusterState) -> bool:
 
 
 def _block_tables_on_node(state: ClusterState, node_id: str) -> ClusterState:
-    """Set the full-disk block on every table that has a shard copy on the node, except on rollups."""
+    """Set the full-disk block on every table that has a shard copy on the node, unless it is needed to free space."""
     blocked = {
         uuid: _replace_settings(table, {**table.definition.settings, FULL_DISK_BLOCK: True})
         for uuid, table in state.tables.items()
-        if not _is_blocked(table) and node_id in _nodes_of(table) and not stores_rollup(state, table.definition)
+        if not _is_blocked(table) and node_id in _nodes_of(table) and not _is_exempt(state, table)
     }
     return replace(state, tables={**state.tables, **blocked}) if blocked else state
+
+
+def _is_exempt(state: ClusterState, table: TableState) -> bool:
+    """Return True for the tables that deletes and retention have to write: the commit table and rollups."""
+    return table.definition.name == COMMIT_TABLE or stores_rollup(state, table.definition)
 
 
 def _unblock_tables(state: ClusterState, uuids: Iterable[str]) -> ClusterState:

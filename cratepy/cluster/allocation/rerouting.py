@@ -19,6 +19,7 @@ from cratepy.cluster.allocation.shard_copies import (
     fail_copy,
     force_primary,
     hand_over_primary,
+    list_in_sync_replicas,
     start_relocation,
 )
 from cratepy.errors import RelationUnknown, SQLParseError
@@ -140,15 +141,9 @@ def _cancel_allocation(routing: ShardRouting, copy: ShardCopy, node: NodeInfo, *
         ),
         copy,
     )
-    if cancelled is copy and copy.is_primary and copy.state == "started":
-        in_sync_replicas = (
-            replica
-            for replica in routing.copies[1:]
-            if replica.state == "started" and replica.allocation_id in routing.in_sync
-        )
-        successor = next(in_sync_replicas, None)
-        if successor is not None:
-            return hand_over_primary(routing, successor)
+    is_started_primary = cancelled is copy and copy.is_primary and copy.state == "started"
+    if is_started_primary and (successors := list_in_sync_replicas(routing)):
+        return hand_over_primary(routing, successors[0])
     return fail_copy(routing, cancelled.allocation_id, term=routing.primary_term, reason=CANCELLED)
 
 

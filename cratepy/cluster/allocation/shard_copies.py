@@ -420,6 +420,11 @@ def _finish_relocation(routing: ShardRouting, new: ShardCopy) -> ShardRouting:
     return hand_over_primary(replace(routing, in_sync=in_sync, copies=(old, *others, started)), started)
 
 
+def list_in_sync_replicas(routing: ShardRouting) -> list[ShardCopy]:
+    """Return the started replicas that have every acknowledged write, and so could take over from the primary."""
+    return [copy for copy in routing.copies[1:] if copy.state == "started" and copy.allocation_id in routing.in_sync]
+
+
 def hand_over_primary(routing: ShardRouting, successor: ShardCopy) -> ShardRouting:
     """Promote the in-sync replica ``successor`` while the old primary's node is healthy, and mark the old primary as
     leaving.

@@ -200,7 +200,7 @@ def _apply(state: ClusterState, command: Command, avoided: Collection[str]) -> C
         changed = role_identities.remember_denials(state, changed)
     if not isinstance(command, UpdateColdOwner):  # It leaves the holders that it replaces to another cluster.
         changed = cold_releases.record_releases(state, changed)
-    changed = allocation.reroute_after_change(state, changed, avoided)
+    changed = full_disks.protect_commit_table(allocation.reroute_after_change(state, changed, avoided))
     return full_disks.unblock_relocated_tables(state, changed)
 
 

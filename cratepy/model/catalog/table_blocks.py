@@ -11,9 +11,9 @@ from __future__ import annotations
 import contextlib
 from typing import Final
 
-from cratepy.errors import OperationOnInaccessibleRelation, PartitionBlocked, PartitionCold
+from cratepy.errors import CrateError, Fault, OperationOnInaccessibleRelation, PartitionBlocked, PartitionCold
 from cratepy.model.catalog.names import quoted_name
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import FULL_DISK_BLOCK, TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 
 _READS: Final = frozenset({"READ", "COPY TO", "REFRESH", "OPTIMIZE"})
@@ -58,15 +58,20 @@ def check_blocks(definition: TableDefinition, operation: str) -> None:
         return
     for name, allowed in _ALLOWED.items():
         if settings.get(name) is True and operation not in allowed:
-            operation = operation_display_name(operation)
-            if definition.partition is not None:
-                raise PartitionBlocked(
-                    f'A partition of the relation "{definition.name}" doesn\'t allow {operation} operations: '
-                    f"[{name}] is set"
-                )
-            raise OperationOnInaccessibleRelation(
-                f'The relation "{definition.name}" doesn\'t support or allow {operation} operations'
-            )
+            raise _make_block_error(definition, operation_display_name(operation), name)
+
+
+def _make_block_error(definition: TableDefinition, operation: str, block: str) -> CrateError:
+    """Return CrateDB's error for a block. If the cluster sets that block by itself, the message also says why."""
+    fault = Fault.FULL_DISK if block == FULL_DISK_BLOCK else None
+    reason = f"[{block}] is set{', as happens while a disk is nearly full' if fault else ''}"
+    if definition.partition is not None:
+        return PartitionBlocked(
+            f'A partition of the relation "{definition.name}" doesn\'t allow {operation} operations: {reason}',
+            fault=fault,
+        )
+    message = f'The relation "{definition.name}" doesn\'t support or allow {operation} operations'
+    return OperationOnInaccessibleRelation(f"{message}: {reason}" if fault else message, fault=fault)
 
 
 def check_insert_need_not_wait(definition: TableDefinition) -> None:

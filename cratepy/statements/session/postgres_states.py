@@ -18,6 +18,7 @@ _STATE_OF_FAULT: Final[dict[Fault | None, str]] = {
     Fault.DUPLICATE_COLUMN: "42701",
     Fault.DUPLICATE_CONSTRAINT: "42710",
     Fault.DUPLICATE_RELATION: "42P07",
+    Fault.FULL_DISK: "53100",
     Fault.INVALID_DEFINITION: "42P16",
     Fault.INVALID_SETTING: "22023",
     Fault.MISSING_OUTPUT: "42P10",
