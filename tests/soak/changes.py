@@ -1,7 +1,6 @@
 """The steps that change a cluster while its clients keep working."""
 
 import contextlib
-import re
 import socket
 import ssl
 import struct
@@ -54,25 +53,9 @@ def run_large_join(site):
     site.sql("DROP TABLE report")
 
 
-@follows("operations/reindexing.md")
-def rebuild_text_indexes(site):
-    """Run all statements that the check names, also those for logs, whose partitions come and go meanwhile."""
-    query = "SELECT description FROM sys.checks WHERE id = 128 AND NOT passed"
-    failed = str(site.sql(query))
-    if 'REINDEX TABLE "app"."jobs"' not in failed:
-        site.journal.add(f"Check 128 does not name app.jobs: {failed}")
-    if site.sql(warehouse.NEW_SEARCH) != [[0]]:
-        site.journal.add("The index of app.jobs has changed its words before it was rebuilt.")
-    for statement in re.findall(r'REINDEX TABLE "\w+"\."\w+"', failed):
-        site.journal.say(f"  {statement}")
-        site.sql(statement)
-    if failed := site.sql(query):
-        site.journal.add(f"Check 128 still fails: {failed}")
-
-
 @follows("guides/indexes.md#creating-an-index", "reference/unique.md#adding-one-to-a-table-with-rows")
 def add_indexes(site):
-    """Migrate the warehouse's tables while its workers write, and then let them rely on the new release."""
+    """Migrate the warehouse's tables while its workers write, and then let them compete for names."""
     for statement in warehouse.MIGRATION:
         site.sql(statement)
     site.warehouse.is_migrated = True
@@ -81,14 +64,14 @@ def add_indexes(site):
 
 @follows("guides/indexes.md#seeing-whether-it-is-used")
 def check_indexes(site):
-    """Expect lookups to use the indexes, a search to find the new words, and the workers to be refused."""
+    """Expect lookups to use the indexes, a search to find all old jobs, and the workers to be refused."""
     for query, index in ((JOB_BY_CLAIM, "jobs_by_claim"), (MEMBER_BY_NAME, "members_by_name")):
         plan = str(site.sql(f"EXPLAIN {query}", ["none"]))
         if f"by the index {index}" not in plan:
             site.journal.add(f"{query} does not use {index}: {plan}")
     for node in site.nodes:
-        if (counts := node.sql(warehouse.NEW_SEARCH)["rows"]) != [[len(OLD_IDS)]]:
-            site.journal.add(f"{node.name} answers {warehouse.NEW_SEARCH} with {counts}.")
+        if (counts := node.sql(warehouse.OLD_JOBS_SEARCH)["rows"]) != [[len(OLD_IDS)]]:
+            site.journal.add(f"{node.name} answers {warehouse.OLD_JOBS_SEARCH} with {counts}.")
     began_at = time.time()
     site.warehouse.wait_until(began_at)
     site.journal.extend(site.warehouse.history.find_untried(since=began_at))

@@ -4,7 +4,7 @@ import compileall
 import time
 
 from harness.processes import checked_out, polls
-from tests.packages.upgrades import FIFTH_RELEASE
+from tests.packages.upgrades import LATEST_RELEASE
 from tests.soak import application, incidents, warehouse, workload
 from tests.soak.dashboards import Dashboards
 from tests.soak.manual import find_example, follows
@@ -19,7 +19,7 @@ _SHORT_LIVED_SCHEMAS = "doc, fleet, shipped, shop, telegraf"
 @follows(f"{_CHECKLIST}#machines", "operations/clusters.md#forming-a-cluster", "operations/security.md#first-steps")
 def form_the_cluster(site):
     source = site.directory / "previous-release"
-    prefix = checked_out(FIFTH_RELEASE, source)
+    prefix = checked_out(LATEST_RELEASE, source)
     compileall.compile_dir(source, quiet=1)
     site.form_cluster(prefix=prefix)
     site.point_clients_at(site.cluster.nodes)

@@ -14,8 +14,7 @@ from tests.soak.site import WAIT_S, Site
 #: cluster has the same shape in the two quarters whose measures are compared.
 _CHANGES = (
     (0.04, changes.upgrade),
-    (0.07, changes.rebuild_text_indexes),
-    (0.08, changes.add_indexes),
+    (0.07, changes.add_indexes),
     (0.1, changes.add_a_node),
     (0.15, changes.lose_a_node),
     (0.2, changes.remove_a_node),

@@ -31,7 +31,6 @@ def test_the_warehouse_keeps_its_invariants_through_a_migration_and_accidents(tm
             site.warehouse.wait_until(time.time())
             if is_upgraded:
                 changes.upgrade(site)
-                changes.rebuild_text_indexes(site)
             changes.add_indexes(site)
             accidents.set_a_wrong_clock(site)
             accidents.revert_a_disk(site)

@@ -44,11 +44,16 @@ MIGRATION = (
     "CREATE INDEX jobs_by_claim ON app.jobs (claim)",
     "CREATE UNIQUE INDEX members_by_name ON app.members (lower(name))",
 )
-#: It counts the old jobs once their index is rebuilt. Release 0.5.0 misses a word before a curly apostrophe.
-NEW_SEARCH = "SELECT count(*) FROM app.jobs WHERE MATCH(note, 'women')"
-_NEXT_JOB = "SELECT id FROM jobs WHERE state = 'new' ORDER BY id LIMIT 1"
-_CLAIM = "UPDATE jobs SET state = 'taken', claim = %s WHERE state = 'new' AND id = ({}) RETURNING id"
-_SALE = "UPDATE shelves SET amount = amount - 1, sales = sales || ' ' || %s::text WHERE amount > 0 AND id = ({})"
+#: It counts the old jobs, whose index the previous release has written.
+OLD_JOBS_SEARCH = "SELECT count(*) FROM app.jobs WHERE MATCH(note, 'women')"
+_CLAIM = (
+    "UPDATE jobs SET state = 'taken', claim = %s "
+    "WHERE state = 'new' AND id = (SELECT id FROM jobs WHERE state = 'new' ORDER BY id LIMIT 1) RETURNING id"
+)
+_SALE = (
+    "UPDATE shelves SET amount = amount - 1, sales = sales || ' ' || %s::text "
+    "WHERE amount > 0 AND id = (SELECT min(id) FROM shelves WHERE id >= %s)"
+)
 
 
 class Warehouse:
@@ -56,8 +61,7 @@ class Warehouse:
 
     def __init__(self, dsns):
         self.history = History()
-        #: Release 0.5.0 has no unique indexes, and can ignore the condition of an UPDATE that has a subquery. Until
-        #: this is set, the workers therefore change rows only by their keys, and ask for different names.
+        #: Until this is set, names have no unique index, so the workers ask for different ones.
         self.is_migrated = False
         self._dsns = dsns
         self._round = OLD_IDS[-1]
@@ -91,11 +95,7 @@ class Warehouse:
     def _claim_jobs(self, connection, *, worker):
         for number in range(_CLAIMS_MAX):
             sent_at, token = time.time(), f"{self._round}/{worker}/{number}"
-            if self.is_migrated:
-                claimed = connection.execute(_CLAIM.format(_NEXT_JOB), [token]).fetchone()
-            else:
-                free = connection.execute(_NEXT_JOB).fetchone()
-                claimed = free and connection.execute(_CLAIM.format("%s"), [token, *free]).fetchone()
+            claimed = connection.execute(_CLAIM, [token]).fetchone()
             if not claimed:
                 self._record(Kind.CLAIM, None, token, Outcome.MISSED, sent_at)
                 return
@@ -103,12 +103,8 @@ class Warehouse:
 
     def _sell_item(self, connection, *, worker):
         sent_at, token = time.time(), f"{self._round}/{worker}"
-        if self.is_migrated:
-            shelf, failure = "SELECT min(id) FROM shelves WHERE id >= %s", Outcome.REFUSED
-        else:
-            shelf, failure = "%s", Outcome.MISSED
-        is_sold = connection.execute(_SALE.format(shelf), [token, self._round]).rowcount > 0
-        self._record(Kind.SALE, self._round, token, Outcome.DONE if is_sold else failure, sent_at)
+        is_sold = connection.execute(_SALE, [token, self._round]).rowcount > 0
+        self._record(Kind.SALE, self._round, token, Outcome.DONE if is_sold else Outcome.REFUSED, sent_at)
 
     def _register_name(self, connection, *, worker):
         sent_at, token = time.time(), f"{self._round}/{worker}"
@@ -126,7 +122,7 @@ class Warehouse:
             self._record(Kind.REGISTRATION, name.lower(), token, Outcome.DONE, sent_at)
 
     def _find_old_jobs(self, connection, *, worker):
-        """Search the jobs that never change, so that the answer is known even while their index is being rebuilt."""
+        """Search the jobs that never change, so that the answer is known."""
         dock = (self._round * WORKERS + worker) % DOCKS
         rows = connection.execute(SEARCH.format(dock=dock)).fetchall()
         found = sorted(job for (job,) in rows if job in OLD_IDS)
