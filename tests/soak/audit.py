@@ -4,6 +4,7 @@ import time
 
 from tests.soak import workload
 from tests.soak.leftovers import PartitionHistory
+from tests.soak.locks import watch_least_commit_records
 from tests.soak.trends import measure, watch_least_memory
 
 #: More frequent comparisons would be most of a short run's load.
@@ -39,11 +40,20 @@ class Audit:
         """Measure the survivor, unless it stands in for a node that is down."""
         site = self._site
         least_bytes = watch_least_memory(site.survivor, seconds=site.scale.sample_s)
+        nodes = list(site.nodes)
+        try:
+            records = watch_least_commit_records(nodes)
+        except OSError:
+            if site.absent.isdisjoint(node.name for node in nodes):
+                raise
+            return
         if any(node.name in site.absent for node in site.nodes):
             return
         latencies_ms = site.dashboards.take_latencies_ms()
         if latencies_ms:
-            sample = measure(site.survivor, least_memory_bytes=least_bytes, latencies_ms=latencies_ms)
+            sample = measure(
+                site.survivor, least_memory_bytes=least_bytes, latencies_ms=latencies_ms, commit_records=records
+            )
             self.samples.append(sample)
             site.journal.say("  " + ", ".join(f"{name} {value:.1f}" for name, value in sample.measures.items()))
 

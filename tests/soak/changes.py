@@ -6,9 +6,10 @@ import ssl
 import struct
 import time
 
-from harness.processes import polls
-from tests.soak import warehouse
+from harness.processes import SqlError, polls
+from tests.soak import bank, warehouse
 from tests.soak.invariants import JOB_BY_CLAIM, MEMBER_BY_NAME, OLD_IDS
+from tests.soak.locks import find_left_locks
 from tests.soak.manual import follows
 from tests.soak.nodes import reserving_ports
 from tests.soak.site import WAIT_S
@@ -75,6 +76,69 @@ def check_indexes(site):
     began_at = time.time()
     site.warehouse.wait_until(began_at)
     site.journal.extend(site.warehouse.history.find_untried(since=began_at))
+
+
+@follows("guides/transactions.md#switching-them-on", "guides/frameworks.md#preparing-the-user")
+def switch_transactions_on(site):
+    """Give the application's user the profile, and end the sessions that the pool would keep with the old settings."""
+    site.sql("ALTER USER app SET (profile = 'postgres')")
+    for node in site.nodes:
+        query = "SELECT pid FROM pg_stat_activity WHERE usename = 'app'"
+        old = {pid for (pid,) in node.sql(query)["rows"]}
+        for pid in sorted(old):
+            node.sql("SELECT pg_terminate_backend(?)", [pid])
+        if not any(old.isdisjoint(pid for (pid,) in node.sql(query)["rows"]) for _ in polls(WAIT_S)):
+            raise TimeoutError(f"{node.name} keeps sessions that were terminated.")
+    site.bank.books.has_transactions = True
+    site.bank.wait_until(time.time())
+
+
+@follows("releases/0.7.0.md#after-the-last-node", "guides/transactions.md#foreign-keys")
+def validate_foreign_keys(site):
+    """Enforce the keys that were only recorded, while the tellers write. One of them has let an orphan in."""
+    failed = dict(site.sql("SELECT id, description FROM sys.checks WHERE NOT passed"))
+    site.journal.extend(_find_unnoticed_orphan(site))
+    for (table, name), column in bank.FOREIGN_KEYS.items():
+        if f"{table} ({name})" not in failed.get(151, ""):
+            site.journal.add(f"Check 151 does not name {name}: {failed}")
+        site.sql(f"CREATE INDEX ON {table} ({column})")
+        site.sql(f"ALTER TABLE {table} VALIDATE CONSTRAINT {name}")
+    site.bank.has_enforced_keys = True
+    check_foreign_keys(site)
+
+
+def _find_unnoticed_orphan(site):
+    """Use the deposits, because the judges of the books would report an orphan in any other table."""
+    with site.deposits.lock:
+        ((customer,),) = site.sql("SELECT customer FROM app.deposits WHERE id = 0")
+        site.sql("UPDATE app.deposits SET customer = -1 WHERE id = 0")
+        try:
+            site.sql("ALTER TABLE app.deposits VALIDATE CONSTRAINT deposit_customer")
+        except SqlError as error:
+            if "violates foreign key" not in error.message:
+                raise
+        else:
+            yield "A foreign key was validated although its table has an orphan."
+        finally:
+            site.sql("UPDATE app.deposits SET customer = ? WHERE id = 0", [customer])
+
+
+@follows("reference/transactions.md#foreign-keys")
+def check_foreign_keys(site):
+    """Expect all keys to be enforced and valid, and the tellers to be refused by them."""
+    began_at = time.time()
+    valid = site.sql("SELECT conname FROM pg_constraint WHERE contype = 'f' AND conenforced AND convalidated")
+    if {name for (name,) in valid} != {name for _, name in bank.FOREIGN_KEYS}:
+        site.journal.add(f"Only these foreign keys are enforced and valid: {valid}")
+    for _ in polls(WAIT_S, interval_s=0.1):
+        if not (untried := site.bank.books.find_untried(since=began_at)):
+            return
+    site.journal.extend(untried)
+
+
+def check_locks(site):
+    if site.bank.books.has_transactions:
+        site.journal.extend(find_left_locks(site.survivor))
 
 
 @follows("operations/clusters.md#adding-a-node")

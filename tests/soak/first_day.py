@@ -5,7 +5,7 @@ import time
 
 from harness.processes import checked_out, polls
 from tests.packages.upgrades import LATEST_RELEASE
-from tests.soak import application, incidents, warehouse, workload
+from tests.soak import application, bank, deposits, incidents, warehouse, workload
 from tests.soak.dashboards import Dashboards
 from tests.soak.manual import find_example, follows
 from tests.soak.nodes import PASSWORD, SMALL_SETTINGS
@@ -39,11 +39,12 @@ def create_users(site):
         f"GRANT INSERT ON SCHEMA {_SHORT_LIVED_SCHEMAS} TO agents",
         f"CREATE USER dashboard WITH (password = '{PASSWORD}', max_statement_time = '30s')",
         f"GRANT DQL ON SCHEMA {_SHORT_LIVED_SCHEMAS}, otel, prometheus TO dashboard",
-        f"CREATE USER app WITH (password = '{PASSWORD}')",
-        "ALTER USER app SET compatibility = 'postgres'",
-        "GRANT DQL, DML ON SCHEMA app TO app",
     ):
         site.sql(statement)
+    for user in ("app", "office"):
+        site.sql(f"CREATE USER {user} WITH (password = '{PASSWORD}')")
+        site.sql(f"ALTER USER {user} SET compatibility = 'postgres'")
+        site.sql(f"GRANT DQL, DML ON SCHEMA app TO {user}")
     for user in ("agents", "otel"):
         ((site.tokens[user],),) = site.sql(f"CREATE TOKEN berlin FOR {user}")
 
@@ -57,6 +58,7 @@ def create_tables(site):
     (settings,) = find_example(_CHECKLIST, "ingest.retention_period")
     for statement in (settings.replace("'day'", "'hour'"), *application.TABLES, *warehouse.TABLES):
         site.sql(statement)
+    create_bank_tables(site, deposit_count=deposits.DEPOSITS)
 
 
 @follows(
@@ -105,6 +107,11 @@ def look_for_problems(site):
         else:
             site.journal.add(f"{query} returns {rows}")
     site.journal.extend(site.programs.monitoring.find_unscraped_targets())
+
+
+def create_bank_tables(site, *, deposit_count):
+    for statement in (*bank.TABLES, *deposits.list_statements(deposit_count)):
+        site.sql(statement)
 
 
 def start_senders(site, *, history_ms):

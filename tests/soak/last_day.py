@@ -10,6 +10,7 @@ from tests.soak.audit import check_short_lived_rows
 from tests.soak.changes import take_snapshot
 from tests.soak.ledger import Loss
 from tests.soak.leftovers import find_orphans
+from tests.soak.locks import find_left_locks
 from tests.soak.manual import follows
 from tests.soak.site import WAIT_S
 
@@ -53,11 +54,12 @@ def look_for_needless_files(site):
 
 @follows("operations/backups.md#changing-a-policy")
 def lose_the_cluster(site):
-    """Kill all nodes soon after a snapshot. The real programs go on trying."""
+    """Kill all nodes soon after a snapshot, during which the bank does not pause. The real programs go on trying."""
     site.journal.extend(site.programs.check(site.survivor))
     ticks = site.senders.wait_until(time.time() * 1000)
     snapshot_began_at = time.time()
-    snapshot = take_snapshot(site)
+    with site.journal.repeating(site.bank.work, pause_s=0):
+        snapshot = take_snapshot(site)
     site.destroy(site.nodes)
     loss = Loss(snapshot_began_at, time.time())
     site.senders.stop()
@@ -75,6 +77,8 @@ def restore_the_cluster(site, backup):
     states = site.sql("SELECT state FROM sys.snapshot_restore")
     assert states == [["SUCCESS"]], states
     site.journal.extend(check_short_lived_rows(site, backup.ticks, now_ms=backup.loss.cluster_lost_at * 1000))
+    site.journal.extend(site.bank.books.check(site.survivor, loss=backup.loss))
+    site.journal.extend(find_left_locks(site.survivor))
     first_day.create_receivers(site)
     first_day.resume_retention(site)
     first_day.create_snapshot_policy(site)
@@ -97,6 +101,17 @@ def release_the_lost_cluster(site):
         else:
             return
     raise refusal
+
+
+@follows("reference/slow-queries.md#writes-that-more-nodes-do-not-share", "reference/transactions.md#size")
+def run_large_updates(site):
+    """Run both jobs now, because the new cluster may not live until their next turn."""
+    began_at = time.time()
+    for _ in polls(WAIT_S):
+        site.deposits.work()
+        if not (untried := list(site.deposits.find_untried(since=began_at))):
+            return
+    site.journal.extend(untried)
 
 
 @follows("reference/resiliency.md#maintenance")

@@ -4,6 +4,8 @@ import contextlib
 
 import psycopg
 
+from tests.soak.nodes import PASSWORD
+
 #: The last one is PgBouncer's, for a connection to the server that broke or could not be made.
 _RETRIED_SQLSTATES = ("40001", "53300", "57P01", "57P03", "58000", "40003", "08P01")
 
@@ -23,3 +25,12 @@ def try_with_connection(dsn, work):
                 raise
             return False
     return True
+
+
+def make_node_dsn(node, *, user):
+    return f"postgresql://{user}:{PASSWORD}@{node.host}:{node.psql_port}/app"
+
+
+def connect_to_node(node, *, user):
+    """Return a connection that bypasses the pool, for a judge that tolerates no error."""
+    return psycopg.connect(make_node_dsn(node, user=user), autocommit=True, options="-c statement_timeout=120s")

@@ -7,6 +7,8 @@ import time
 from harness.pgbouncer import pgbouncer
 from harness.processes import polls
 from tests.soak.application import Application, find_repeated_receipts
+from tests.soak.bank import Bank
+from tests.soak.deposits import DEPOSITS, Deposits
 from tests.soak.monitoring import Monitoring
 from tests.soak.nodes import PASSWORD
 from tests.soak.services import Services
@@ -18,7 +20,7 @@ _STALLED_S_MAX = 120
 
 
 class Programs:
-    """Prometheus, Alertmanager, the instrumented services, and the two applications with their PgBouncer."""
+    """Prometheus, Alertmanager, the instrumented services, and the applications with their PgBouncer."""
 
     def __init__(self, site):
         self._site = site
@@ -29,21 +31,28 @@ class Programs:
         services = Services(url, token=site.tokens["otel"], authority=site.authority, incidents=site.incidents)
         stack.callback(services.close)
         port = site.psql_balancer.server_address[1]
-        pool = pgbouncer(port, ["app"], mode="transaction", pool_size=4, password=PASSWORD, authority=site.authority)
-        dsn = f"postgresql://app@127.0.0.1:{stack.enter_context(pool)}/app"
-        self.application = Application(dsn, site.incidents)
-        site.warehouse = Warehouse([dsn])
+        users = ["app", "office"]
+        pool = pgbouncer(port, users, mode="transaction", pool_size=8, password=PASSWORD, authority=site.authority)
+        pool_port = stack.enter_context(pool)
+        app_dsn, office_dsn = (f"postgresql://{user}@127.0.0.1:{pool_port}/app" for user in users)
+        self.application = Application(app_dsn, site.incidents)
+        site.warehouse = Warehouse([office_dsn])
+        site.bank = Bank([app_dsn])
+        site.deposits = Deposits(site.bank, count=DEPOSITS, bank_dsn=app_dsn, office_dsn=office_dsn)
         self.ledgers = (
             self.monitoring.ledger,
             services.spans,
             services.logs,
             self.application.ledger,
             site.warehouse.history,
+            site.bank.books,
         )
         for work, pause_s in (
             (services.work, 1),
             (self.application.work, 1),
             (site.warehouse.work, 3 if site.scale.is_light else 1),
+            (site.bank.work, 3 if site.scale.is_light else 1),
+            (site.deposits.work, 40 if site.scale.is_light else 20),
             (site.incidents.end_noticed, 1),
             (self.monitoring.record_sent_samples, 5),
         ):

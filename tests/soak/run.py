@@ -15,6 +15,8 @@ from tests.soak.site import WAIT_S, Site
 _CHANGES = (
     (0.04, changes.upgrade),
     (0.07, changes.add_indexes),
+    (0.08, changes.switch_transactions_on),
+    (0.09, changes.validate_foreign_keys),
     (0.1, changes.add_a_node),
     (0.15, changes.lose_a_node),
     (0.2, changes.remove_a_node),
@@ -76,9 +78,11 @@ def _live(site):
         wait_for_share(share)
         simultaneous = site.incidents.plant(step.__name__)
         step(site, *arguments)
+        changes.check_locks(site)
         site.journal.say("  done")
         earlier.is_held = simultaneous.is_held = False
     wait_for_share(1)
+    site.journal.extend(site.deposits.find_untried(since=time.time() - scale.seconds / 2))
 
 
 def _inspect(site, partitions):
@@ -111,6 +115,10 @@ def _survive_a_disaster(site):
         last_day.release_the_lost_cluster(site)
     with site.journal.catching():
         changes.check_indexes(site)
+    with site.journal.catching():
+        changes.check_foreign_keys(site)
+        last_day.run_large_updates(site)
+    changes.check_locks(site)
     first_day.look_for_problems(site)
     last_day.look_for_needless_files(site)
     last_day.compare_all_rows(site, backup)

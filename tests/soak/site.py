@@ -78,7 +78,8 @@ class Site:
         #: The secrets of the users who have tokens.
         self.tokens = {}
         #: These are set by the steps that start them.
-        self.cluster = self.programs = self.warehouse = self.senders = self.dashboards = None
+        self.cluster = self.programs = self.senders = self.dashboards = None
+        self.warehouse = self.bank = self.deposits = None
         self.http_balancer = stack.enter_context(Balancer([]))
         self.psql_balancer = stack.enter_context(Balancer([], port_name="psql_port"))
         self._secret = secrets.token_urlsafe(24)

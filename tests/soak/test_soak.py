@@ -34,6 +34,12 @@ def test_only_growth_in_the_second_half_is_a_trend():
     assert [trend.name for trend in trends if not trend.is_flat] == ["private memory (MiB)"]
 
 
+@pytest.mark.parametrize(("records", "is_flat"), [(lambda step: 4 * (step > 45), True), (lambda step: step, False)])
+def test_commit_records_may_be_those_of_a_running_commit_but_must_not_pile_up(records, is_flat):
+    samples = [Sample(dict.fromkeys(GROWTH_MAX, 20) | {"commit records": records(step)}, {}) for step in range(60)]
+    assert all(trend.is_flat for trend in compare_quarters(samples)) == is_flat
+
+
 def test_the_report_names_the_caches_that_filled_late_or_never():
     limits = {"early": 10, "late": 40, "never": 99}
     fills = ({name: Fill(min(step, one), one, step >= one) for name, one in limits.items()} for step in range(60))

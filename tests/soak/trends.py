@@ -19,7 +19,11 @@ GROWTH_MAX = {
     "descriptors a shard": 1.25,
     "files a shard": 1.25,
     "query (ms)": 1.5,
+    "commit records": 1,
+    "commit table (MiB)": None,
 }
+#: What a measure may grow by beyond that factor. Commit records are usually at 0, and one commit has up to seven.
+_ALLOWANCES = {"commit records": 7}
 _PROBE_INTERVAL_S = 0.25
 
 
@@ -56,10 +60,11 @@ def watch_least_memory(node, *, seconds):
     return min(seen)
 
 
-def measure(node, *, least_memory_bytes, latencies_ms):
+def measure(node, *, least_memory_bytes, latencies_ms, commit_records):
     """Return a sample of the node."""
     process, metrics = node.list_processes()[0], read_metrics(node)
     ((copies,),) = node.sql("SELECT count(*) FROM sys.shards WHERE node['name'] = ?", [node.name])["rows"]
+    ((commit_table_bytes,),) = node.sql("SELECT max(size) FROM sys.shards WHERE table_name = 'commit_records'")["rows"]
     measures = {
         "private memory (MiB)": least_memory_bytes / 2**20,
         "mapped files (MiB)": process.memory_info().shared / 2**20,
@@ -70,6 +75,8 @@ def measure(node, *, least_memory_bytes, latencies_ms):
         "descriptors a shard": process.num_fds() / copies,
         "files a shard": sum(len(names) for _, _, names in os.walk(node.data / "nodes/0/indices")) / copies,
         "query (ms)": median(latencies_ms),
+        "commit records": commit_records,
+        "commit table (MiB)": (commit_table_bytes or 0) / 2**20,
     }
     figures = {
         str(name): [metrics[f"cache_{figure} {name}"] for figure in ("size", "size_limit", "evictions_total")]
@@ -88,7 +95,8 @@ def compare_quarters(samples):
     trends = []
     for name, growth_max in GROWTH_MAX.items():
         third, last = _find_medians([one.measures[name] for one in samples])
-        trends.append(Trend(name, third, last, growth_max is None or last <= third * growth_max))
+        is_flat = growth_max is None or last <= third * growth_max + _ALLOWANCES.get(name, 0)
+        trends.append(Trend(name, third, last, is_flat))
     return trends
 
 
