@@ -287,6 +287,7 @@ def build_placement(
         retries_max=read_max_retries(table.definition),
         has_replica_range="-" in table.definition.replicas,
         is_remote=table.definition.is_remote,
+        avoided=avoided,
     )
 
 

@@ -191,6 +191,10 @@ class TableDeciders:
         allowed = ("all", "primaries") if copy.is_primary else ("all",)
         return self._enable in allowed or copy.node_id in self._cluster.retired
 
+    def is_above_flood_stage(self, node_id: str) -> bool:
+        """Return True if the node's disk is so full that a primary there may soon refuse all writes."""
+        return self._cluster.full_disks.get(node_id) == "flood_stage"
+
     def find_candidates(self, copies: Sequence[ShardCopy], moving: ShardCopy | None) -> list[str]:
         """Return the sorted ids of the data nodes, except those in zones that have their share of the shard's copies.
 

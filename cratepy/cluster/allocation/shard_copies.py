@@ -79,11 +79,20 @@ class Placement:
     has_replica_range: bool = False
     #: True if the rows are in a repository, so that a new primary has them all.
     is_remote: bool = False
+    #: The nodes that have stopped responding to the master.
+    avoided: Collection[str] = ()
 
     def has_data_node(self, node_id: str | None) -> bool:
         """Return True if the node is a data node of the cluster."""
         node = self.nodes.get(node_id or "")
         return node is not None and node.is_data
+
+    def rank_successor(self, node_id: str) -> tuple[bool, bool, Any]:
+        """Return a sort key that puts the node of the best replica to promote first.
+
+        A replica whose disk fills up completely is only dropped, but such a primary refuses all writes.
+        """
+        return node_id in self.avoided, self.deciders.is_above_flood_stage(node_id), self.rank(node_id)
 
     def choose_node(self, copies: Sequence[ShardCopy], copy: ShardCopy, *, is_moving: bool = False) -> str | None:
         """Return the best node for ``copy``, one of the shard's ``copies``, or None if no node is allowed.
@@ -238,7 +247,7 @@ def _assign_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
     if not routing.in_sync:
         return _assign_empty_primary(routing, place)
     complete = [copy for copy in routing.copies if copy.allocation_id in routing.in_sync]
-    for copy in sorted(complete, key=lambda copy: place.rank(copy.node_id or "")):
+    for copy in sorted(complete, key=lambda copy: place.rank_successor(copy.node_id or "")):
         if copy.state == "started" and place.has_data_node(copy.node_id):
             return _promote(routing, copy, copy)
     # A cancelled primary serves reads until its node learns of that, so it is opened again instead of being replaced.

@@ -10,7 +10,7 @@ from cratepy.model.catalog.names import COMMIT_TABLE
 from cratepy.model.cluster.commands import DiskFilled
 from tests.simulation.nodes.history import wait_until_complete
 from tests.simulation.nodes.protocol_clients import PostgresClient, Refused
-from tests.simulation.nodes.scenarios import wait_until
+from tests.simulation.nodes.scenarios import wait_members, wait_until
 from tests.simulation.nodes.world import World
 from tests.simulation.transactions.bank import Bank
 from tests.transfers.workload import list_setup
@@ -66,6 +66,21 @@ def test_tables_on_other_disks_keep_committing_beside_a_completely_full_one(has_
             await client.query(f"INSERT INTO a SELECT * FROM generate_series({first}, {first + 19})")
             await trio.sleep(1)
         assert (await client.query("DELETE FROM a")).tag == "DELETE 100"
+
+    play(script, nodes=3)
+
+
+@pytest.mark.parametrize("position", [0, 1])
+def test_a_failover_promotes_the_replica_that_has_space(position):
+    async def script(bank):
+        lost = bank.find_commit_node()
+        replicas = [name for name in bank.world.names if name != lost]
+        await set_disk(bank, replicas.pop(position), "flood_stage")
+        bank.world.crash(lost, is_power_cut=False)
+        await wait_until(lambda: bank.find_commit_node() not in (lost, None))
+        assert [bank.find_commit_node()] == replicas
+        bank.world.start(lost)
+        await wait_members(bank.world, 3)
 
     play(script, nodes=3)
 
