@@ -177,6 +177,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "CREATE INDEX ON vault.wages (id)",
         "ALTER INDEX vault.wages_index RENAME TO other",
         "[DROP|REINDEX] INDEX vault.wages_index",
+        "DROP INDEX IF EXISTS vault.wages_index",
         "REINDEX TABLE vault.wages",
         "OPTIMIZE TABLE [own.decoy,] vault.wages",
         f"CREATE SNAPSHOT POLICY [IF NOT EXISTS] made REPOSITORY store [ALL|TABLE vault.wages] WITH ({_DORMANT})",
