@@ -122,6 +122,11 @@ def test_infinity_is_not_rounded_into_the_year_10000(cluster, declared, infinity
         await connection.execute("INSERT INTO rounded VALUES ($1)", infinity)
         await connection.executemany(f"INSERT INTO rounded VALUES ($1::{declared})", [[infinity]] * 2)
         await connection.copy_records_to_table("rounded", records=[[infinity]])
+        await connection.execute("UPDATE rounded SET moment = coalesce($1, moment)", infinity)
+        for condition in ("moment = $1", "$1 = moment", "moment IN ($1, NULL)", "moment BETWEEN $1 AND $1"):
+            assert await connection.fetchval(f"SELECT count(*) FROM rounded WHERE {condition}", infinity) == 4
+        assert await connection.fetchval("SELECT count(*) FROM rounded WHERE moment = ANY($1)", [infinity]) == 4
+        assert await connection.fetchval("SELECT count(*) FROM rounded WHERE moment < $1", infinity) == 0
         found = await connection.fetch("SELECT moment FROM rounded WHERE moment <= $1", infinity)
         await connection.execute("DROP TABLE rounded")
         return [moment for (moment,) in found]

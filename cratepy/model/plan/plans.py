@@ -1060,7 +1060,7 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     numeric_keys: dict[int, DataType] = {}
     #: The parameters that become arrays or stored objects, with those types (:mod:`cratepy.types.input_losses`).
     lossy_parameters: dict[int, DataType] = {}
-    #: By parameter, the type of timestamps with fewer than six digits that it is rounded to.
+    #: By parameter, the type of timestamps with fewer than six digits that it is rounded to or compared with.
     rounded_parameters: dict[int, DataType] = {}
     #: True if PostgreSQL could raise an error where this statement computes Infinity or NaN.
     may_overflow: bool = False

@@ -35,6 +35,6 @@ def _map_infinities(data_type: DataType) -> dict[bytes, bytes]:
         first, last = encode_date(YEAR_1), encode_date(YEAR_10000 - TICKS_PER_DAY)
         return {struct.pack(">i", -(2**31)): first, struct.pack(">i", 2**31 - 1): last}
     # With more digits than the type keeps, the last moment would be rounded up into the year 10000.
-    step = 1 if data_type.precision is None else 10 ** (MICROS.digits - data_type.precision)
+    step = 10 ** (MICROS.digits - data_type.second_digits)
     first, last = encode_timestamp(MICROS.year_1, MICROS), encode_timestamp(MICROS.year_10000 - step, MICROS)
     return {struct.pack(">q", -(2**63)): first, struct.pack(">q", 2**63 - 1): last}

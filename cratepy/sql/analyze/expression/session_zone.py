@@ -19,7 +19,12 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.inexact_values import warn_of_texts
 from cratepy.sql.analyze.expression.key_types import write_objects_as_json
 from cratepy.sql.analyze.expression.postgres_casts import adapt_cast_operand
-from cratepy.sql.analyze.expression.timestamp_precision import follows_postgres, is_whole_seconds, may_have_finer_digits
+from cratepy.sql.analyze.expression.timestamp_precision import (
+    follows_postgres,
+    is_whole_seconds,
+    may_have_finer_digits,
+    note_rounded_parameters,
+)
 from cratepy.types.casts import try_convert
 from cratepy.types.data_types import (
     CHARACTER_KINDS,
@@ -38,7 +43,6 @@ from cratepy.types.data_types import (
     array_of,
     innermost,
     with_element,
-    with_micros,
 )
 from cratepy.types.shapes import has_heights
 from cratepy.types.temporal import MILLIS, RELATIVE_TIMES
@@ -90,8 +94,7 @@ def _adapt_operand(context: Context, operand: Expression, target: DataType) -> E
             context.require("A shape with heights")
     if isinstance(operand, Parameter) and target.element is not None:
         context.lossy_parameters.setdefault(operand.index, target)
-    if isinstance(operand, Parameter) and innermost(target).has_micros and with_micros(target) != target:
-        context.rounded_parameters[operand.index] = target
+    note_rounded_parameters(context, [operand], target)
     if innermost(target).kind in CHARACTER_KINDS or innermost(target).kind in JSON_TEXT_KINDS:
         operand = write_objects_as_json(context, operand)
     if not context.is_postgres:

@@ -81,8 +81,20 @@ def may_have_finer_digits(expression: Expression) -> bool:
     return kind == TypeKind.TEXT or (kind == TypeKind.UNDEFINED and isinstance(expression, Parameter))
 
 
+def note_rounded_parameters(context: Context, operands: Iterable[Expression], other: DataType) -> None:
+    """Record the parameters that are stored in, or compared with, timestamps that are rounded to fewer digits.
+
+    An infinite one then becomes the last moment of that type, so that ``valid_to = $1`` finds what ``$1`` has stored.
+    """
+    if innermost(other).is_timestamp and with_micros(other) != other:
+        parameters = (operand.index for operand in operands if isinstance(operand, Parameter))
+        context.rounded_parameters.update(dict.fromkeys(parameters, other))
+
+
 def widen_for_operands(context: Context, common: DataType, operands: Iterable[Expression]) -> DataType:
     """Return the common type of some operands, with all six digits if one of them would otherwise lose any."""
+    operands = list(operands)
+    note_rounded_parameters(context, operands, common)
     if not innermost(common).is_timestamp or (exact := operand_type(context, common)) == common:
         return common
     rounds_millis = innermost(common).second_digits < MILLIS.digits
