@@ -56,4 +56,5 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     has_analyzer_versions: bool = True  # REINDEX leaves full-text indexes as they are.
     has_not_valid_checks: bool = True  # The rows are checked against a CHECK constraint even if it is NOT VALID.
     has_text_search: bool = True  # ``text @@ text`` only tests a JSON path.
+    records_unbuilt_indexes: bool = True  # A restore skips the indexes that cannot be built.
     records_invalid_indexes: bool = True  # REINDEX asks the nodes to try their failed indexes again.

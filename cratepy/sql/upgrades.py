@@ -179,6 +179,7 @@ def make_target(level: int) -> Target:
         has_analyzer_versions=level >= Capability.ANALYZER_VERSION_2,
         has_not_valid_checks=level >= Capability.FOREIGN_KEYS,
         has_text_search=level >= Capability.TEXT_SEARCH,
+        records_unbuilt_indexes=level >= Capability.TRANSACTIONS,
         records_invalid_indexes=level >= Capability.INVALID_INDEXES,
     )
 

@@ -43,6 +43,8 @@ _FAILED_CAST: Final = re.compile(
 _SEARCHED_CHARS_MAX: Final = 1_000
 #: The end of the message of a failed cast to ``tsvector`` or ``tsquery``, which is a syntax error in PostgreSQL.
 _NO_SEARCH_TEXT: Final = re.compile(r" `ts(?:vector|query)(?:_array)?`$")
+#: The start of the message for a parameter in binary format, which has no syntax.
+_NO_BINARY_VALUE: Final = "Cannot cast value `…`"
 _TOO_LONG: Final = re.compile(r"' is too long for the (?P<kind>\w+) type of length: (?P<length>\d+)$")
 _NUMBER: Final = re.compile(r"\s*[-+]?\d+\s*")
 _DATE: Final = re.compile(r"\s*\d{4}-\d\d?-\d\d?([ T][\d:.]+)?\s*")
@@ -75,7 +77,7 @@ def find_postgres_state(error: CrateError) -> str:
         if _TOO_LONG.search(error.message[-_SEARCHED_CHARS_MAX:]):
             return "22001"
         if _NO_SEARCH_TEXT.search(error.message[-_SEARCHED_CHARS_MAX:]):
-            return "42601"
+            return "22P03" if error.message.startswith(_NO_BINARY_VALUE) else "42601"
         cast = _FAILED_CAST.search(error.message[:_SEARCHED_CHARS_MAX])
         return "22P02" if cast is None else _find_cast_state(cast["value"], cast["type"])
     if type(error) in (SQLParseError, BadRequest):

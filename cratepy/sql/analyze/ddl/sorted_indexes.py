@@ -82,7 +82,10 @@ def _drops_unique(context: Context, node: ChangeIndexNode) -> bool:
 
 def _create(context: Context, node: CreateIndexNode) -> Plan:
     table, state = context.catalog.table(node.table, "ALTER"), context.catalog.state
-    if node.method in VECTOR_INDEX_METHODS and not context.has_postgres_profile:
+    # A restore may run without the profile, although the application that gets its schema has it.
+    is_restore = context.dump_mode == RESTORE and context.target.records_unbuilt_indexes
+    records_unbuilt = context.has_postgres_profile or is_restore
+    if node.method in VECTOR_INDEX_METHODS and not records_unbuilt:
         raise UnsupportedFeature(explain_vector_index(node, table))
     context.require("An index")
     if node.name in list_taken_names(state, table.name.schema):
@@ -90,7 +93,7 @@ def _create(context: Context, node: CreateIndexNode) -> Plan:
     try:
         index = define_index(context, table, node)
     except UnsupportedFeature as error:
-        if not context.has_postgres_profile:
+        if not records_unbuilt:
             raise
         # Later migrations look for the index in the catalogs, and rename or drop it.
         index = define_index(context, table, node, is_only_recorded=True)
