@@ -41,6 +41,14 @@ _SCALAR_TEXT_BYTES: Final = 24
 _NORMALIZED_GROWTH_MAX: Final = 18
 #: The width and the precision of a specifier of ``format``.
 _FORMAT_SIZES: Final = re.compile(r"%(?:\d+\$)?[-#+ 0,(<]*+(\d{0,9})(?:\.(\d{1,9}))?")
+_TRIGRAM_FUNCTIONS: Final = (
+    "show_trgm",
+    *(
+        form.format(measure)
+        for measure in ("similarity", "word_similarity", "strict_word_similarity")
+        for form in ("{}", "_{}_distance", "_has_{}")
+    ),
+)
 
 
 def parses_json(name: str, arguments: tuple[DataType, ...]) -> bool:
@@ -60,7 +68,7 @@ def aggregate_growth_bytes(name: str, constants: tuple[Any, ...], *, groups: int
 
 
 def check_text_length(name: str, characters: int) -> None:
-    """Raise SQLParseError if ``repeat``, ``replace`` or ``regexp_replace`` would make too many characters."""
+    """Raise SQLParseError if a function such as ``repeat`` would make too many characters."""
     if characters > TEXT_RESULT_CHARS_MAX:
         raise SQLParseError(f"result of {name} exceeds the limit of {TEXT_RESULT_CHARS_MAX} characters")
 
@@ -168,6 +176,11 @@ def _predict_pretty_json(text: str) -> int:
     return value_bytes(text) + lines * (1 + 4 * deepest)
 
 
+def _predict_trigrams(*values: Any) -> int:
+    """Predict the bytes of the trigrams of some texts, which are one string and its index for each character."""
+    return 2 * OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str))
+
+
 #: Maps a function to the bytes of its result, if that can be much more than its arguments hold together.
 #: ``regexp_replace`` cannot be predicted without matching, so it checks its result while it grows.
 PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
@@ -218,6 +231,7 @@ WORK_PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
     **dict.fromkeys(("_array_op_@>", "_array_op_<@"), _predict_array_objects),
     "date_format": lambda *values: OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str)),
     "is_normalized": lambda text, form="": 0 if text.isascii() else len(text) * (128 if "K" in form.upper() else 24),
+    **dict.fromkeys(_TRIGRAM_FUNCTIONS, _predict_trigrams),
     "to_number": _objects_per_item(1),
     "translate": _objects_per_item(1, 8),
     "decode": lambda text, form: 4 * len(text) + 2 * OBJECT_BYTES * text.count("\\"),

@@ -29,6 +29,7 @@ from cratepy.functions.analysis.tokenizers import split_standard
 from cratepy.functions.evaluate import row_function
 from cratepy.functions.registry import SCALARS, can_cast, resolve, resolve_aggregate, resolve_table_function
 from cratepy.functions.scalar.json.json_documents import contains
+from cratepy.functions.scalar.numbers.division import _find_whole_root
 from cratepy.functions.scalar.text.code_points import NORMAL_FORMS
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.patterns import find_matches, matches_whole, regexp_replace
@@ -121,6 +122,7 @@ def test_the_calls_that_once_froze_a_node_let_other_threads_run() -> None:
         *(partial(call, "op_^", [NUMERIC] * 2, *pair) for pair in itertools.product([*NUMERICS, "-1"], repeat=2)),
         *(partial(call, name, [TEXT], TEXTS[0]) for name in ("normalize", "is_normalized")),
         partial(call, "normalize", [TEXT], "\u0f73" * SIZE),
+        partial(call, "_postgres_root_of_quotient", [NUMERIC, NUMERIC, INTEGER], *NUMERICS[:2], 100),
         partial(call, "btrim", [TEXT] * 2, *TEXTS[:2]),
         partial(call, "op_~", [TEXT] * 2, "a", "}" * SIZE),
         partial(call, "width_bucket", [NUMERIC] * 3 + [INTEGER], *NUMERICS[:3], 5),
@@ -160,6 +162,14 @@ def test_powers_and_logarithms_of_long_numerics_keep_their_digits() -> None:
                 assert decimal.Decimal(call("op_^", [NUMERIC] * 2, *pair)) == expected
             for name in ("ln", "log10"):
                 assert decimal.Decimal(call(name, [NUMERIC], base)) == getattr(logarithms, name)(decimal.Decimal(base))
+
+
+def test_a_long_square_root_is_cut_at_its_last_whole_digit() -> None:
+    chance = random.Random(effort.seed("roots"))
+    for _ in range(100):
+        root = chance.getrandbits(chance.randrange(3_000, 20_000)) + 1
+        for number, expected in ((root * root - 1, root - 1), (root * root, root), (root * (root + 2), root)):
+            assert _find_whole_root(decimal.Decimal(number)) == expected
 
 
 def test_text_is_normalized_in_pieces_as_it_is_whole(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from cratepy.errors import BadRequest, NumericOverflow
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.size_prediction import check_text_length
 from cratepy.types.memory_checks import reserve
 
 
@@ -41,6 +42,7 @@ def _to_integer(bits: str, width: int) -> int:
 
 def _from_integer(number: int, length: int) -> str:
     """Return the lowest bits of an integer, and repeat its sign if there are more than it has."""
+    check_text_length("bit", length)
     reserve("bit", length)
     return f"{number % 2**64:064b}"[-length:].rjust(length, "1" if number < 0 else "0")
 

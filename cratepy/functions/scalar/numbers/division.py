@@ -30,6 +30,8 @@ from cratepy.types.values import EXACT_CONTEXT, decimal_of, numeric_text
 _GROUP_DIGITS: Final = 4
 QUOTIENT_DIGITS_MIN: Final = 16
 _QUOTIENT_SCALE_MAX: Final = 1000
+#: Converting a longer number to an integer takes quadratic time, during which no other thread runs.
+_INTEGER_ROOT_DIGITS_MAX: Final = 2_000
 #: The last step of a standard deviation.
 ROOT_OF_QUOTIENT: Final = "_postgres_root_of_quotient"
 
@@ -82,8 +84,21 @@ def _find_root_of_quotient(left: str, right: str, least_scale: int) -> str:
     """Return the square root of a quotient that is not negative, with the scale of that quotient."""
     quotient, scale = decimal_of(divide_numerics(left, right, least_scale)), _choose_scale(left, right, least_scale)
     # This root too is cut after one more digit.
-    root = math.isqrt(int(quotient.copy_abs().scaleb(2 * scale + 2, EXACT_CONTEXT)))
-    return _round(decimal.Decimal(root).scaleb(-scale - 1, EXACT_CONTEXT), scale)
+    root = _find_whole_root(quotient.copy_abs().scaleb(2 * scale + 2, EXACT_CONTEXT))
+    return _round(root.scaleb(-scale - 1, EXACT_CONTEXT), scale)
+
+
+def _find_whole_root(number: decimal.Decimal) -> decimal.Decimal:
+    """Return the square root without its fraction. Each recursive call has half the digits."""
+    if not number or number.adjusted() < _INTEGER_ROOT_DIGITS_MAX:
+        return decimal.Decimal(math.isqrt(int(number)))
+    with decimal.localcontext(EXACT_CONTEXT):
+        # The leading digits give an upper bound, from which Newton's method descends in two or three steps.
+        skipped = number.adjusted() // 4
+        root = (_find_whole_root(number.scaleb(-2 * skipped)) + 1).scaleb(skipped)
+        while (lower := (root + number // root) // 2) < root:
+            root = lower
+    return root
 
 
 def _round(number: decimal.Decimal, scale: int) -> str:
