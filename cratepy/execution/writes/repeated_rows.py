@@ -11,11 +11,11 @@ from typing import Final
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from cratepy.errors import CardinalityViolation
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.rows.ids import IdArray
+from cratepy.types import lazy_compute as pc
 
 #: Roughly how long it takes to hash and sort the id of one row.
 _CHECKED_ROW_NS: Final = 200
