@@ -296,7 +296,11 @@ def _build_type_change(context: Context, oid: int, value: Expression, new: DataT
         # The length is checked as in an INSERT, whereas a cast would cut the string.
         return TypeChange(oid=oid, value=value, cast=build_cast(context, given, TEXT), is_altered=None)
     texts = with_element(new, TEXT)
-    if innermost(new).kind in CHARACTER_KINDS and with_element(value.type, TEXT) == texts:
+    if (
+        context.has_postgres_profile
+        and innermost(new).kind in CHARACTER_KINDS
+        and with_element(value.type, TEXT) == texts
+    ):
         # The length of an array's elements is checked by the implicit cast, again as in an INSERT.
         cast = build_cast(context, build_cast(context, given, texts), new, is_implicit=True)
         return TypeChange(oid=oid, value=value, cast=cast, is_altered=None)
