@@ -150,6 +150,13 @@ def test_a_second_writer_follows_the_row(compare, table, first, second, end):
     compare(table, f"a: {first}", f"b waits: {second}", f"a: {end}", "b: COMMIT")
 
 
+def test_a_move_from_before_the_statement_is_not_followed(compare):
+    earlier = ("c: UPDATE items SET id = 9 WHERE id = 1", "c: INSERT INTO items VALUES (1, 'new', 0)")
+    steps = ("a: DELETE FROM items WHERE id = 1", "a: UPDATE items SET name = 'new' WHERE id = 9")
+    steps += ("c: SELECT pg_sleep(0.2) IS NULL AND false", "b waits: UPDATE items SET n = 1 WHERE name = 'new'")
+    compare("items", *earlier, *steps, "a: COMMIT", "b: COMMIT")
+
+
 def test_a_savepoint_undoes_a_move(compare):
     steps = ("SAVEPOINT s", "UPDATE items SET id = 9 WHERE id = 1", "ROLLBACK TO s", "DELETE FROM items WHERE id = 1")
     steps += ("INSERT INTO items VALUES (9, 'a', 0)",)

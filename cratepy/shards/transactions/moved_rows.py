@@ -29,7 +29,10 @@ LIST_MOVES: Final = "transaction/moves"
 #: The moved rows that a node remembers, in about 3 MB. A statement that may have missed others fails with 40001.
 REMEMBERED_MOVES_MAX: Final = 20_000
 #: A node also reports the commits of this long before the statement, since the question has taken time to arrive.
+#: The asking node knows how long it has waited for the reply, and leaves out those that are certainly too old.
 _TRANSIT_S: Final = 1.0
+#: The start of a statement is known only in whole milliseconds.
+_ROUNDING_S: Final = 0.001
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,9 +53,10 @@ class ListMoves(msgspec.Struct, frozen=True):
 
 
 class Moves(msgspec.Struct, frozen=True):
-    """The reply to `ListMoves`: pairs of an old and a new id, or None if the node has forgotten some."""
+    """The reply to `ListMoves`."""
 
-    pairs: list[tuple[str, str]] | None
+    #: The age of each commit in seconds, with its pairs of an old and a new id. None if the node has forgotten some.
+    commits: list[tuple[float, list[tuple[str, str]]]] | None
 
 
 class RecentMoves:
@@ -99,36 +103,42 @@ class RecentMoves:
         self._forgotten_at = {uuid: at for uuid, at in self._forgotten_at.items() if state.current(uuid) is not None}
 
     def _on_list(self, _source: str, request: ListMoves) -> Moves:
-        state, since = self._cluster.state, self._clock.monotonic() - request.age_s
+        state, now = self._cluster.state, self._clock.monotonic()
+        since = now - request.age_s
 
         def is_asked(table_uuid: str) -> bool:
             return state.current_uuid(table_uuid) == state.current_uuid(request.table_uuid)
 
         forgotten = [at for uuid, at in self._forgotten_at.items() if is_asked(uuid)]
-        found = [moved for moves in self._committing.values() for moved in moves]
+        found = [(0.0, moved) for moves in self._committing.values() for moved in moves]
         for committed_at, moved in reversed(self._committed):
             if committed_at < since - _TRANSIT_S:
                 break
-            found.append(moved)
-        found = [moved for moved in found if is_asked(moved.table_uuid)]
-        is_too_large = sum(len(moved.old) for moved in found) > REMEMBERED_MOVES_MAX
+            found.append((now - committed_at, moved))
+        found = [(age_s, moved) for age_s, moved in found if is_asked(moved.table_uuid)]
+        is_too_large = sum(len(moved.old) for _, moved in found) > REMEMBERED_MOVES_MAX
         # The list is incomplete if this node has started, or has forgotten a move, since the time in question.
         if is_too_large or max([self._started_at, *forgotten]) > since:
             return Moves(None)
-        return Moves([pair for moved in found for pair in zip(moved.old, moved.new, strict=True)])
+        return Moves([(age_s, list(zip(moved.old, moved.new, strict=True))) for age_s, moved in found])
 
     async def collect(self, table_uuid: str, *, since_ms: int, before: ClusterState) -> list[tuple[str, str]] | None:
         """Return the old and new ids of all moves since a wall time, or None if a node of ``before`` cannot tell."""
         request = ListMoves(table_uuid, max(self._clock.wall_ms() - since_ms, 0) / 1000)
-        replies: list[Moves] = []
+        began_at = self._clock.monotonic() - request.age_s - _ROUNDING_S
+        pairs: list[tuple[str, str]] = []
+        is_complete = True
 
         async def ask(node_id: str) -> None:
+            nonlocal is_complete
             try:
-                replies.append(await self._cluster.transport.request(node_id, LIST_MOVES, request, reply_type=Moves))
+                reply: Moves = await self._cluster.transport.request(node_id, LIST_MOVES, request, reply_type=Moves)
             except (PeerUnavailable, RequestTimeout):
-                replies.append(Moves(None))
+                reply = Moves(None)
+            is_complete &= reply.commits is not None
+            # A move from before the statement concerns an earlier row with the same id.
+            statement_age_s = self._clock.monotonic() - began_at
+            pairs.extend(pair for age_s, moved in reply.commits or () if age_s <= statement_age_s for pair in moved)
 
         await run_concurrently(sorted(before.nodes), ask)
-        if any(reply.pairs is None for reply in replies):
-            return None
-        return [pair for reply in replies for pair in reply.pairs or ()]
+        return pairs if is_complete else None
