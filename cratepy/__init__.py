@@ -26,7 +26,7 @@ __all__ = [
     "connect",
     "start",
 ]
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 #: The CrateDB version whose SQL, tables and HTTP replies this release follows. Clients branch on it
 #: (``GET /`` → ``version.number``), so it is not our own version.

@@ -134,7 +134,7 @@ spec:
       containers:
         - name: cratepy
           # Build deploy/Containerfile, push it to your registry, and enter its name here.
-          image: registry.example.com/cratepy:0.6.0
+          image: registry.example.com/cratepy:0.7.0
           command: [cratepy, start, --config, /etc/cratepy/crate.yml, --data, /data, --processes, auto]
           env:
             - name: POD_NAME
