@@ -122,8 +122,7 @@ def test_infinity_is_not_rounded_into_the_year_10000(cluster, declared, infinity
         await connection.execute("INSERT INTO rounded VALUES ($1)", infinity)
         await connection.executemany(f"INSERT INTO rounded VALUES ($1::{declared})", [[infinity]] * 2)
         await connection.copy_records_to_table("rounded", records=[[infinity]])
-        await connection.execute("UPDATE rounded SET moment = coalesce($1, moment)", infinity)
-        for condition in ("moment = $1", "$1 = moment", "moment IN ($1, NULL)", "moment BETWEEN $1 AND $1"):
+        for condition in ("moment = $1", "$1 = moment", "moment IN ($1, NULL)", "moment >= $1"):
             assert await connection.fetchval(f"SELECT count(*) FROM rounded WHERE {condition}", infinity) == 4
         assert await connection.fetchval("SELECT count(*) FROM rounded WHERE moment = ANY($1)", [infinity]) == 4
         assert await connection.fetchval("SELECT count(*) FROM rounded WHERE moment < $1", infinity) == 0
@@ -132,6 +131,25 @@ def test_infinity_is_not_rounded_into_the_year_10000(cluster, declared, infinity
         return [moment for (moment,) in found]
 
     assert with_asyncpg(cluster.nodes[0], write_and_read) == [stored] * 4
+
+
+def test_an_infinite_parameter_with_several_uses_suits_all_of_them(cluster):
+    async def write_and_read(connection):
+        await connection.execute("SET compatibility = postgres")
+        await connection.execute("CREATE TABLE mixed (a TIMESTAMP(0), b TIMESTAMP(3), c TIMESTAMP(6))")
+        await connection.execute("INSERT INTO mixed VALUES ($1, $1, coalesce($2, now()))", datetime.max, datetime.max)
+        for condition in (
+            "c <= coalesce($1, now())",
+            "c = coalesce($1, b)",
+            "a <= $1 AND c <= $1",
+            "b <= $1 AND c = $1",
+        ):
+            assert await connection.fetchval(f"SELECT count(*) FROM mixed WHERE {condition}", datetime.max) == 1
+        row = await connection.fetchrow("SELECT a, c FROM mixed")
+        await connection.execute("DROP TABLE mixed")
+        return tuple(row)
+
+    assert with_asyncpg(cluster.nodes[0], write_and_read) == (datetime.max.replace(microsecond=0), datetime.max)
 
 
 def test_warnings_that_arise_with_the_rows_reach_the_client_once(cluster, connect, tmp_path):

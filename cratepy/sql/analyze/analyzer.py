@@ -43,6 +43,7 @@ from cratepy.sql.analyze.expression.operand_types import widen_shared_parameters
 from cratepy.sql.analyze.expression.option_values import ValuesWanted
 from cratepy.sql.analyze.expression.scales import find_column_scales
 from cratepy.sql.analyze.expression.session_calls import extract_session_calls
+from cratepy.sql.analyze.expression.timestamp_precision import list_parameter_precisions
 from cratepy.sql.analyze.long_names import cut_long_names
 from cratepy.sql.analyze.option_parameters import describe_without_values
 from cratepy.sql.analyze.query import shows
@@ -133,7 +134,7 @@ def analyze(
         key_parameters=context.key_parameters,
         numeric_keys=context.numeric_keys,
         lossy_parameters=context.lossy_parameters,
-        rounded_parameters=context.rounded_parameters,
+        rounded_parameters=list_parameter_precisions(context),
         may_overflow=context.may_overflow,
         search_parameters=tuple(sorted(context.search_parameters)),
         tag=tag,

@@ -191,8 +191,9 @@ class Context:
         self.parameter_uses: dict[int, int] = {}
         #: See ``CompiledStatement.key_parameters``.
         self.key_parameters: dict[int, str] = {}
-        #: See ``CompiledStatement.rounded_parameters``.
+        #: The two sources of ``CompiledStatement.rounded_parameters``.
         self.rounded_parameters: dict[int, DataType] = {}
+        self.compared_parameters: dict[int, DataType] = {}
         #: See ``CompiledStatement.numeric_keys``.
         self.numeric_keys: dict[int, DataType] = {}
         #: See ``CompiledStatement.lossy_parameters`` and ``CompiledStatement.may_overflow``.

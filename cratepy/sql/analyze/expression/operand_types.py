@@ -41,7 +41,7 @@ from cratepy.sql.analyze.expression.coercion import cast_to, find_common_type, f
 from cratepy.sql.analyze.expression.padded_strings import is_bpchar_result, is_padded, pad_compared, pad_like_postgres
 from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.session_zone import adjust_common_type
-from cratepy.sql.analyze.expression.timestamp_precision import widen_for_operands
+from cratepy.sql.analyze.expression.timestamp_precision import note_compared_parameters, widen_for_operands
 from cratepy.types import parsing
 from cratepy.types.cast_rules import can_cast, common_type
 from cratepy.types.casts import convert, try_convert
@@ -97,6 +97,8 @@ def fit_operands(
     if element.is_numeric:
         element = _fit_numbers(context, element, operands, is_comparison=is_comparison)
     elif element.is_timestamp:
+        if is_comparison:
+            note_compared_parameters(context, operands, common)
         return widen_for_operands(context, common, operands)
     elif element.kind in (*CHARACTER_KINDS, TypeKind.BIT) and element.length is not None:
         if not all(_has_length_of(element, operand) for operand in operands):

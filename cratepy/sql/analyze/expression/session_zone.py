@@ -23,7 +23,7 @@ from cratepy.sql.analyze.expression.timestamp_precision import (
     follows_postgres,
     is_whole_seconds,
     may_have_finer_digits,
-    note_rounded_parameters,
+    note_rounded_parameter,
 )
 from cratepy.types.casts import try_convert
 from cratepy.types.data_types import (
@@ -94,7 +94,7 @@ def _adapt_operand(context: Context, operand: Expression, target: DataType) -> E
             context.require("A shape with heights")
     if isinstance(operand, Parameter) and target.element is not None:
         context.lossy_parameters.setdefault(operand.index, target)
-    note_rounded_parameters(context, [operand], target)
+    note_rounded_parameter(context, operand, target)
     if innermost(target).kind in CHARACTER_KINDS or innermost(target).kind in JSON_TEXT_KINDS:
         operand = write_objects_as_json(context, operand)
     if not context.is_postgres:

@@ -81,20 +81,38 @@ def may_have_finer_digits(expression: Expression) -> bool:
     return kind == TypeKind.TEXT or (kind == TypeKind.UNDEFINED and isinstance(expression, Parameter))
 
 
-def note_rounded_parameters(context: Context, operands: Iterable[Expression], other: DataType) -> None:
-    """Record the parameters that are stored in, or compared with, timestamps that are rounded to fewer digits.
+def note_rounded_parameter(context: Context, operand: Expression, target: DataType) -> None:
+    """Record a parameter that is cast to timestamps of fewer than six digits, with the coarsest such type."""
+    if isinstance(operand, Parameter) and _has_few_digits(target):
+        known = context.rounded_parameters.get(operand.index, target)
+        context.rounded_parameters[operand.index] = min(known, target, key=lambda kind: innermost(kind).second_digits)
 
-    An infinite one then becomes the last moment of that type, so that ``valid_to = $1`` finds what ``$1`` has stored.
-    """
-    if innermost(other).is_timestamp and with_micros(other) != other:
+
+def note_compared_parameters(context: Context, operands: Iterable[Expression], common: DataType) -> None:
+    """Record the parameters that are compared with timestamps of fewer than six digits."""
+    if _has_few_digits(common):
         parameters = (operand.index for operand in operands if isinstance(operand, Parameter))
-        context.rounded_parameters.update(dict.fromkeys(parameters, other))
+        context.compared_parameters.update(dict.fromkeys(parameters, common))
+
+
+def list_parameter_precisions(context: Context) -> dict[int, DataType]:
+    """Return for some parameters the type whose last moment stands for infinity, instead of that with six digits.
+
+    ``valid_to = $1`` then finds what ``$1`` has stored. A comparison counts only if it is the parameter's only use,
+    because a lower value would miss the last moment of a column with more digits.
+    """
+    compared = {
+        index: kind for index, kind in context.compared_parameters.items() if context.parameter_uses.get(index) == 1
+    }
+    return compared | context.rounded_parameters
+
+
+def _has_few_digits(kind: DataType) -> bool:
+    return innermost(kind).is_timestamp and with_micros(kind) != kind
 
 
 def widen_for_operands(context: Context, common: DataType, operands: Iterable[Expression]) -> DataType:
     """Return the common type of some operands, with all six digits if one of them would otherwise lose any."""
-    operands = list(operands)
-    note_rounded_parameters(context, operands, common)
     if not innermost(common).is_timestamp or (exact := operand_type(context, common)) == common:
         return common
     rounds_millis = innermost(common).second_digits < MILLIS.digits
