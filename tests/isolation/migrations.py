@@ -1,8 +1,8 @@
 """Generates migrations that fail at a random step, lose their connection or are rolled back, and then run again.
 
 One session migrates, and another reads the catalogs and the rows between its blocks. It does not look during a block,
-because cratepy shows DDL early. Only DDL that destroys nothing of earlier blocks is drawn, since the rest stays.
-Primary keys and checks get names, because cratepy would choose other ones than PostgreSQL.
+because cratepy shows DDL early. No DDL is drawn that destroys something from before its block or savepoint, since
+such DDL stays. Primary keys and checks get names, because cratepy would choose other ones than PostgreSQL.
 """
 
 import copy
@@ -64,6 +64,8 @@ class _Writer:
         self._random = random
         self._numbers = itertools.count(4)
         self._catalog = _Catalog({"t1": _Table(["c1", "c2"]), "t2": _Table(["c3"])}, {"k1": "t2"}, {})
+        #: The tables and the columns from before the open savepoint.
+        self._saved_tables, self._saved_columns = [], set()
         self.steps = []
 
     def write_migration(self):
@@ -98,7 +100,10 @@ class _Writer:
                 statements += self._draw_change()
                 continue
             saved = copy.deepcopy(self._catalog)
+            self._saved_tables = list(self._catalog.tables.values())
+            self._saved_columns = {column for table in self._saved_tables for column in table.columns}
             statements += ["SAVEPOINT p", *self._draw_change(), *self._draw_change()]
+            self._saved_tables, self._saved_columns = [], set()
             end = self._random.choice((["RELEASE p"], ["ROLLBACK TO p"], [_FAILURES[0], "ROLLBACK TO p"]))
             statements += end
             if "ROLLBACK TO p" in end:
@@ -194,9 +199,9 @@ class _Writer:
         if kind == 1 and catalog.constraints:
             dropped = self._random.choice(list(catalog.constraints))
             return [f"ALTER TABLE IF EXISTS {catalog.constraints.pop(dropped)} DROP CONSTRAINT IF EXISTS {dropped}"]
-        if kind == 2 and table.is_new:
+        if kind == 2 and table.is_new and not any(table is saved for saved in self._saved_tables):
             del catalog.tables[name]
             return [f"DROP TABLE {name} CASCADE"]
-        if kind == 3 and table.columns[-1] in table.new_columns and len(table.columns) > 1:
+        if kind == 3 and table.columns[-1] in set(table.new_columns) - self._saved_columns and len(table.columns) > 1:
             return [f"ALTER TABLE {name} DROP COLUMN {table.columns.pop()}"]
         return []
