@@ -1104,8 +1104,7 @@ _WIRE_WORDING: Final[tuple[tuple[type[CrateError], re.Pattern[str], Fault | None
     (ValueConversionError, re.compile(r"' is too long for the \w+ type of length: \d+$"), Fault.WRONG_LENGTH),
     (SQLParseError, re.compile(r"' is too long for the \w+ type of length: \d+$"), Fault.WRONG_LENGTH),
     (SQLParseError, re.compile(r"^bit string length \d+ does not match type"), Fault.WRONG_LENGTH),
-    (OperationOnInaccessibleRelation, re.compile("while a disk is nearly full$"), Fault.FULL_DISK),
-    (PartitionBlocked, re.compile("while a disk is nearly full$"), Fault.FULL_DISK),
+    (PartitionBlocked, re.compile(r"read_only_allow_delete\] is set$"), Fault.FULL_DISK),
 )
 
 

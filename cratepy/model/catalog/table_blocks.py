@@ -62,16 +62,19 @@ def check_blocks(definition: TableDefinition, operation: str) -> None:
 
 
 def _make_block_error(definition: TableDefinition, operation: str, block: str) -> CrateError:
-    """Return CrateDB's error for a block. If the cluster sets that block by itself, the message also says why."""
-    fault = Fault.FULL_DISK if block == FULL_DISK_BLOCK else None
-    reason = f"[{block}] is set{', as happens while a disk is nearly full' if fault else ''}"
+    """Return CrateDB's error for a block. If the cluster sets that block by itself, the detail says why."""
+    error: CrateError
     if definition.partition is not None:
-        return PartitionBlocked(
-            f'A partition of the relation "{definition.name}" doesn\'t allow {operation} operations: {reason}',
-            fault=fault,
+        error = PartitionBlocked(
+            f'A partition of the relation "{definition.name}" doesn\'t allow {operation} operations: [{block}] is set'
         )
-    message = f'The relation "{definition.name}" doesn\'t support or allow {operation} operations'
-    return OperationOnInaccessibleRelation(f"{message}: {reason}" if fault else message, fault=fault)
+    else:
+        error = OperationOnInaccessibleRelation(
+            f'The relation "{definition.name}" doesn\'t support or allow {operation} operations'
+        )
+    if block == FULL_DISK_BLOCK:
+        error.fault, error.detail = Fault.FULL_DISK, f"[{block}] is set, as happens while a disk is nearly full."
+    return error
 
 
 def check_insert_need_not_wait(definition: TableDefinition) -> None:

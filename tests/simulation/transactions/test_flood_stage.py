@@ -112,7 +112,7 @@ def test_a_cascade_frees_a_blocked_disk(statement):
         await set_disk(bank, "n0", "flood_stage")
         schema = (await client.query("SELECT current_schema")).rows[0][0]
         for session, state in ((client, "53100"), (other, "42809")):
-            with pytest.raises(Refused, match=f"^{state} .*allow INSERT operations.*disk is nearly full"):
+            with pytest.raises(Refused, match=f"^{state} .*allow INSERT operations$"):
                 await session.query(f"INSERT INTO {schema}.parent VALUES (0)")
         await client.query(statement)
         assert (await client.query("SELECT id FROM parent UNION ALL SELECT id FROM child")).rows == []

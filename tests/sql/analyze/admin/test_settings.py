@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from cratepy.errors import CrateError
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.commands import AlterTableSettings
 from cratepy.model.cluster.state import ClusterState, TableState
@@ -102,6 +103,12 @@ def test_a_table_block_refuses_some_operations_and_can_be_removed(block: str, re
             assert error_of(statement, state) == expected
         else:
             analysis(statement, state)
+
+
+def test_the_block_of_a_full_disk_names_its_cause() -> None:
+    with pytest.raises(CrateError) as raised:
+        analysis(STATEMENTS["INSERT"], _with_setting("blocks.read_only_allow_delete"))
+    assert "a disk is nearly full" in raised.value.detail
 
 
 @pytest.mark.parametrize("statement", [
