@@ -84,7 +84,7 @@ from harness.processes import Cluster, Node, SqlError
 from tests.archives import unpack
 from tests.processes.agents.test_repeated_requests import FINE_NS, PROTOCOLS, Lines, count_lines, send
 from tests.processes.clients.test_console_logins import Browser
-from tests.processes.cold_tables import list_files, list_kinds
+from tests.processes.cold_tables import list_files, list_kinds, wait_until_empty
 from tests.processes.waiting import wait_for, wait_until_green
 from tests.processes.web import request
 
@@ -629,6 +629,8 @@ def _release_the_original(node: Node, store: Path) -> None:
         os.utime(path, (0, 0))
     node.sql("ALTER REPOSITORY store RELEASE LOST CLUSTER")
     node.sql("DROP REPOSITORY store")
+    # If the master has not yet noticed that the original is gone, it removes its own stamp after the statement.
+    wait_until_empty(store / "owners")
     assert list_kinds(store) == ["identity", "index"]
 
 
