@@ -176,11 +176,6 @@ def _predict_pretty_json(text: str) -> int:
     return value_bytes(text) + lines * (1 + 4 * deepest)
 
 
-def _predict_trigrams(*values: Any) -> int:
-    """Predict the bytes of the trigrams of some texts, which are one string and its index for each character."""
-    return 2 * OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str))
-
-
 #: Maps a function to the bytes of its result, if that can be much more than its arguments hold together.
 #: ``regexp_replace`` cannot be predicted without matching, so it checks its result while it grows.
 PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
@@ -209,6 +204,11 @@ def _objects_per_item(place: int, bytes_each: int = OBJECT_BYTES) -> Callable[..
     return lambda *values: bytes_each * len(values[place] or ())
 
 
+def _objects_per_character(count: int) -> Callable[..., int]:
+    """Return a predictor for a function that makes ``count`` Python objects per character of all its strings."""
+    return lambda *values: count * OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str))
+
+
 def _predict_array_objects(*values: Any) -> int:
     """Predict the temporary bytes of a function that makes Python objects for the elements of all its
     array arguments.
@@ -229,9 +229,9 @@ WORK_PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
     ),
     **dict.fromkeys(("array_unique", "array_difference", "array_overlap", "array_to_string"), _predict_array_objects),
     **dict.fromkeys(("_array_op_@>", "_array_op_<@"), _predict_array_objects),
-    "date_format": lambda *values: OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str)),
+    "date_format": _objects_per_character(1),
     "is_normalized": lambda text, form="": 0 if text.isascii() else len(text) * (128 if "K" in form.upper() else 24),
-    **dict.fromkeys(_TRIGRAM_FUNCTIONS, _predict_trigrams),
+    **dict.fromkeys(_TRIGRAM_FUNCTIONS, _objects_per_character(2)),  # A trigram, and its index.
     "to_number": _objects_per_item(1),
     "translate": _objects_per_item(1, 8),
     "decode": lambda text, form: 4 * len(text) + 2 * OBJECT_BYTES * text.count("\\"),
