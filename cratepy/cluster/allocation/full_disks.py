@@ -99,7 +99,7 @@ def _may_block_rollups(state: ClusterState) -> bool:
 
 
 def _block_tables_on_node(state: ClusterState, node_id: str) -> ClusterState:
-    """Set the full-disk block on every table that has a shard copy on the node, unless it is needed to free space."""
+    """Set the full-disk block on every table with a shard copy on the node, except the commit table and rollups."""
     blocked = {
         uuid: _replace_settings(table, {**table.definition.settings, FULL_DISK_BLOCK: True})
         for uuid, table in state.tables.items()
