@@ -107,6 +107,25 @@ def test_a_snapshot_is_partial_if_something_was_dropped_before_it_was_sent(state
     run_script(script)
 
 
+def test_a_rollup_that_follows_a_widened_column_has_lost_nothing() -> None:
+    async def script(node: Process) -> None:
+        await node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        await node.sql("CREATE TABLE t (time TIMESTAMPTZ) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
+        await node.sql("INSERT INTO t (time, x) VALUES (0, 1)")
+        await node.sql(
+            "CREATE MATERIALIZED VIEW daily AS SELECT date_trunc('day', time) AS day, sum(x) AS total FROM t GROUP BY 1"
+        )
+        await node.sql("INSERT INTO t (time, x) VALUES (1, 0.5)")
+        async with during_snapshot(node, held={"t"}):
+            await node.sql("REFRESH MATERIALIZED VIEW daily")
+        assert (await wait_for_snapshot(node)).state == "SUCCESS"
+        await node.sql("DROP TABLE t CASCADE")
+        await node.sql("RESTORE SNAPSHOT r.s TABLES WITH (wait_for_completion = true)")
+        assert await fetch(node, "SELECT total FROM daily") == [(1.5,)]
+
+    run_script(script)
+
+
 def test_a_dropped_column_is_reported_after_a_restart() -> None:
     async def script(node: Process) -> None:
         await create_tables(node)

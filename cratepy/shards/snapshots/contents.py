@@ -155,7 +155,8 @@ def gather_contents(
             failures.append(f"{history.describe(uuid)}: dropped before the snapshot had its rows")
             continue
         kept[uuid] = definition
-        if uuid not in first_columns:
+        # A rollup replaces a column of its own when the type widens, but has its values in hidden ones, which all stay.
+        if uuid not in first_columns or definition.rollup is not None:
             continue
         oids = {column.oid for column in definition.columns}
         failures += [
