@@ -122,24 +122,27 @@ class RemoteWrites:
         """Do what `write` does for one row, with the batch that ``decide`` makes when it is that row's turn.
 
         A refusal by ``decide`` is remembered like one by the shard, so a late first attempt cannot overturn it.
+        Only the write itself is shielded, because a statement of this node waits here in its own task.
         """
         outcome = self._operations.get(request.op_id)
         if outcome is None:
             outcome = self._remember(request.op_id)
-            with trio.CancelScope(shield=True):
-                try:
-                    copy = await self._wait_ready(request)
-                    result = copy.replication.find_result(request.op_id)
-                    if result is None and self._may_have_forgotten(request, copy):
-                        outcome.complete(ShardWritten(status="unknown"))
-                    else:
-                        result = result or await self._decide_in_turn(request, copy, decide)
-                        self._complete_when_durable(request, outcome, copy, result)
-                except (CrateError, StaleRouting) as error:
-                    self._fail(request, outcome, error)
-                except Exception:  # A bug must not leave the retries of this write waiting for an outcome.
-                    logger.exception("a change from another node failed")
-                    outcome.fail(OutcomeUnknown("The change failed on its primary and may have been applied"))
+            try:
+                copy = await self._wait_ready(request)
+                result = copy.replication.find_result(request.op_id)
+                if result is None and self._may_have_forgotten(request, copy):
+                    outcome.complete(ShardWritten(status="unknown"))
+                else:
+                    result = result or await self._decide_in_turn(request, copy, decide)
+                    self._complete_when_durable(request, outcome, copy, result)
+            except (CrateError, StaleRouting) as error:
+                self._fail(request, outcome, error)
+            except trio.Cancelled:
+                self._fail(request, outcome, StaleRouting("the change was cancelled before it was written"))
+                raise
+            except Exception:  # A bug must not leave the retries of this write waiting for an outcome.
+                logger.exception("a change from another node failed")
+                outcome.fail(OutcomeUnknown("The change failed on its primary and may have been applied"))
         return await outcome.wait()
 
     async def _decide_in_turn(self, request: ShardWrite, copy: Shard, decide: Decide) -> WriteResult:
@@ -154,7 +157,8 @@ class RemoteWrites:
                     self._primary.open_draft(copy, request.transaction)
                 # The refusal may depend on a row that is not durable yet, so the reply waits for that too.
                 return WriteResult(copy.position, [(0, decision)], 0, [0], request.primary_term)
-            (result,) = await self._primary.write_in_turn([(copy, decision)])
+            with trio.CancelScope(shield=True):
+                (result,) = await self._primary.write_in_turn([(copy, decision)])
         if not isinstance(result, WriteResult):
             raise result
         return result
