@@ -441,6 +441,27 @@ def test_long_names_of_indexes_and_constraints_are_cut(compare, filling):
     )
 
 
+@pytest.mark.parametrize("filling", ["x" * 70, "é" * 35])
+def test_a_guard_finds_a_cut_name_in_the_catalogs(compare, filling):
+    check, index = f"ab_{filling}", f"i_{filling}"
+    migration = f"""DO $$ BEGIN
+        IF NOT EXISTS (SELECT 1 FROM pg_constraint WHERE conname = '{check}') THEN
+            ALTER TABLE t ADD CONSTRAINT {check} CHECK (1 > 0);
+        END IF;
+        IF NOT EXISTS (SELECT 1 FROM pg_class c WHERE '{index}' = c.relname) THEN
+            CREATE INDEX {index} ON t (id);
+        END IF;
+    END $$"""
+    searches = [
+        # The short names come first, so that the long one meets their plan template.
+        *(f"SELECT indexname FROM pg_indexes WHERE indexname = '{name}'" for name in (*"abcde", index)),
+        f"SELECT count(*) FROM information_schema.table_constraints WHERE constraint_name IN ('a', '{check}')",
+        f"SELECT conname FROM pg_constraint WHERE conname ~ '^ab_' AND conname <> '{check}'::name",
+        f"SELECT conname FROM pg_constraint WHERE conname ~ '^ab_' AND conname NOT IN ('{check}')",
+    ]
+    compare([migration, migration, *searches])
+
+
 def test_a_long_name_from_before_the_profile_can_still_be_used(connect):
     name = "i" * 70
     earlier = connect()
@@ -448,6 +469,7 @@ def test_a_long_name_from_before_the_profile_can_still_be_used(connect):
     listing = "SELECT indexname FROM pg_indexes WHERE tablename = 'long_named'"
     assert earlier.execute(listing).fetchall() == [(name,)]
     later = connect(options="-c profile=postgres")
+    assert later.execute("SELECT relname FROM pg_class WHERE relname = %s", [name]).fetchall() == [(name,)]
     # The name is still cut for another table.
     later.execute(f"CREATE TABLE doc.other (n int CONSTRAINT {name} CHECK (n > 0))")
     later.execute(f"ALTER TABLE doc.other DROP CONSTRAINT {name}; DROP TABLE doc.other")

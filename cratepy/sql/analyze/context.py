@@ -185,6 +185,8 @@ class Context:
         self.inferred_ids: set[int] = set()
         #: The ids of the columns of tables that have an inferred type, which a later write may widen.
         self.widenable_ids: set[int] = set()
+        #: By their identity, the catalogs' columns that name indexes or constraints (``expression.catalog_names``).
+        self.catalog_names: dict[int, Expression] = {}
         #: The parameters that are the value of a column or key with an inferred type, and how often each parameter is
         #: used.
         self.parameters_for_inferred_types: set[int] = set()

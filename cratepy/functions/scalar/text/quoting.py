@@ -11,8 +11,11 @@ from cratepy.functions.scalar.text.format_kernels import quote_literals, quote_n
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.sliced_kernels import for_all_types, in_slices
 from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.names import truncate_name
 from cratepy.model.catalog.sql_text import quote_escaped
 
+#: Returns the part of a name that PostgreSQL would keep.
+CUT_NAME: Final = "_cut_name"
 _IDENTIFIER: Final = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([A-Za-z_\x80-\U0010ffff][A-Za-z0-9_$\x80-\U0010ffff]*))\s*')
 
 
@@ -48,4 +51,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         takes_null=True,
     ),
     declare_string_function("parse_ident", ("text -> text[]", "text,boolean -> text[]"), _parse_ident),
+    Declaration(
+        name=CUT_NAME, signatures=signatures("text -> text", protocol_level=31), row=truncate_name, can_raise=False
+    ),
 )

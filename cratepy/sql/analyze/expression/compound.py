@@ -16,6 +16,7 @@ from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InLis
 from cratepy.model.plan.walk import has_columns
 from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.catalog_names import add_cut_names
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, find_common_type, is_untyped_string
 from cratepy.sql.analyze.expression.kept_objects import align_compared_objects
 from cratepy.sql.analyze.expression.key_numbers import note_key_number, restore_key_value
@@ -122,6 +123,8 @@ def build_row(a: ExpressionAnalyzer, analyzed: Sequence[Expression]) -> Expressi
 def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
     """Analyze an IN list, casting the operand and the items to one type. Constants that fit take the column's type."""
     operand, *items = align_compared_objects(a.context, a.analyze(node.operand), *map(a.analyze, node.items))
+    if (names := add_cut_names(a.context, operand, items)) is not None:
+        return InList(operand, tuple(names))
     expressions = align_list_with_time(a.context, operand, items)
     check_common_type(a, expressions, node, valid="(E, array(E))")
     if _mixes_paddings(a.context, expressions):

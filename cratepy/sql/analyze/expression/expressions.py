@@ -19,13 +19,14 @@ from msgspec.structs import replace
 
 from cratepy.errors import ColumnUnknown, Fault, FunctionUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
-from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter, strip_casts
+from cratepy.model.plan.expressions import Call, Expression, InList, Literal, Parameter, strip_casts
 from cratepy.model.plan.relations import Item, Relation
 from cratepy.plan_analysis.time_bounds import round_time_bound
 from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.at_signs import analyze_with_at_sign
 from cratepy.sql.analyze.expression.casts import analyze_cast
+from cratepy.sql.analyze.expression.catalog_names import add_cut_names
 from cratepy.sql.analyze.expression.coercion import (
     cast_to,
     coerce_concat_operand,
@@ -459,6 +460,9 @@ def _infer_operand_types(
 
 def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression, node: Node) -> Expression:
     """Build a comparison, casting both sides to a common type."""
+    for name, other in ((left, right), (right, left)) if operator in ("=", "<>") else ():
+        if (names := add_cut_names(a.context, name, [other])) is not None:
+            return negate_if(InList(name, tuple(names)), operator == "<>")
     left, right = as_comparable(left), as_comparable(right)
     if left.type != right.type or innermost(left.type) == BPCHAR:
         if operator in _ORDERINGS and (left.type == TEXT) != (right.type == TEXT):

@@ -53,6 +53,10 @@ from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, DataType, Field, 
 
 #: The name of a hidden column of every FROM item, which is true, or NULL in a row that an outer join fills in.
 ROW_MARKER: Final = "\0row"
+#: The columns of the catalogs that can have the name of an index or a constraint.
+_CUT_NAME_COLUMNS: Final = frozenset(
+    {"conname", "constraint_name", "indexname", "indexrelname", "relname", "unique_constraint_name"}
+)
 
 
 @dataclass(slots=True)
@@ -152,6 +156,8 @@ class TableSource:
         if self.context.is_postgres and isinstance(self.definition, TableDefinition):
             if (stored := self.definition.column(name)) is not None:
                 self._note_declaration(column, stored)
+        if name in _CUT_NAME_COLUMNS and isinstance(self.definition, SystemTable):
+            self.context.catalog_names[id(column)] = column
         return [column]
 
     def _note_declaration(self, column: Column, stored: ColumnDefinition) -> None:
