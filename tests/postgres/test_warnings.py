@@ -122,7 +122,11 @@ def test_infinity_is_not_rounded_into_the_year_10000(cluster, declared, infinity
         await connection.execute("INSERT INTO rounded VALUES ($1)", infinity)
         await connection.executemany(f"INSERT INTO rounded VALUES ($1::{declared})", [[infinity]] * 2)
         await connection.copy_records_to_table("rounded", records=[[infinity]])
-        for condition in ("moment = $1", "$1 = moment", "moment IN ($1, NULL)", "moment >= $1"):
+        typed = f"$1::{declared.partition('(')[0]}"
+        for value in ("coalesce($1, moment)", f"CASE WHEN moment IS NOT NULL THEN {typed} END"):
+            await connection.execute(f"UPDATE rounded SET moment = {value}", infinity)
+            assert await connection.fetchval("SELECT max(moment) FROM rounded") == stored
+        for condition in ("moment = $1", "$1 = moment", "moment IN ($1, NULL)", "moment >= $1", f"moment = {typed}"):
             assert await connection.fetchval(f"SELECT count(*) FROM rounded WHERE {condition}", infinity) == 4
         assert await connection.fetchval("SELECT count(*) FROM rounded WHERE moment = ANY($1)", [infinity]) == 4
         assert await connection.fetchval("SELECT count(*) FROM rounded WHERE moment < $1", infinity) == 0

@@ -404,7 +404,8 @@ class PreparedStatement:
             return decode(data)
         except ConversionError:
             if self.compiled is not None and innermost(data_type).is_timestamp:
-                data_type = self.compiled.rounded_parameters.get(position, data_type)
+                rounded = self.compiled.rounded_parameters.get(position, data_type)
+                data_type = with_element(data_type, innermost(rounded))
             if isinstance(data, bytes):
                 decoded = decode(replace_infinities([data], data_type)[0])
             else:

@@ -98,7 +98,7 @@ def fit_operands(
         element = _fit_numbers(context, element, operands, is_comparison=is_comparison)
     elif element.is_timestamp:
         if is_comparison:
-            note_compared_parameters(context, operands, common)
+            note_compared_parameters(context, operands)
         return widen_for_operands(context, common, operands)
     elif element.kind in (*CHARACTER_KINDS, TypeKind.BIT) and element.length is not None:
         if not all(_has_length_of(element, operand) for operand in operands):

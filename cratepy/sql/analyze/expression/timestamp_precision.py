@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import CrateError
 from cratepy.model.catalog.cut_keys import has_finer_digits
-from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
+from cratepy.model.plan.expressions import Call, Case, Cast, Expression, Literal, Parameter
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.model.settings.session_settings import TIMESTAMP_PRECISION
 from cratepy.sql.analyze.context import Context
@@ -82,17 +82,28 @@ def may_have_finer_digits(expression: Expression) -> bool:
 
 
 def note_rounded_parameter(context: Context, operand: Expression, target: DataType) -> None:
-    """Record a parameter that is cast to timestamps of fewer than six digits, with the coarsest such type."""
-    if isinstance(operand, Parameter) and _has_few_digits(target):
-        known = context.rounded_parameters.get(operand.index, target)
-        context.rounded_parameters[operand.index] = min(known, target, key=lambda kind: innermost(kind).second_digits)
+    """Record the parameters whose value is cast to timestamps of fewer than six digits, with the coarsest such type."""
+    pending = [operand] if _has_few_digits(target) else []
+    while pending:
+        match pending.pop():
+            case Parameter(index):
+                known = context.rounded_parameters.get(index, target)
+                context.rounded_parameters[index] = min(known, target, key=lambda kind: innermost(kind).second_digits)
+            case Call("coalesce" | "greatest" | "least", arguments):
+                pending += arguments
+            case Case(branches, default):
+                pending += (default, *(branch.value for branch in branches))
+            case Cast(argument):
+                pending.append(argument)
 
 
-def note_compared_parameters(context: Context, operands: Iterable[Expression], common: DataType) -> None:
-    """Record the parameters that are compared with timestamps of fewer than six digits."""
-    if _has_few_digits(common):
+def note_compared_parameters(context: Context, operands: Sequence[Expression]) -> None:
+    """Record the parameters that are compared with timestamps of fewer than six digits, whatever their own type."""
+    others = (operand.type for operand in operands if not isinstance(operand, Parameter))
+    times = [kind for kind in map(innermost, others) if kind.is_timestamp]
+    if times and _has_few_digits(finest := max(times, key=lambda kind: kind.second_digits)):
         parameters = (operand.index for operand in operands if isinstance(operand, Parameter))
-        context.compared_parameters.update(dict.fromkeys(parameters, common))
+        context.compared_parameters.update(dict.fromkeys(parameters, finest))
 
 
 def list_parameter_precisions(context: Context) -> dict[int, DataType]:
