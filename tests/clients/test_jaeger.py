@@ -18,7 +18,7 @@ from tests.telemetry.traces.seeded import MARKUP, SERVICES, encode_spans, genera
 UI = JAEGER.with_name("jaeger-ui") / "bin" / "jaeger-query"
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.skipif(not (JAEGER.exists() and UI.exists()), reason="needs make client-tools"),
+    pytest.mark.skipif(not (JAEGER.exists() and UI.exists()), reason="Jaeger is not installed: make clients"),
 ]
 
 

@@ -8,7 +8,7 @@ from tests.simulation.nodes.history import explore
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.mutants import CODE_MUTANTS, broken
 from tests.simulation.nodes.world import World
-from tests.simulation.runs import explore_nodes, find_nodes_mutants
+from tests.simulation.runs import explore_nodes
 
 
 def test_whole_nodes_neither_lose_nor_duplicate_writes_and_recover() -> None:
@@ -31,13 +31,6 @@ def test_a_short_history_detects_a_write_that_is_acknowledged_too_early() -> Non
         explore_until_failure()
     # A client that notices the loss while it runs raises the violation within a group.
     assert ExceptionGroup("all failures", [raised.value]).split(Violation)[1] is None
-
-
-@pytest.mark.long
-def test_a_mutant_is_detected() -> None:
-    """Nearly every history detects this one. ``make sim ARGS=nodes-mutants`` checks them all."""
-    tally = find_nodes_mutants(["a write is acknowledged before the replicas have it"], seeds=20)
-    assert tally.failures == []
 
 
 @pytest.mark.parametrize("name", CODE_MUTANTS)

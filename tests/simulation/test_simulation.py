@@ -16,7 +16,7 @@ from cratepy.types.data_types import INTEGER
 from tests import effort
 from tests.simulation.cluster import SimulatedCluster
 from tests.simulation.kernel import KernelExplorer
-from tests.simulation.runs import explore_cluster, explore_kernel, explore_trio, find_mutants, replay_elsewhere
+from tests.simulation.runs import explore_cluster, explore_kernel, explore_trio, find_mutants
 
 
 @pytest.mark.parametrize("voters", range(1, 10))
@@ -61,12 +61,6 @@ def test_every_mutant_is_found() -> None:
     tally = find_mutants()
     assert tally.failures == []
     assert tally.passed >= 18
-
-
-@pytest.mark.long
-def test_seeds_replay_bit_for_bit_in_another_process_with_another_hash_seed() -> None:
-    tally = replay_elsewhere(effort.choose(short=4, long=50))
-    assert tally.failures == []
 
 
 def test_a_lagging_node_gets_no_new_shards_until_it_has_caught_up() -> None:

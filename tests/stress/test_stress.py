@@ -29,8 +29,8 @@ def test_concurrent_senders_and_dashboards_find_nothing(tmp_path: Path, nodes: i
 
 
 def test_crowds_of_idle_and_stalled_clients_find_nothing(tmp_path: Path) -> None:
-    count = effort.choose(short=2, long=None)
-    findings = run_crowds(tmp_path, itertools.islice(list_crowds(is_mixed=True), count))
+    """The long test below sends all crowds."""
+    findings = run_crowds(tmp_path, itertools.islice(list_crowds(is_mixed=True), 2))
     assert not findings, "\n\n".join(findings)
 
 

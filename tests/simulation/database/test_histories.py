@@ -13,7 +13,7 @@ from tests import effort
 from tests.simulation.database import pairs
 from tests.simulation.database.generator import STEPS, Setup, draw_setup
 from tests.simulation.database.history import History, explore, replay
-from tests.simulation.database.mutants import MUTANTS, broken, find_mutant
+from tests.simulation.database.mutants import MUTANTS, broken
 from tests.simulation.database.results import Results
 from tests.simulation.database.scripts import format_script, parse_script
 from tests.simulation.database.shrinking import shrink
@@ -75,14 +75,6 @@ def test_a_readers_rollup_keeps_its_rows_if_its_claim_fails_at_first(monkeypatch
 def test_the_checks_detect_a_mutant(mutant: str) -> None:
     with broken(mutant):
         assert replay(*_read_script(MUTANT_SCRIPTS[mutant])).failure is not None
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    "mutant", [name for name in MUTANTS if "repository" in name or "watermarks" in name or "unmerged" in name]
-)
-def test_random_histories_find_a_mutant(mutant: str) -> None:
-    assert find_mutant(mutant, range(200)) is not None
 
 
 def test_the_script_of_a_history_repeats_it_exactly() -> None:

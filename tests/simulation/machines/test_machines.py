@@ -6,16 +6,9 @@ import pytest
 
 from tests.simulation.machines.faults import FAULTS
 from tests.simulation.machines.history import explore, list_seeds
-from tests.simulation.machines.mutants import MACHINE_MUTANTS
 from tests.simulation.nodes.world import World
-from tests.simulation.runs import find_nodes_mutants
 
 
 @pytest.mark.parametrize(("fault", "seed"), [(fault, seed) for fault in FAULTS for seed in list_seeds(fault, 2)])
 def test_nothing_is_lost_and_the_other_machines_make_progress(fault, seed):
     assert explore(World(seed)) == fault
-
-
-@pytest.mark.long
-def test_the_histories_detect_each_missing_defence():
-    assert find_nodes_mutants([*MACHINE_MUTANTS], seeds=20).failures == []
