@@ -7,10 +7,12 @@ import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import pairwise
+from unittest import mock
 
 import pytest
 import trio
 
+from cratepy.telemetry.alerts.state_files import StateFiles
 from harness.prometheus import HEADERS, compress, encode_series
 from tests import effort
 from tests.simulation.nodes.protocol_clients import HttpClient, Refused
@@ -115,6 +117,32 @@ def test_stalls_and_outages_change_no_alert_and_no_recorded_series(seed: int) ->
         assert [value for _, value in rows] == pytest.approx([2.0] * len(rows))
 
     play(script, nodes=effort.choose(short=1, long=3), seed=seed)
+
+
+@pytest.mark.parametrize("keeps_samples", [True, False])
+def test_a_scrape_whose_receipt_a_crash_has_lost_does_not_make_its_sender_look_alive(keeps_samples: bool) -> None:
+    async def script(scene: Scene) -> None:
+        world = scene.world
+        async with _scrape(scene, {"east": {}, "west": {}}) as (east, _):
+            await scene.sql(
+                "CREATE ALERT slow WITH (interval = '5s') AS PROMQL 'count_over_time(stored[35s]) < 3'",
+            )
+            await trio.sleep(20)
+            with mock.patch.object(
+                StateFiles, "save_senders", autospec=True, side_effect=StateFiles.save_senders
+            ) as save:
+                await wait_until(lambda: save.called)
+            await trio.sleep(SCRAPE_S - 0.5)  # One more scrape arrives before the next save.
+            east.is_stalled, east.is_scraping = True, keeps_samples
+            world.crash(world.names[0], is_power_cut=False)
+            await trio.sleep(40)
+            world.start(world.names[0])
+            await trio.sleep(40)
+            east.is_stalled, east.is_scraping = False, True
+            await trio.sleep(12)
+            assert _list_sent(scene) == {}
+
+    play(script)
 
 
 def test_a_vanished_target_fires_and_a_silent_sender_is_reported_and_given_up() -> None:

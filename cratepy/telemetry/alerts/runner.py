@@ -183,6 +183,7 @@ class GroupRunner:
             now_ms=now_ms,
             changed_ms=self._changed_ms,
             resumed_ms=self._resources.watch.resumed_ms,
+            unrecorded_ms=self._resources.watch.unrecorded_ms,
             catch_up_ms=read_sender_wait_ms(self._cluster.state) + limits.RULE_CATCH_UP_MS,
             is_overloaded=self._backlog.is_overloaded,
         )

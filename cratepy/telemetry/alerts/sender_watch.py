@@ -86,6 +86,8 @@ class SenderWatch:
         self._is_out = True
         #: When the node last started, or found a master again.
         self.resumed_ms = 0
+        #: Up to this time, senders may have delivered samples whose receipts were lost in the node's last outage.
+        self.unrecorded_ms = 0
 
     def start(self) -> None:
         """Register the handlers for other nodes' requests."""
@@ -148,6 +150,8 @@ class SenderWatch:
                 )
                 await self._adopt(saved)
         self.resumed_ms = self._clock.wall_ms()
+        next_save_ms = self._watched_ms + SENDERS_SAVED_MS + int(2000 * limits.SENDER_EXCHANGE_S)
+        self.unrecorded_ms = min(next_save_ms, self.resumed_ms)
         await trio.to_thread.run_sync(lambda: self._senders.excuse(since_ms=self._watched_ms, now_ms=self.resumed_ms))
 
     async def _adopt(self, saved: SavedSenders) -> None:

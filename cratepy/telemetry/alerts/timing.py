@@ -36,6 +36,8 @@ class Stall(NamedTuple):
 
     first_ms: int
     last_ms: int
+    #: The time that their receipts give for ``last_ms``. It is earlier if the last receipts may have been lost.
+    reported_ms: int
 
 
 class ScheduledEvaluation(NamedTuple):
@@ -72,6 +74,8 @@ class Timing:
     #: When the group's definition was changed, and when the node came back from its last outage.
     changed_ms: int
     resumed_ms: int
+    #: See :attr:`SenderWatch.unrecorded_ms`.
+    unrecorded_ms: int
     #: How far back evaluations are made up for, unless the node cannot keep up with them.
     catch_up_ms: int
     is_overloaded: bool
@@ -108,7 +112,7 @@ class Timing:
         stall = None
         if hole_ms:
             query_ms = time_ms - (options.query_offset_ms or 0)
-            stall = _find_lost_stall(sources, query_ms)
+            stall = self._find_lost_stall(sources, query_ms)
         return ScheduledEvaluation(
             time_ms=time_ms, ready_ms=ready_ms, wake_ms=time_ms + delay_ms, missed=missed, hole_ms=hole_ms, stall=stall
         )
@@ -136,10 +140,22 @@ class Timing:
         if time_ms > ready_ms:
             return None
         watermark_ms = min(source.watermark_ms for source in sources)
-        stall = Stall(first_ms=int(min(stopped_ms, watermark_ms)), last_ms=stopped_ms)
+        stall = self._make_stall(first_ms=int(min(stopped_ms, watermark_ms)), reported_ms=stopped_ms)
         return ScheduledEvaluation(
             time_ms=time_ms, ready_ms=ready_ms, wake_ms=self.now_ms, missed=0, stall=stall, is_ahead=True
         )
+
+    def _find_lost_stall(self, sources: list[Progress], time_ms: int) -> Stall | None:
+        """Return the stall with which the holes around a time have begun."""
+        starts = [start_ms for source in sources for start_ms, end_ms in source.holes if start_ms < time_ms < end_ms]
+        if not starts:
+            return None
+        # A hole begins at a watermark, which can be a batch before the last sample.
+        return self._make_stall(first_ms=min(starts), reported_ms=max(starts) + limits.SENDER_BATCH_MS)
+
+    def _make_stall(self, *, first_ms: int, reported_ms: int) -> Stall:
+        """Allow for lost receipts. Otherwise a scrape just before a crash would make its series look alive."""
+        return Stall(first_ms, max(reported_ms, self.unrecorded_ms), reported_ms)
 
     def _must_pause(self, profile: Profile, state: RuleState, last_ms: int) -> bool:
         """Return True shortly after an evaluation has failed, or after the node has come back from an outage."""
@@ -226,7 +242,7 @@ def find_hole_start(holes: Sequence[tuple[int, int]], *, time_ms: int, interval_
 
 def is_still_ahead(group: RuleGroup, profile: Profile, scheduled: ScheduledEvaluation, sources: list[Progress]) -> bool:
     """Return True if the stalled senders have delivered nothing since an evaluation looked ahead of them."""
-    if scheduled.stall is None or _find_stopped_ms(sources) != scheduled.stall.last_ms:
+    if scheduled.stall is None or _find_stopped_ms(sources) != scheduled.stall.reported_ms:
         return False
     return scheduled.time_ms <= _bound_by_running(group, profile, sources)
 
@@ -247,15 +263,6 @@ def _bound_by_watermark(group: RuleGroup, watermark_ms: float) -> float:
     """Return the latest time of an evaluation that reads only samples before the watermark."""
     complete_ms = watermark_ms - 1  # The samples at the watermark itself may still be missing.
     return complete_ms + (group.options.query_offset_ms or 0)
-
-
-def _find_lost_stall(sources: list[Progress], time_ms: int) -> Stall | None:
-    """Return the stall with which the holes around a time have begun."""
-    starts = [start_ms for source in sources for start_ms, end_ms in source.holes if start_ms < time_ms < end_ms]
-    if not starts:
-        return None
-    # A hole begins at a watermark, which can be a batch before the last sample.
-    return Stall(first_ms=min(starts), last_ms=max(starts) + limits.SENDER_BATCH_MS)
 
 
 def _find_stopped_ms(sources: Iterable[Progress]) -> int:
