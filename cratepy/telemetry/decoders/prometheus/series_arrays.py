@@ -249,7 +249,8 @@ class SeriesReader:
         sizes = key_ends - key_starts
         is_usual &= (sizes > 0) & (sizes <= INGEST_SERIES_KEY_BYTES_MAX)
         keys = self._wire.list_bytes(key_starts[is_usual], key_ends[is_usual])
-        return _Keys(self._cache.identify(keys, identify_labels), int(sizes[is_usual].sum()))
+        identified = self._cache.identify(keys, identify_labels)
+        return _Keys(identified, int(sizes[is_usual][identified.is_identified].sum()))
 
     def _identify_references(
         self, fields: Fields, is_usual: np.ndarray, count_expanded: Callable[[int], None]
