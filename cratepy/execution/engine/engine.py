@@ -581,7 +581,13 @@ class _TypedStream:
 
             self._has_begun = True
             asyncio.get_running_loop().call_later(OPERATORS_START_S, self.operators.release_plan)
-        batch = _cast_to_schema((await self._stream.__anext__()).to_pyarrow(), self._schema)
+        try:
+            received = await self._stream.__anext__()
+        except StopAsyncIteration as end:
+            # DataFusion may keep this error until it is next called, and its frames would keep deleted files mapped.
+            end.__traceback__ = None
+            raise StopAsyncIteration from None
+        batch = _cast_to_schema(received.to_pyarrow(), self._schema)
         if (status := self._fragment.status).result_bytes is not None:
             status.result_bytes += batch_bytes(batch)
         return batch

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +10,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 import trio
+from datafusion import RecordBatchStream
 
 from cratepy import errors
 from cratepy.execution.engine.engine import Engine
@@ -66,6 +68,7 @@ from cratepy.types.data_types import (
     DataType,
     array_of,
 )
+from harness.processes import polls
 from tests.execution.engine.tables import (
     CONTEXT,
     PEOPLE,
@@ -565,6 +568,30 @@ def test_evaluate_keeps_the_order_of_a_large_batch(engine: Engine) -> None:
     following = item(2, call("op_+", Column(1, "n", INTEGER), lit(1), result=INTEGER))
     for _ in range(20):
         assert engine.evaluate((following,), given, CONTEXT)["c2"][:-1].equals(given["c1"][1:])
+
+
+def test_the_end_of_a_stream_does_not_keep_its_fragment(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    """DataFusion releases what its threads have dropped only at its next call, which an idle node does not make."""
+    ends, read = [], RecordBatchStream.__anext__
+
+    async def read_and_keep_end(stream: RecordBatchStream) -> Any:
+        try:
+            return await read(stream)
+        except StopAsyncIteration as end:
+            ends.append(end)
+            raise
+
+    async def main() -> weakref.ref:
+        table = rows_input((OutputColumn(1, "a", INTEGER),), [(1,)])
+        async with engine.open(ExchangeInput(0, table.columns), [table], CONTEXT) as stream:
+            while await stream.receive() is not None:
+                pass
+        return weakref.ref(stream)
+
+    monkeypatch.setattr(RecordBatchStream, "__anext__", read_and_keep_end)
+    stream = trio.run(main)
+    assert ends
+    assert any(stream() is None for _ in polls(10))
 
 
 def test_rows_are_partitioned_by_the_hash_of_their_keys(engine: Engine) -> None:
