@@ -104,9 +104,9 @@ def wanted_replicas(definition: TableDefinition, machines: int) -> int:
 
 
 def read_max_retries(definition: TableDefinition) -> int:
-    """Return how often the allocation of one of the table's shard copies is tried."""
+    """Return how often the allocation of one of the table's shard copies is tried, which is at least once."""
     retries = read_table_setting(definition.settings, "allocation.max_retries")
-    return limits.ALLOCATION_RETRIES_MAX if retries is None else int(retries)
+    return limits.ALLOCATION_RETRIES_MAX if retries is None else max(int(retries), 1)
 
 
 def has_active_copies(routing: ShardRouting, wanted: object) -> bool:

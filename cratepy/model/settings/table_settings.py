@@ -17,7 +17,8 @@ _declare_without_effect: Final = partial(_declare, has_effect=False)
 _DECLARATIONS: Final = (
     _declare(
         "allocation.max_retries", "integer", "5",
-        "How often the allocation of a shard copy is tried before it waits for ALTER CLUSTER REROUTE RETRY FAILED.",
+        "How often the allocation of a shard copy is tried before it waits for ALTER CLUSTER REROUTE RETRY FAILED. "
+        "0 counts as 1.",
         minimum=0,
     ),
     _declare(

@@ -152,6 +152,16 @@ def test_a_failed_copy_is_tried_again_on_its_disk_a_bounded_number_of_times() ->
     assert copies(state)[0].node_id == home
 
 
+def test_a_table_without_retries_is_allocated_and_returns_after_a_restart_but_not_after_a_failure() -> None:
+    table = replace(definition("t", shards=1), settings={"allocation.max_retries": 0})
+    state = started(next_version(apply(THREE, CreateTable(definition=table))))
+    home = copies(state)[0].node_id
+    assert home is not None
+    state = with_nodes(state, *(node(name, incarnation=2) for name in "abc"))
+    assert copies(state)[0].node_id == home
+    assert copies(_failed(state))[0].node_id is None
+
+
 def test_a_failure_reported_late_changes_nothing() -> None:
     state = _failed(started(created(THREE)))
     stale = ShardFailed(

@@ -196,6 +196,7 @@ def test_odd_values_of_every_setting(own_cluster):
             for target in targets:
                 if target.kind == "cluster" and "routing" in target.name:
                     ask(node, target.undo)  # Otherwise no later turn could create a table.
+            wait_for(node, "SELECT missing_shards FROM sys.health WHERE table_name = 't'", [[0]])
     assert not failures, "\n".join(failures)
     assert accepted >= (set(READERS) if effort.is_long else {"user", "table", "cluster", "repository"})
     for undo in changed:
