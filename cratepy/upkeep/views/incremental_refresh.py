@@ -283,10 +283,18 @@ class IncrementalRefresh:
         return to_buckets(bucketings, times)
 
     async def _write_whole_rows(self, buckets: Spans) -> int:
-        """Keep the aggregates that cannot be merged for the buckets that begin to expire in parts."""
+        """Keep the aggregates that cannot be merged for the groups that begin to expire in parts."""
         if not buckets or self._view.column(WHOLE_COLUMN) is None:
             return 0
-        return await self._insert(await self._prepare("whole"), buckets, {})
+        if not (written := await self._insert(await self._prepare("whole"), buckets, {})):
+            return 0
+        # The buckets also have groups that lose no rows. Those may still change, which would outdate their whole rows.
+        keys = ", ".join(map(_describe_key, self._describe().stored_keys.values()))
+        new_rows = f"{MAINTAINED_SQL} WHERE {GENERATION_COLUMN} = {self._progress.started} AND {EXPIRED_COLUMN}"
+        alone = f"SELECT max(_id) FROM {new_rows} GROUP BY {keys} HAVING count(*) = count({WHOLE_COLUMN})"
+        if deleted := (await self._session.run(f"DELETE FROM {new_rows} AND _id IN ({alone})")).rowcount:
+            await self._session.refresh_tables((self._view.uuid,))
+        return written - deleted
 
     async def find_written_buckets(self) -> Spans:
         """Return buckets that contain all rows of the generation that is being written."""

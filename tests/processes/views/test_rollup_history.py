@@ -12,7 +12,7 @@ import shutil
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from urllib.request import urlopen
 
 import psycopg
@@ -108,6 +108,29 @@ def test_rows_that_were_deleted_since_the_last_refresh_do_not_expire_into_the_vi
     expected = db.run("SELECT host, total FROM hourly")
     db.expire()
     assert db.run("SELECT host, total FROM hourly") == expected == [("a", 1), ("b", 4)][deleted == "v < 4" :]
+
+
+def test_a_median_that_expires_in_parts_is_not_the_one_from_an_earlier_round_of_retention(db):
+    def expire_before(moment, *, rows_left):
+        hours = (datetime.now(UTC) - moment) // timedelta(hours=1)
+        db.run("REFRESH TABLE readings", set_period("readings", f"{hours} hours"))
+        db.wait("SELECT count(*) FROM readings", [(rows_left,)])
+        db.run('ALTER TABLE readings RESET ("retention.period")')
+
+    db.create_table(partition="date_trunc('day', 'America/New_York', ts)")  # These end at 04:00 or 05:00.
+    day = datetime.now(UTC).replace(hour=0, minute=0) - timedelta(days=100)
+    query = "SELECT date_trunc('day', ts) AS day, median(v) AS middle FROM readings GROUP BY 1"
+    db.insert((day, "a", 0))
+    db.run(f"""CREATE MATERIALIZED VIEW daily {ONE_SHARD} WITH ("refresh.every" = 'never') AS {query}""")
+    db.run("TRUNCATE readings")  # The first round has to recompute this day, although none of its rows expire.
+    db.insert(("2010-01-01", "a", 1), *((day + timedelta(hours=hour), "a", hour) for hour in (3, 6, 7, 11, 12)))
+    expire_before(day - timedelta(days=10), rows_left=5)
+    db.run("DELETE FROM readings WHERE v > 10")
+    db.notices.clear()
+    for hours, rows_left in ((26, 2), (100, 0)):
+        expire_before(day + timedelta(hours=hours), rows_left=rows_left)
+        assert db.run("SELECT middle FROM daily") == [(1,), (6,)]
+    assert db.notices == []
 
 
 def test_a_rollup_has_system_columns(db):
