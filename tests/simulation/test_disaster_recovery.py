@@ -10,7 +10,11 @@ from unittest import mock
 import pytest
 import trio
 
+from cratepy.cluster.allocation.allocation import shard_counts
+from cratepy.cluster.allocation.deciders import Deciders
+from cratepy.cluster.allocation.new_shards import list_eligible_nodes
 from cratepy.errors import RepositoryFailed
+from cratepy.model.catalog.names import RelationName
 from cratepy.shards.snapshots.creation import SnapshotCreator
 from cratepy.shards.snapshots.restoring import ShardFetcher
 from tests.named_limits import limits
@@ -210,6 +214,21 @@ def test_three_nodes_are_restored_on_one_that_takes_the_next_partition() -> None
         assert await _failure(cluster, 126) == ""
         await _run(cluster, "INSERT INTO t VALUES (1), (2)", "REFRESH TABLE t")
         assert await _value(cluster, "SELECT count(*) FROM t") == 3
+
+    _play(script, nodes=3)
+
+
+def test_zones_that_the_nodes_have_fail_no_check_and_survive_a_restore() -> None:
+    async def script(cluster: Cluster) -> None:
+        setting = f"{ALLOCATION}.awareness.attributes"
+        await _run(cluster, f"""SET GLOBAL PERSISTENT "{setting}" = 'zone'""", "CREATE TABLE t (v INT)", SNAPSHOT)
+        assert await _failure(cluster, 126) == ""
+        table = cluster.state.table(RelationName("doc", "t")).definition
+        # Automatic shards grow up to the number of these nodes.
+        assert len(list_eligible_nodes(Deciders(cluster.state, shard_counts(cluster.state)), table)) == 3
+        await _lose(cluster, nodes=3)
+        assert "awareness" not in await _run(cluster, RESTORE)
+        assert setting in cluster.state.settings_persistent
 
     _play(script, nodes=3)
 

@@ -294,14 +294,14 @@ class TableDeciders:
         self, name: str, copies: Sequence[ShardCopy], moving: ShardCopy | None
     ) -> tuple[list[str | None], int]:
         """Return the awareness attribute's value for each assigned copy but ``moving``, and the most
-        copies per value.
+        copies per value. Without ``copies``, the question is about the first copy of a new shard.
         """
         nodes, taken, wanted = self._cluster.nodes, [], 0
         for copy in copies:
             wanted += not copy.is_extra
             if copy is not moving and copy.node_id is not None and copy.node_id in nodes:
                 taken.append(nodes[copy.node_id].attributes.get(name))
-        return taken, -(-wanted // max(1, len(self._cluster.awareness[name])))
+        return taken, -(-max(1, wanted) // max(1, len(self._cluster.awareness[name])))
 
     def reasons_to_relocate(self, copy: ShardCopy, copies: Sequence[ShardCopy]) -> Iterator[str]:
         """Yield every reason why an assigned copy has to move off its node."""
