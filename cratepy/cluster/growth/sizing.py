@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
@@ -105,13 +106,28 @@ class Sizing:
 
     def has_disk_space(self, table: TableDefinition, load: Load, shards: int, spare_bytes: Mapping[str, int]) -> bool:
         """Return True if every node that may get new shards has space for its machine's part of the copied rows."""
-        node_ids = list_eligible_nodes(self._deciders, table)
-        machines = len({get_machine_id(self._state.nodes[node_id]) for node_id in node_ids})
-        shards_per_machine = math.ceil(shards * self._count_copies(table) / max(machines, 1))
         shard_bytes = load.size_bytes / shards
         unmerged_bytes = min(_UNMERGED_FACTOR * shard_bytes, _UNMERGED_BYTES_MAX)
-        needed_bytes = shards_per_machine * (_MERGING_FACTOR * shard_bytes + unmerged_bytes)
-        return all(spare_bytes.get(node_id, 0) >= needed_bytes for node_id in node_ids)
+        copy_bytes = _MERGING_FACTOR * shard_bytes + unmerged_bytes
+        shares = self._share_copies(table, shards)
+        return all(spare_bytes.get(node_id, 0) >= share * copy_bytes for node_id, share in shares.items())
+
+    def _share_copies(self, table: TableDefinition, shards: int) -> dict[str, int]:
+        """Return for each node that may get new shards how many of their copies its machine has to expect.
+
+        The machines of a small zone get more than an even share, because no zone may have too many copies of a shard.
+        """
+        nodes = [self._state.nodes[node_id] for node_id in list_eligible_nodes(self._deciders, table)]
+        copies, machines = self._count_copies(table), len(set(map(get_machine_id, nodes)))
+        shares = {node.id: math.ceil(shards * copies / machines) for node in nodes}
+        for name, values in self._deciders.awareness.items():
+            sizes = Counter(zone for zone, _ in {(node.attributes[name], get_machine_id(node)) for node in nodes})
+            room = {zone: min(size, math.ceil(copies / len(values))) for zone, size in sizes.items()}
+            for node in nodes:
+                zone = node.attributes[name]
+                unavoidable = room[zone] - max(0, sum(room.values()) - copies)
+                shares[node.id] = max(shares[node.id], math.ceil(shards * unavoidable / sizes[zone]))
+        return shares
 
     def _count_copies(self, table: TableDefinition) -> int:
         return 1 + wanted_replicas(table, count_data_machines(self._state))

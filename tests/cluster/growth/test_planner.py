@@ -208,3 +208,19 @@ def test_a_table_does_not_grow_while_a_unique_constraint_needs_one_shard() -> No
     master.run(20, 5_000)
     assert master["p"].resize is None
     assert '"p_key" needs one shard' in master["p"].growth.choice.obstacle
+
+
+@pytest.mark.parametrize(
+    ("zones", "spare_gib", "grows"),
+    [("aaabbb", 12, True), ("aabbcc", 12, True), ("aaaaab", 12, False), ("aaaaab", 31, True)],
+)
+def test_a_small_zone_needs_space_for_its_copy_of_every_shard(zones, spare_gib, grows) -> None:
+    """Each of the twelve new copies needs 5 GiB."""
+    master = Master(len(zones))
+    members = zip(master.state.nodes.values(), zones, strict=True)
+    nodes = {member.id: replace(member, attributes={"zone": zone}) for member, zone in members}
+    master.state = replace(master.state, nodes=nodes)
+    master.submit(commands.SetClusterSettings(settings={"cluster.routing.allocation.awareness.attributes": "zone"}))
+    master.spare_bytes = spare_gib * GIB
+    master.run(7, 20_000, size_bytes=6 * GIB)
+    assert (master["p"].resize or master["p"]).shards == (6 if grows else 1)
