@@ -65,10 +65,12 @@ def _draw_range(chance: random.Random, *, start: int, end: int, length: int) -> 
     return [first, first + length]
 
 
-def _sum_ticks(count: int) -> Workload:
+def _sum_ticks(count: int, *, without: tuple[AccessPath, ...] = ()) -> Workload:
     draw = functools.partial(_draw_range, start=0, end=tables.TICK_ROWS, length=count)
     request = _prepared("SELECT sum(value) FROM ticks WHERE n >= %s AND n < %s", draw)
-    return Workload(f"A sum over {count:,} consecutive rows of three million", [TICKS], request)
+    closed = "".join(f", without `{path}`" for path in without)
+    description = f"A sum over {count:,} consecutive rows of three million{closed}"
+    return Workload(description, [TICKS], request, without=without)
 
 
 def _draw_twelve_hours(chance: random.Random) -> list[int]:
@@ -182,7 +184,8 @@ WORKLOADS: Final[Mapping[AccessPath, Workload]] = {
         _prepared("SELECT resource['service'], count(*) FROM logs GROUP BY 1"),
     ),
     AccessPath.BLOCK_STATISTICS: _sum_ticks(200_000),
-    AccessPath.BLOCK_BOUNDS: _sum_ticks(1_000),
+    # The session without this path would make the node build an index, which then answers both sessions.
+    AccessPath.BLOCK_BOUNDS: _sum_ticks(1_000, without=(AccessPath.ADAPTIVE_INDEXES,)),
     AccessPath.BLOCK_FILTERS: Workload(
         "One of 300,000 logs by its trace id, without `adaptive_indexes`",
         [LOGS],
