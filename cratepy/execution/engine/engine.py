@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import CircuitBreaking, CrateError
+from cratepy.errors import CircuitBreaking, CrateError, drop_tracebacks
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.engine import failures
 from cratepy.execution.engine.batch_sizes import WIDE_ROW_BYTES, BatchTooLarge, limit_batch_rows
@@ -585,7 +585,7 @@ class _TypedStream:
             received = await self._stream.__anext__()
         except StopAsyncIteration as end:
             # DataFusion may keep this error until it is next called, and its frames would keep deleted files mapped.
-            end.__traceback__ = None
+            drop_tracebacks(end)
             raise StopAsyncIteration from None
         batch = _cast_to_schema(received.to_pyarrow(), self._schema)
         if (status := self._fragment.status).result_bytes is not None:
