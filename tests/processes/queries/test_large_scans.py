@@ -301,8 +301,9 @@ def test_an_aggregation_cancelled_while_spilling_leaves_no_files_and_blocks_no_l
         ]
 
     session.execute("SET closed_access_paths = 'in_memory'")
-    # The kernel of initcap leaves a sigma to the row function.
-    slow = "SELECT count(*) FROM (SELECT initcap(s || id || 'Σ'), id FROM facts GROUP BY 1, 2) g"
+    # The kernel of initcap leaves a sigma to the row function. With one copy, the query could end before the cancel.
+    copies = " UNION ALL ".join(f"SELECT s || {copy} AS s, id FROM facts" for copy in range(30))
+    slow = f"SELECT count(*) FROM (SELECT initcap(s || id || 'Σ'), id FROM ({copies}) c GROUP BY 1, 2) g"
     with ThreadPoolExecutor(1) as thread:
         running = thread.submit(session.execute, slow)
         assert any(spill_files() for _ in polls(30))

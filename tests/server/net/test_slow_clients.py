@@ -224,7 +224,7 @@ def test_what_is_too_large_is_refused_before_it_has_arrived() -> None:
         wire, query = Wire(port), frame(b"Q", _LARGE * 3 + b"\0")
         wire.send(query[: 100 * KIB])
         assert wire.kinds() == "E(54000) ZI"
-        assert memory.requests.held_bytes == 0
+        wait_until(lambda: memory.requests.held_bytes == 0)  # A piece is counted while it is being discarded.
         wire.send(query[100 * KIB :])
         assert wire.query("select 1 as a") == "T D C(SELECT 1) ZI"
 
