@@ -24,6 +24,7 @@ from typing import Any
 
 import msgspec
 import numpy as np
+import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import (
@@ -45,6 +46,7 @@ from cratepy.execution.writes.found_rows import (
     returning_rows_from_search,
 )
 from cratepy.execution.writes.inserts import execute_one_by_one
+from cratepy.execution.writes.lock_order import receive_in_lock_order
 from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress
 from cratepy.execution.writes.replaced_tables import submit_for_table
 from cratepy.execution.writes.returning import result_of_answer
@@ -179,8 +181,14 @@ class UpdateDeleteExecutor:
         self, plan: UpdatePlan | DeletePlan, rows: Result, context: StatementContext, progress: WriteProgress
     ) -> None:
         """Change the rows that a search returns, until there is an error. Any node can do this."""
+
+        async def find_shards(batch: pa.RecordBatch) -> list[int]:
+            definition = definition_of(self._cluster, plan.table_uuid, plan.table)
+            return await self.find_shards(definition, FoundRows.from_batch(batch, plan.find.columns))
+
+        receive = partial(receive_in_lock_order, rows, find_shards) if context.transaction_id else rows.receive
         sizer = _make_sizer(plan)
-        while not progress.errors and (batch := await rows.receive()) is not None:
+        while not progress.errors and (batch := await receive()) is not None:
             start = 0
             while start < batch.num_rows and not progress.errors:
                 part = batch.slice(start, sizer.rows) if start or sizer.rows < batch.num_rows else batch

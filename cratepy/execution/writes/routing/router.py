@@ -323,7 +323,7 @@ class WriteRouter:
     async def _write_in_order(self, batches: StartedBatches) -> None:
         """Write the batches of a transaction shard by shard, so that two statements cannot each lock one of two."""
         report = batches.report
-        for shard_batch in sorted(batches.unsent, key=lambda batch: (batch.writes.definition.uuid, batch.shard)):
+        for shard_batch in sorted(batches.unsent, key=lambda batch: (batch.writes.definition.oid, batch.shard)):
             if report.errors:
                 _record_error(report, shard_batch, next(iter(report.errors.values())))
             else:
