@@ -5,12 +5,14 @@ import random
 import pytest
 import trio
 
+from cratepy.execution.engine import kernels
 from cratepy.execution.engine.inputs import rows_input
 from cratepy.functions.scalar.time.date_format import _MYSQL
 from cratepy.functions.scalar.time.templates import _SPELLINGS
 from cratepy.model.plan.expressions import Call, Column, Literal
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.types.data_types import INTERVAL, JSONB, TEXT, TIMESTAMP, TIMESTAMPTZ
+from cratepy.types.arrow import from_arrow, to_arrow
+from cratepy.types.data_types import INTERVAL, JSONB, TEXT, TIMESTAMP, TIMESTAMPTZ, array_of
 from tests.execution.engine.evaluation import computed, expected
 
 CHANCE = random.Random(1)
@@ -83,3 +85,22 @@ def test_a_chain_of_keys_does_not_index_arrays(engine, keys):
     given = rows_input((OutputColumn(1, "x", JSONB),), [(text,) for text in documents])
     for expression in (call("op_->", JSONB, chain, keys[-1]), call("op_->>", TEXT, chain, keys[-1])):
         assert trio.run(computed, engine, expression, given) == [expected(expression, {1: text}) for text in documents]
+
+
+@pytest.mark.parametrize(("data_type", "wrap"), [(TEXT, str), (array_of(TEXT), lambda text: [text, None])])
+def test_a_row_function_converts_large_values_in_pieces(monkeypatch, data_type, wrap):
+    def record(convert):
+        def recording(values, *rest, **options):
+            counts.append(len(values))
+            return convert(values, *rest, **options)
+
+        return recording
+
+    counts = []
+    values = [None if number % 7 == 0 else wrap(f"{number:03}" * 100_000) for number in range(100)]
+    monkeypatch.setattr(kernels, "from_arrow", record(from_arrow))
+    monkeypatch.setattr(kernels, "to_arrow", record(to_arrow))
+    status = kernels.FragmentStatus()
+    kernel = kernels.row_kernel("twice", lambda value: value * 2, [data_type], data_type, status, takes_null=False)
+    assert from_arrow(kernel(to_arrow(values, data_type)), data_type) == [value and value * 2 for value in values]
+    assert max(counts) < 40
