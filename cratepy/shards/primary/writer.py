@@ -214,7 +214,7 @@ class PrimaryWriter:
         with trio.CancelScope(shield=bool(done)):
             write = _write_cold if is_small else Shard.write
             threads = self._threads.for_table(rest[0][0].definition.name)
-            done += await run_in_thread(_write_each, rest, self.admit, self._begin_sync, write, limiter=threads)
+            done += await run_in_thread(self.write_on_current_thread, rest, write, limiter=threads)
         return done
 
     @property
@@ -223,13 +223,19 @@ class PrimaryWriter:
         return not self._is_full()
 
     def write_on_current_thread(
-        self, batches: Sequence[tuple[Shard, WriteBatch]]
+        self,
+        batches: Sequence[tuple[Shard, WriteBatch]],
+        write: Callable[[Shard, WriteBatch], WriteResult] = Shard.write,
     ) -> list[WriteResult | CrateError | StaleRouting]:
         """Write batches to local primaries on the calling worker thread.
 
-        The caller must have checked `has_capacity`.
+        The caller must have checked `has_capacity`. Large rows make a full node give up cached columns, because an
+        update fills the cache with the old rows as fast as it fills the write buffer with the new ones.
         """
-        return _write_each(batches, self.admit, self._begin_sync, Shard.write)
+        rows = [batch.rows for _, batch in batches if isinstance(batch.rows, pa.RecordBatch)]
+        if sum(part.get_total_buffer_size() for part in rows) >= limits.LARGE_BATCH_BYTES:
+            batches[0][0].cache.make_room()
+        return _write_each(batches, self.admit, self._begin_sync, write)
 
     def _begin_sync(self, copy: Shard, position: int) -> None:
         """Start syncing a shard's translog now, so that it overlaps with writing the next shard.
