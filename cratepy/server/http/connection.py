@@ -41,6 +41,7 @@ from cratepy.protocols.http.requests import (
 )
 from cratepy.protocols.http.service_info import root_body
 from cratepy.protocols.http.statements import SqlRequest, has_query_flag, parse_body
+from cratepy.resources.memory import LEDGER, Use
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.console_logins import ConsoleLogins
 from cratepy.server.console.serving import console_reply, is_for_console
@@ -77,6 +78,8 @@ REFUSED_BODY_LINGER_S: Final = 60.0
 UNKNOWN_SIZE_FACTOR: Final = 8
 #: A large body of ``/_sql`` reserves this many times its size while it is parsed and its statement runs.
 SQL_BODY_MEMORY_FACTOR: Final = 24
+#: The pause before a full node tries again to parse a large body. Each attempt collects garbage.
+FULL_NODE_PAUSE_S: Final = 1.0
 #: The length of the header ``traceparent``.
 TRACEPARENT_CHARS_MAX: Final = 64
 
@@ -550,7 +553,7 @@ class HttpConnection:
             if scope.cancelled_caught:
                 raise TooManyRequests("The node holds too much data of other requests. Try again later.")
             try:
-                read = await trio.to_thread.run_sync(_parse_request, body)
+                read = await _parse_after_merges(body)
             except CircuitBreaking as error:
                 if error.is_node_full and memory.share.held_bytes > memory.size_bytes:
                     raise TooManyRequests(f"The node is busy with other requests. {error.message}") from None
@@ -603,6 +606,23 @@ class HttpConnection:
         trace = "".join(traceback.format_exception(error)) if has_query_flag(request.query, "error_trace") else None
         extra = f"{reply.extra}{reply.report_session()}{state_header(self._services)}{replies.sqlstate_header(error)}"
         return replies.reply(error.http_status, replies.error_body(error, trace), extra=extra, is_head=reply.is_head)
+
+
+async def _parse_after_merges(body: bytes) -> tuple[SqlRequest, BulkArguments | None]:
+    """Parse a large body on a worker thread. If the node is full during a merge, wait a while for that to end.
+
+    A client that loads a table causes merges itself, and must not be refused because of them.
+    """
+    deadline = trio.current_time() + limits.CLIENT_MEMORY_WAIT_S
+    merges = LEDGER.accounts[Use.MERGES]
+    while True:
+        was_merging = merges.reserved_bytes > 0
+        try:
+            return await trio.to_thread.run_sync(_parse_request, body)
+        except CircuitBreaking as error:
+            if not (error.is_node_full and (was_merging or merges.reserved_bytes)) or trio.current_time() >= deadline:
+                raise
+        await trio.sleep(FULL_NODE_PAUSE_S)
 
 
 def _parse_request(body: bytes) -> tuple[SqlRequest, BulkArguments | None]:

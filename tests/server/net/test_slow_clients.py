@@ -15,10 +15,14 @@ import pyarrow as pa
 import pytest
 import trio
 
+from cratepy.errors import CircuitBreaking
 from cratepy.execution.results import Result
 from cratepy.library.launcher import polls
 from cratepy.limits import KIB, MIB
+from cratepy.protocols.http.statements import parse_body
+from cratepy.resources.memory import LEDGER, Use
 from cratepy.server.auth.client_tls import ClientCertificates
+from cratepy.server.http import connection
 from cratepy.server.http.listener import HttpServer
 from cratepy.server.postgres.listener import PostgresServer
 from cratepy.statements.client_memory import ClientMemory, Holding, Pace, Share
@@ -213,6 +217,24 @@ def test_without_memory_large_results_are_refused_and_small_ones_sent(monkeypatc
         assert wire.query("select 1 as a") == "T D C(SELECT 1) ZI"
 
     talk(client, full=lambda memory: memory.replies)
+
+
+@pytest.mark.parametrize(("is_merging", "status"), [(True, 200), (False, 500)])
+def test_a_large_body_waits_for_the_merge_that_fills_the_node(monkeypatch, is_merging: bool, status: int) -> None:
+    def parse_when_there_is_room(body: bytes):
+        if refusals:
+            raise refusals.pop()
+        return parse_body(body)
+
+    def client(http_port: int, _port: int, _memory: ClientMemory) -> None:
+        with LEDGER.accounts[Use.MERGES].hold_nowait(MIB if is_merging else 0):
+            assert ask(http_port, http.request(_SELECT + b" " * MIB))[0] == status
+
+    monkeypatch.setattr(CircuitBreaking, "is_node_full", True)
+    refusals = [CircuitBreaking("the node is full") for _ in range(2)]
+    monkeypatch.setattr(connection, "parse_body", parse_when_there_is_room)
+    monkeypatch.setattr(connection, "FULL_NODE_PAUSE_S", 0.01)
+    talk(client)
 
 
 def test_what_is_too_large_is_refused_before_it_has_arrived() -> None:
