@@ -223,7 +223,7 @@ def row_kernel(
 
 
 def _split_by_size(arrays: Sequence[Any]) -> Iterator[Sequence[Any]]:
-    """Yield slices of the arrays that have about ``_CONVERTED_BYTES`` together, if their rows are of equal size."""
+    """Yield slices of the arrays that have about ``_CONVERTED_BYTES`` together, assuming rows of equal size."""
     count, size_bytes = len(arrays[0]), sum(array.get_total_buffer_size() for array in arrays)
     if size_bytes <= _CONVERTED_BYTES:
         yield arrays

@@ -1,4 +1,4 @@
-"""Sorts the rows that an UPDATE or DELETE of a transaction has found by shard and id, in which order it locks them.
+"""Puts the rows of a transaction's UPDATE or DELETE into the order in which they are locked: by shard, then by id.
 
 The nodes' rows arrive in any order. If one statement wrote those of node A first, and another those of node B, each
 would then wait for the other.

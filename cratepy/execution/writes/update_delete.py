@@ -200,6 +200,10 @@ class UpdateDeleteExecutor:
     ) -> None:
         """Do what :meth:`write_rows` does for the rows of a list of keys, without making a batch of them."""
         rows, sizer = await self._services.key_reads.read_for_update(plan.find, context), _make_sizer(plan)
+        if context.transaction_id and len(rows) > 1:  # They have to be sorted before they are locked.
+            found_rows = Result(columns=plan.find.columns, batches=[batch_of_rows(rows, plan.find.columns)])
+            await self.write_rows(plan, found_rows, context, progress)
+            return
         start = 0
         while start < len(rows) and not progress.errors:
             found = FoundRows.from_tuples(rows[start : start + sizer.rows], plan.find.columns)

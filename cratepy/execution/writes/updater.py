@@ -58,6 +58,7 @@ from cratepy.execution.writes.unique_conflicts import list_still_conflicting, ma
 from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
 from cratepy.model.plan.plans import Recheck, StatementContext
 from cratepy.model.plan.relations import Item
+from cratepy.model.plan.transactions import LockMode
 from cratepy.model.plan.walk import referenced_columns
 from cratepy.resources import bulk
 from cratepy.resources.memory import LEDGER, Use
@@ -286,6 +287,11 @@ class Updater:
                 if found.unread_count:
                     now, pending = now[: -found.unread_count], now[-found.unread_count :] + pending
                     sizer.shrink(len(now))
+                if context.transaction_id and (replaced := await self._list_replaced(candidates, found, outcome)):
+                    outcome.read.update(replaced)
+                    outcome.missing.update(replaced)
+                    pending = [position for position in now if position not in replaced] + pending
+                    continue
                 try:
                     decision = await self.decide_durably(candidates, now, found, outcome, decide)
                 except CircuitBreaking:
@@ -349,6 +355,24 @@ class Updater:
         if own_moves is not None and not outcome.errors:
             await self.mover.finish(own_moves, context)
         return outcome
+
+    async def _list_replaced(self, candidates: Candidates, found: ReadRows, outcome: UpdateOutcome) -> set[int]:
+        """Return the positions of the rows that were deleted after the search, and whose ids other rows have now.
+
+        Only their primaries know that, and tell it when the rows are locked. All of them are, to keep the order.
+        """
+        # The write of a row that has been read before has asked the primary already.
+        if candidates.seen is None or candidates.is_pinned or outcome.read.issuperset(found.positions):
+            return set()
+        seen = versions_at(candidates.seen, found.positions)
+        if not (changed := list_differences(seen, found.versions)):
+            return set()
+        ids, shards = list(ids_at(candidates.ids, found.positions)), [candidates.shards[at] for at in found.positions]
+        seq_nos = {ids[index]: seq_no for index, (seq_no, _) in zip(changed, versions_at(seen, changed), strict=True)}
+        gone = await self._services.router.lock_rows(
+            candidates.definition, ids, shards, LockMode.NO_KEY_UPDATE, seq_nos
+        )
+        return {position for position, row_id in zip(found.positions, ids, strict=True) if row_id in gone}
 
     async def find_first_missing(self, candidates: Candidates, positions: list[int]) -> int | None:
         """Return the first of these positions whose candidate has no row."""

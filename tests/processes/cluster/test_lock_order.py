@@ -10,6 +10,7 @@ from tests.processes.waiting import wait_for
 
 #: Enough for several rounds of an update.
 ROWS = 2 * limits.WRITE_BATCH_ROWS + 500
+WAITERS = "SELECT count(*) FROM sys.locks WHERE NOT granted"
 
 
 def connect(node):
@@ -22,9 +23,11 @@ def create(cluster):
     with connect(cluster.node(0)) as session:
 
         def create(rows, clauses=""):
-            columns = "id int, part int, n int, PRIMARY KEY (id, part)"
+            columns = "id int, part int, n int, note text DEFAULT '', PRIMARY KEY (id, part)"
             session.execute(f"CREATE TABLE ordered ({columns}) CLUSTERED INTO 3 SHARDS {clauses}")
-            session.execute(f"INSERT INTO ordered SELECT id, id % 3, 0 FROM generate_series(1, {rows}) AS s (id)")
+            session.execute(
+                f"INSERT INTO ordered (id, part, n) SELECT id, id % 3, 0 FROM generate_series(1, {rows}) AS s (id)"
+            )
 
         yield create
         session.execute("DROP TABLE IF EXISTS ordered")
@@ -47,12 +50,28 @@ def test_large_statements_from_all_nodes_do_not_deadlock(cluster, create, clause
         assert session.execute("SELECT DISTINCT n FROM ordered").fetchall() == [(cluster.size + 1,)]
 
 
-def test_an_update_that_has_waited_on_one_node_skips_the_replaced_rows_of_all(cluster, create):
-    create(30)
+def test_lists_of_keys_in_opposite_orders_do_not_deadlock(cluster, create):
+    def update(node, ids):
+        with connect(node) as session:
+            return session.execute("UPDATE ordered SET n = n + 1 WHERE _id = ANY(%s)", [ids]).rowcount
+
+    create(ROWS)
+    with connect(cluster.node(0)) as holder, ThreadPoolExecutor(2) as pool:
+        with holder.transaction():
+            ids = [row_id for (row_id,) in holder.execute("SELECT _id FROM ordered ORDER BY id FOR UPDATE")]
+            counts = pool.map(update, cluster.nodes, [ids, ids[::-1]])
+            wait_for(cluster.node(0), WAITERS, [[2]])
+        assert list(counts) == [ROWS, ROWS]
+
+
+@pytest.mark.parametrize(("rows", "change"), [(30, "n = n + 1"), (ROWS, "note = note || 'x'")])
+def test_an_update_that_has_waited_skips_the_replaced_rows_of_all_nodes_and_rounds(cluster, create, rows, change):
+    create(rows)
     with connect(cluster.node(0)) as holder, connect(cluster.node(1)) as waiter, ThreadPoolExecutor(1) as pool:
         with holder.transaction():
-            holder.execute("DELETE FROM ordered WHERE id < 30")
-            holder.execute("INSERT INTO ordered SELECT id, id % 3, 0 FROM generate_series(1, 29) AS s (id)")
-            update = pool.submit(waiter.execute, "UPDATE ordered SET n = n + 1 RETURNING id")
-            wait_for(cluster.node(0), "SELECT count(*) FROM sys.locks WHERE NOT granted", [[1]])
-        assert update.result().fetchall() == [(30,)]
+            replaced = holder.execute("DELETE FROM ordered WHERE id % 20 < 2 RETURNING id, part").fetchall()
+            holder.cursor().executemany("INSERT INTO ordered (id, part, n) VALUES (%s, %s, 0)", replaced)
+            holder.execute("UPDATE ordered SET n = 5 WHERE id % 20 = 2")
+            update = pool.submit(waiter.execute, f"UPDATE ordered SET {change} RETURNING id")
+            wait_for(cluster.node(0), WAITERS, [[1]])
+        assert sorted(update.result().fetchall()) == [(number,) for number in range(rows + 1) if number % 20 >= 2]

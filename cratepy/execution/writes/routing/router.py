@@ -11,7 +11,7 @@ A local primary is written directly, without encoding or another task. Each othe
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field, replace
 from functools import partial
@@ -391,14 +391,28 @@ class WriteRouter:
         )
 
     async def lock_rows(
-        self, definition: TableDefinition, ids: Sequence[str], shard_keys: Sequence[int], mode: LockMode
-    ) -> None:
-        """Lock rows for the current transaction, in the order in which a write would. Raises CrateError."""
+        self,
+        definition: TableDefinition,
+        ids: Sequence[str],
+        shard_keys: Sequence[int],
+        mode: LockMode,
+        seen: Mapping[str, int] = {},
+    ) -> set[str]:
+        """Lock rows for the current transaction, in the order in which a write would. Raises CrateError.
+
+        Return those that were deleted during the wait, or since they had the sequence numbers in ``seen``.
+        """
         by_shard: dict[int, set[str]] = {}
         for row_id, shard_key in zip(ids, shard_keys, strict=True):
             by_shard.setdefault(shard_key, set()).add(row_id)
+        deleted: set[str] = set()
         for shard_key in sorted(by_shard):
-            await lock_rows(self._cluster, self._clock, definition, shard_key, sorted(by_shard[shard_key]), mode=mode)
+            own = sorted(by_shard[shard_key])
+            own_seen = {row_id: seen[row_id] for row_id in own if row_id in seen}
+            deleted.update(
+                await lock_rows(self._cluster, self._clock, definition, shard_key, own, mode=mode, seen=own_seen)
+            )
+        return deleted
 
     def queue_for_row(self, copy: Shard, row_id: str, transaction_id: str, *, primary_term: int) -> PendingWrite | None:
         """Return a write that only waits for the lock of a local row, or None if no other transaction holds that."""
