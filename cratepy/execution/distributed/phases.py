@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import itertools
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import field
@@ -250,7 +251,9 @@ class PhaseExecution:
         """
         relation, workers = self._phase.relation, self._services.workers
         best = as_top_k_plan(relation) if self._phase.output is None else None
-        if best is not None and (search := await workers.compute(self._start_search, best)) is not None:
+        if received and (plan := as_pass_through(relation)) is not None:
+            result = await self._pass_received(plan, *received)
+        elif best is not None and (search := await workers.compute(self._start_search, best)) is not None:
             result = OperatorResult(rows=await search.finish(workers) if search.unread_shards else search.merge_rows())
             self._context.tally.add_rows(result.count_rows() or 0)
         else:
@@ -259,6 +262,20 @@ class PhaseExecution:
         if self._context.is_profiled and self._query.handler_id != self._services.node_id:
             self._operation.bytes_sent = sum(map(batch_bytes, result.as_batches(output_columns(relation)) or ()))
         return result
+
+    async def _pass_received(self, plan: PassThrough, received: FragmentInput) -> OperatorResult:
+        """Forward the rows in their order. The sender may have sorted them, and the engine's threads would mix them."""
+        batches: list[pa.RecordBatch] = []
+
+        async def keep(batch: pa.RecordBatch) -> bool:
+            batches.append(batch)
+            return True
+
+        self._count_rows_read([received])
+        passer = PassThroughRunner(plan, self._context, keep)
+        for batch in itertools.chain.from_iterable(received.partitions):
+            await passer.forward(batch)
+        return OperatorResult(batches=batches)
 
     async def _read_and_compute(self, received: Sequence[FragmentInput]) -> OperatorResult:
         relation, context, services = self._phase.relation, self._context, self._services

@@ -27,7 +27,7 @@ def session(cluster: Cluster) -> Iterator[Session]:
         )
         connection.execute("INSERT INTO savings.pages SELECT n, n % 100 FROM generate_series(0, 59999) g(n)")
         connection.execute("REFRESH TABLE savings.clicks, savings.pages")
-        _wait_for_sizes(connection)
+        _wait_for_sizes(connection, clicks=120_000, pages=60_000)
         yield connection
         connection.execute("DROP TABLE savings.clicks")
         connection.execute("DROP TABLE savings.pages")
@@ -92,9 +92,24 @@ def test_small_query_gives_the_same_rows_and_errors_as_with_streams(session: Ses
         session.execute("SELECT sum(1 / (id - 4711)) FROM savings.pages")
 
 
-def _wait_for_sizes(session: Session) -> None:
+def test_the_rows_that_one_other_node_has_sorted_keep_their_order(cluster: Cluster, session: Session) -> None:
+    options = "CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0)"
+    session.execute(f"CREATE TABLE savings.single (id int) {options}")
+    session.execute("INSERT INTO savings.single SELECT n * 7919 % 100000 FROM generate_series(1, 100000) g(n)")
+    session.execute("REFRESH TABLE savings.single")
+    for node in cluster.nodes:
+        with psycopg.connect(node.dsn, autocommit=True) as other:
+            # A table of this size is sent in one reply, whose rows are enough for several threads of the engine.
+            _wait_for_sizes(other, single=100_000)
+            for _ in range(3):
+                rows = other.execute("SELECT id FROM savings.single ORDER BY id").fetchall()
+                assert [number for (number,) in rows] == list(range(100_000))
+    session.execute("DROP TABLE savings.single")
+
+
+def _wait_for_sizes(session: Session, **sizes: int) -> None:
     """Wait until the planner knows roughly the sizes of the tables, which the other nodes report with a delay."""
-    for table, rows in (("clicks", 120_000), ("pages", 60_000)):
+    for table, rows in sizes.items():
         for attempt, _ in enumerate(polls(60, interval_s=0.1)):
             # Each attempt has its own alias, because a cached plan would keep the first estimate.
             ((plan,),) = session.execute(f"EXPLAIN (COSTS true) SELECT * FROM savings.{table} t{attempt}").fetchall()
