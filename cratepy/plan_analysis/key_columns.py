@@ -14,7 +14,7 @@ shops can filter the scan of ``sales``. The planner's key filters and the runtim
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Iterator, Set
+from collections.abc import Iterable, Iterator, Sequence, Set
 from typing import Final, NamedTuple
 
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, conjuncts
@@ -27,6 +27,7 @@ from cratepy.model.plan.relations import (
     Relation,
     SetOperation,
     Sort,
+    WindowCalculation,
     children,
     output_columns,
 )
@@ -48,16 +49,15 @@ class TracedKeys(NamedTuple):
     #: The join whose keys are the filter, and the operators that the filter has passed since.
     above: tuple[Relation, ...]
 
-    @property
-    def needs_whole_groups(self) -> bool:
-        """True if the filter has passed a grouping whose results may cause an error, as ``1 / sum(x)`` does.
 
-        The caller then must not filter only some branches of a union, which would leave groups with a part of their
-        rows.
-        """
-        groupings = (index for index, step in enumerate(self.above) if isinstance(step, Aggregation))
-        lowest_grouping = max(groupings, default=0)
-        return _may_any_fail(self.above[:lowest_grouping])
+def needs_whole_groups(passed: Sequence[Relation]) -> bool:
+    """Return True if a filter has passed a grouping or window whose results may cause an error, as in ``1 / sum(x)``.
+
+    ``passed`` has the operators from the top down. The filter must then remove all rows of a key or none. It would
+    leave groups with a part of their rows if it were applied to only some branches of a union, for example.
+    """
+    groupings = (index for index, step in enumerate(passed) if isinstance(step, Aggregation | WindowCalculation))
+    return _may_any_fail(passed[: max(groupings, default=0)])
 
 
 def _may_any_fail(steps: Iterable[Relation]) -> bool:

@@ -147,6 +147,8 @@ class _Queries:
         table, other = chance.choices([*_TABLES], k=2)
         key = chance.choice(_KEYS)
         grouped = ", ".join(name if name == key else f"min({name}) AS {name}" for name in _COLUMNS)
+        # No filter can pass the LIMIT, which has room for all rows.
+        second_branch = chance.choice((f"{table} WHERE id < -10", f"(SELECT j FROM {table} LIMIT 5000) l"))
         derived = (
             f"(SELECT {grouped} FROM {table} GROUP BY {key})",
             f"(SELECT * FROM {table} {chance.choice(_SET_OPERATIONS)} SELECT * FROM {other})",
@@ -162,7 +164,7 @@ class _Queries:
             # This fails only if a filter leaves a group with the rows of the second branch alone.
             (
                 f"(SELECT j AS id, j AS k, j, 1 AS p, 100 / max(n) AS v, 'é1' AS s FROM (SELECT j, 1 AS n FROM {table} "
-                f"UNION ALL SELECT j, 0 FROM {table} WHERE id < -10) u GROUP BY j)"
+                f"UNION ALL SELECT j, 0 FROM {second_branch}) u GROUP BY j)"
             ),
         )
         return chance.choice((table, f"(SELECT * FROM {table} WHERE {self._filter(table)})", chance.choice(derived)))

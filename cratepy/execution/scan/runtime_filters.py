@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -36,13 +36,14 @@ from cratepy.model.plan.relations import (
     Limit,
     Relation,
     ScanColumn,
+    SetOperation,
     children,
     output_columns,
     with_children,
 )
 from cratepy.model.plan.walk import operators, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, Declined, note_path, pays
-from cratepy.plan_analysis.key_columns import TracedKeys, find_equal_columns, trace_keys_to_children
+from cratepy.plan_analysis.key_columns import TracedKeys, find_equal_columns, needs_whole_groups, trace_keys_to_children
 from cratepy.storage.operations import ColumnRange
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TypeKind
@@ -56,19 +57,35 @@ _CLUSTERED_SHARE_MAX: Final = 0.2
 _FILTER_PASSING_SHARE: Final = 0.5
 
 
+class _Target(NamedTuple):
+    """A scan that the keys of a join can filter."""
+
+    #: The column of the join's other side that has the keys.
+    key_id: int
+    #: The number of the scan's input, and its column that must equal a key.
+    number: int
+    column_id: int
+    #: True if all rows of any other key have to go, or none. A part of a group could make ``1 / sum(x)`` fail.
+    needs_whole_groups: bool
+
+
 async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Declined | None:
     """Run the join's build side first, and filter the scans of the other side by its keys."""
     sides, built = [join.left, join.right], int(join.builds_right)
-    targets = [target for target in runtime_filter_targets(join, by_right=join.builds_right) if steps.blocks(target[1])]
+    targets = [target for target in _find_targets(join, by_right=join.builds_right) if steps.blocks(target.number)]
     if not targets:
         return None
     if not pays(steps.context, not (reason := _find_objection(join, sides[built], steps))):
         return Declined(reason)
-    tests_rows = pays(steps.context, _should_test_rows(join, [number for _, number, _ in targets], steps))
+    tests_rows = pays(steps.context, _should_test_rows(join, [target.number for target in targets], steps))
     if not tests_rows:
         # Many keys would reach every block, so running their side first would only delay the join.
         has_few_keys = min(join.likely_rows or [0]) <= limits.LOOKUP_VALUES_MAX
-        targets = [target for target in targets if has_few_keys and _is_clustered(steps.blocks(target[1]), target[2])]
+        targets = [
+            target
+            for target in targets
+            if has_few_keys and _is_clustered(steps.blocks(target.number), target.column_id)
+        ]
     if not targets:
         return Declined("the join finds the partners as fast as a filter would")
     if (batches := await steps.reduce_and_execute(sides[built])) is None:
@@ -76,11 +93,11 @@ async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Decli
     sides[built] = kept = steps.add_batches(output_columns(sides[built]), batches)
     steps.filtered.add(kept.phase)
     are_applied = [
-        await _apply_keys([batch[f"c{key}"] for batch in batches], number, column_id, steps, tests_rows=tests_rows)
-        for key, number, column_id in targets
+        await _apply_keys([batch[f"c{target.key_id}"] for batch in batches], target, steps, tests_rows=tests_rows)
+        for target in targets
     ]
     if join.is_key_filter and all(are_applied) and _is_scan(join.left):
-        steps.filtered.update(number for _, number, _ in targets)
+        steps.filtered.update(target.number for target in targets)
         return join.left  # The engine would only test the same keys again.
     if any(are_applied) and not join.is_key_filter and _is_scan(probed := sides[1 - built]):
         join = _correct_sizes(join, steps.inputs[kept.phase].row_count, probed, steps)
@@ -95,22 +112,20 @@ def _correct_sizes(join: Join, key_rows: int, probed: Relation, steps: PreExecut
     return replace(join, likely_rows=sizes[::-1] if join.builds_right else sizes)
 
 
-async def _apply_keys(
-    keys: Sequence[pa.Array], number: int, column_id: int, steps: PreExecution, *, tests_rows: bool
-) -> bool:
+async def _apply_keys(keys: Sequence[pa.Array], target: _Target, steps: PreExecution, *, tests_rows: bool) -> bool:
     """Narrow an input to the blocks that may have one of the keys in a column, and if it pays to the rows that do.
 
     Return True if no row with another value is left.
     """
-    if not (listed := steps.blocks(number)):
+    if not (listed := steps.blocks(target.number)):
         return True
-    column = next(column for column in listed[0].columns if column.id == column_id)
+    column = next(column for column in listed[0].columns if column.id == target.column_id)
     blocks, test = await steps.workers.compute(_build_key_test, keys, listed, column, steps.context)
     passing = await apply_row_tests(blocks, [test], steps) if tests_rows and blocks and test else None
-    if passing is None and len(blocks) == len(listed):
+    if passing is None and (len(blocks) == len(listed) or (blocks and target.needs_whole_groups)):
         note_path(AccessPath.JOIN_FILTERS, steps.context, "the keys do not rule out enough rows of a scan")
         return False
-    steps.replace_blocks(number, blocks if passing is None else passing)
+    steps.replace_blocks(target.number, blocks if passing is None else passing)
     return passing is not None or not blocks
 
 
@@ -176,18 +191,13 @@ def _find_range(block: BlockRows, source: str) -> tuple[int, int] | None:
     return chunk.minimum, chunk.maximum
 
 
-def runtime_filter_targets(join: Join, *, by_right: bool) -> Iterator[tuple[int, int, int]]:
-    """Yield the scan columns that the keys of one side of the join can filter.
-
-    Each item is (id of the key column, number of an input below the other side, id of that input's column that must
-    equal the key). ``by_right`` says that the right side supplies the keys.
-    """
+def _find_targets(join: Join, *, by_right: bool) -> Iterator[_Target]:
+    """Yield the scan columns that the keys of one side of the join can filter. ``by_right`` says which side."""
     building, filtered = (join.right, join.left) if by_right else (join.left, join.right)
     if join.kind in (DROPS_LEFT if by_right else DROPS_RIGHT):
         for key, partner in find_equal_columns(join, building, filtered):
             if is_integer_or_text(key):
-                keys = TracedKeys({partner.id}, (join,))
-                yield from ((key.id, *found) for found in _trace_to_inputs(filtered, keys))
+                yield from _trace_to_inputs(filtered, key.id, TracedKeys({partner.id}, (join,)))
 
 
 def is_integer_or_text(column: Column) -> bool:
@@ -195,14 +205,17 @@ def is_integer_or_text(column: Column) -> bool:
     return column.type.is_integer or column.type.kind is TypeKind.TEXT
 
 
-def _trace_to_inputs(relation: Relation, keys: TracedKeys) -> Iterator[tuple[int, int]]:
-    """Yield (input number, column id) for each input to which a filter on these key columns can be pushed."""
+def _trace_to_inputs(relation: Relation, key_id: int, keys: TracedKeys) -> Iterator[_Target]:
+    """Yield each column of an input to which a filter on these key columns can be pushed."""
     if isinstance(relation, ExchangeInput):
-        yield from ((relation.phase, column_id) for column_id in sorted(keys.ids))
+        for column_id in sorted(keys.ids):
+            yield _Target(key_id, relation.phase, column_id, needs_whole_groups(keys.above))
         return
+    if isinstance(relation, SetOperation) and needs_whole_groups(keys.above):
+        return  # The filter might be applied to only some of its branches.
     for child, traced in zip(children(relation), trace_keys_to_children(relation, keys), strict=True):
         if traced.ids:
-            yield from _trace_to_inputs(child, traced)
+            yield from _trace_to_inputs(child, key_id, traced)
 
 
 def _build_key_test(

@@ -30,6 +30,12 @@ _SETUP: Final = (
 )
 _BY_MINUTE: Final = "SELECT date_trunc('minute', {}), count(*), sum(n) FROM t WHERE {} GROUP BY 1 ORDER BY 1 {}"
 _JOIN: Final = "SELECT count(*) FROM t a JOIN (SELECT {0} FROM t WHERE n % 1000 = 1) b USING ({0})"
+#: Each group of these sides has a row with a 1, so the division fails only if a filter leaves a group without it.
+_DIVIDING_JOIN: Final = (
+    "SELECT count(share) FROM (SELECT k, 1 / max(v) AS share FROM ({}) u GROUP BY k) a "
+    "JOIN (SELECT n AS k FROM t WHERE n = 1) b USING (k)"
+)
+_ONES_AND_ZEROS: Final = "SELECT n AS k, 1 AS v FROM t UNION ALL SELECT n, 0 FROM (SELECT n FROM t LIMIT 5000) l"
 #: Queries, and the start of a line that EXPLAIN ANALYZE prints for each while paths are forced.
 _FORCED: Final = {
     "SELECT min(n), max(n) FROM t": "leading_rows: taken (rows=2, blocks=2",
@@ -55,6 +61,8 @@ _FORCED: Final = {
     "SELECT host, flag, sum(n) FROM t GROUP BY 1, 2 ORDER BY 1, 2": "code_groups: taken (rows=10,",
     "SELECT flag, sum(n + 1) FROM t GROUP BY 1 ORDER BY 1": "code_groups: declined because an aggregate is not",
     _JOIN.format("n"): "join_filters: taken",
+    _DIVIDING_JOIN.format(_ONES_AND_ZEROS): "row_selection: taken",
+    _DIVIDING_JOIN.format("SELECT n AS k, 1 AS v FROM t"): "join_filters: taken",
     "SELECT count(*) FROM t a JOIN t b USING (n)": "undeclared_keys: taken",
     _JOIN.format("flag"): "undeclared_keys: declined because no key of a join could be proved unique",
 }

@@ -45,7 +45,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import operators, reference
 from cratepy.model.settings.access_paths import Declined, pays
-from cratepy.plan_analysis.key_columns import TracedKeys, find_key_column, trace_keys_to_children
+from cratepy.plan_analysis.key_columns import TracedKeys, find_key_column, needs_whole_groups, trace_keys_to_children
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.distribute.fragments import FragmentBuilder
 from cratepy.sql.plan.distribute.join_costs import is_worth_filtering
@@ -122,7 +122,7 @@ class _KeyFilters:
             return relation
         traced = trace_keys_to_children(relation, keys)
         # If only some branches of a union were filtered, the groups of the other keys would lack some of their rows.
-        is_kept_whole = isinstance(relation, SetOperation) and keys.needs_whole_groups
+        is_kept_whole = isinstance(relation, SetOperation) and needs_whole_groups(keys.above)
         # If the filter can get no lower, it goes here. All of ``keys.ids`` hold the key, so any of them will do.
         if is_kept_whole or not any(of_child.ids for of_child in traced):
             return relation if phase_id is None else filter_rows(relation, min(keys.ids), phase_id)

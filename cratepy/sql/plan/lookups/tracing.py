@@ -40,6 +40,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import column_ids, count_nodes, outer_column_ids, output_ids, reference, substitute
+from cratepy.plan_analysis.key_columns import needs_whole_groups
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.decorrelation import localize_outer_columns
 
@@ -134,15 +135,18 @@ def _list_equalities(condition: Expression | None) -> Iterator[tuple[Expression,
                     yield key, value, term.function != "op_="
 
 
-def find_scans(key: Operand) -> Iterator[tuple[Path, Scan, Expression]]:
+def find_scans(key: Operand, above: tuple[Relation, ...] = ()) -> Iterator[tuple[Path, Scan, Expression]]:
     """Yield the scans in which a condition on the key may be tested instead, each with the key in its own columns.
 
-    They may be below the barrier of a view, so the caller must not give them a condition that can fail.
+    They may be below the barrier of a view, so the caller must not give them a condition that can fail. ``above`` has
+    the operators that the condition has passed.
     """
     if isinstance(key.rows, Scan):
         yield key.path, key.rows, key.expression
+    if isinstance(key.rows, SetOperation) and needs_whole_groups(above):
+        return  # Only some of its branches might get the condition.
     for below in _list_inputs(key, _find_filterable_inputs(key)):
-        yield from find_scans(below)
+        yield from find_scans(below, (*above, key.rows))
 
 
 def list_sources(link: Link) -> Iterator[Operand]:
