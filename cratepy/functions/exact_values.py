@@ -21,7 +21,7 @@ from cratepy.errors import ConversionError, CrateError
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.types import lazy_compute as pc
 from cratepy.types import parsing
-from cratepy.types.casts import cast_json_value, convert, format_for_message, to_json_value
+from cratepy.types.casts import cast_json_value, convert, format_for_message, has_time_form, to_json_value
 from cratepy.types.data_types import BIGINT, NUMERIC, TEXT, DataType, TypeKind, innermost, with_micros
 from cratepy.types.float_format import float_text
 from cratepy.types.temporal import FLOAT_SECONDS_MAX, MICROS, MILLIS, TICKS_PER_DAY
@@ -176,16 +176,16 @@ def respelling_warning(column: str, keys: tuple[str, ...], data_type: DataType) 
 
 def has_raw_form(data_type: DataType) -> bool:
     """Return True if the SQL values of the type differ from their raw values."""
-    return innermost(data_type).kind == TypeKind.NUMERIC or innermost(data_type).has_micros
+    return innermost(data_type).kind == TypeKind.NUMERIC or has_time_form(data_type)
 
 
 def raw_value(value: Any, data_type: DataType) -> Any:
     """Convert a SQL value to the form that :func:`keep_value` takes, also inside arrays.
 
-    The strings that represent NUMERIC values become Python numbers, and microseconds become milliseconds with a
-    fraction. Values of other types are returned unchanged.
+    The strings that represent NUMERIC values become Python numbers, microseconds become milliseconds with a fraction,
+    and intervals become text. Values of other types are returned unchanged.
     """
-    if innermost(data_type).has_micros:
+    if has_time_form(data_type):
         return to_json_value(value, data_type)
     if data_type.element is not None and type(value) is list and innermost(data_type).kind == TypeKind.NUMERIC:
         return [raw_value(item, data_type.element) for item in value]

@@ -248,3 +248,27 @@ def test_a_row_is_not_written_if_its_returning_fails(cluster):
         sql("REFRESH TABLE t")
         assert sql("SELECT * FROM t")["rows"] == [[1, {"n": "one"}]], write
     sql("DROP TABLE t")
+
+
+def test_an_interval_for_an_inferred_type_is_its_text(cluster):
+    """Inside the node, an interval is a list of numbers, which must not be taken for an array."""
+    node, mixed = cluster.nodes[0], "-1 mon 2 days -00:00:00.000123"
+    node.sql("CREATE TABLE inferred_intervals (id int PRIMARY KEY, o object) WITH (column_policy = 'dynamic')")
+    insert = "INSERT INTO inferred_intervals (id, {}) VALUES ({})"
+    node.sql(insert.format("span, numbers", f"1, '{mixed}'::interval, [1]"))
+    node.sql(insert.format("span", f"2, '{mixed}'::interval"))
+    node.sql(insert.format("span", "?, ?"), args=[3, mixed])
+    node.sql(insert.format("span", "?, ?"), bulk_args=[[4, mixed], [5, mixed]])
+    node.sql("UPDATE inferred_intervals SET span = ? WHERE id = 2", args=[mixed])
+    node.sql("UPDATE inferred_intervals SET span = ? WHERE id = ?", bulk_args=[[mixed, 4], [mixed, 5]])
+    with psycopg.connect(node.dsn, autocommit=True) as connection:
+        connection.execute(insert.format("span", "6, %s"), [mixed])
+        connection.cursor().executemany(insert.format("span", "%s, %s::interval"), [(7, mixed), (8, mixed)])
+        with pytest.raises(psycopg.DataError, match="was inferred"):
+            connection.execute(insert.format("numbers", "9, '1 day'::interval"))
+    node.sql("REFRESH TABLE inferred_intervals")
+    node.sql("UPDATE inferred_intervals SET o['span'] = span, twice = span * 2")
+    node.sql("REFRESH TABLE inferred_intervals")
+    same = f"span = '{mixed}'::interval AND o['span']::interval = span AND twice::interval = span * 2"
+    assert node.sql(f"SELECT {same} FROM inferred_intervals")["rows"] == [[True]] * 8
+    node.sql("DROP TABLE inferred_intervals")
