@@ -91,7 +91,8 @@ async def load(run: Run, first: int, last: int) -> None:
 
 async def read_row(run: Run, number: int) -> dict[str, Any]:
     names = ("n", "trace", "short", "device", "address", "user_id")
-    (row,) = await run(f"SELECT {', '.join(names)} FROM events WHERE n >= {number} ORDER BY n LIMIT 1")
+    condition = f"n >= {number} AND user_id IS NOT NULL"
+    (row,) = await run(f"SELECT {', '.join(names)} FROM events WHERE {condition} ORDER BY n LIMIT 1")
     return dict(zip(names, row, strict=True))
 
 
