@@ -10,7 +10,7 @@ from __future__ import annotations
 import decimal
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -38,7 +38,7 @@ _REPEATING_ROWS_MIN: Final = 256
 _SAMPLED_ROWS: Final = 1_024
 #: A row function lets the event loop go first once in this many rows.
 _ROWS_PER_TURN: Final = 8
-#: A row function converts about this much at once, because a conversion cannot be stopped and holds the GIL.
+#: A row function converts about this much of its results at once, because that cannot be stopped and holds the GIL.
 _CONVERTED_BYTES: Final = 8 * MIB
 _ROUNDING: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP)
 
@@ -196,41 +196,29 @@ def row_kernel(
 
     def kernel(*arrays: Any) -> Any:
         status.rows_in_python[name] += len(arrays[0])
+        columns = [from_arrow(array, kind) for array, kind in zip(arrays, arguments, strict=True)]
+        skips_nulls = not takes_null and any(None in column for column in columns)
         values: list[Any] = []
         pieces: list[pa.Array] = []
         taken, taken_max, piece_end = 0, batch_bytes_max(), _CONVERTED_BYTES
-        for part in _split_by_size(arrays):
-            columns = [from_arrow(array, kind) for array, kind in zip(part, arguments, strict=True)]
-            skips_nulls = not takes_null and any(None in column for column in columns)
-            # This is one loop without generators, because each call in it costs as much as a simple function.
-            for index, row in enumerate(zip(*columns, strict=True)):
-                if status.is_stopped:
-                    raise Stopped
-                if not index % _ROWS_PER_TURN:
-                    give_way()
-                values.append(value := None if skips_nulls and None in row else compute(*row))
-                if is_measured:
-                    taken += len(value) if type(value) is str and value.isascii() else value_bytes(value)
-                    if taken > taken_max:
-                        raise BatchTooLarge(f"{taken} bytes in {len(values) + sum(map(len, pieces))} rows")
-                    if taken > piece_end:
-                        pieces.append(encode_values(values, result))
-                        values, piece_end = [], taken + _CONVERTED_BYTES
+        # This is one loop without generators, because each call in it costs as much as a simple function.
+        for index, row in enumerate(zip(*columns, strict=True)):
+            if status.is_stopped:
+                raise Stopped
+            if not index % _ROWS_PER_TURN:
+                give_way()
+            values.append(value := None if skips_nulls and None in row else compute(*row))
+            if is_measured:
+                taken += len(value) if type(value) is str and value.isascii() else value_bytes(value)
+                if taken > taken_max:
+                    raise BatchTooLarge(f"{taken} bytes in {index + 1} rows")
+                if taken > piece_end:
+                    pieces.append(encode_values(values, result))
+                    values, piece_end = [], taken + _CONVERTED_BYTES
         last = encode_values(values, result)
         return pa.concat_arrays([*pieces, last]) if pieces else last
 
     return kernel
-
-
-def _split_by_size(arrays: Sequence[Any]) -> Iterator[Sequence[Any]]:
-    """Yield slices of the arrays that have about ``_CONVERTED_BYTES`` together, assuming rows of equal size."""
-    count, size_bytes = len(arrays[0]), sum(array.get_total_buffer_size() for array in arrays)
-    if size_bytes <= _CONVERTED_BYTES:
-        yield arrays
-        return
-    step = max(1, count * _CONVERTED_BYTES // size_bytes)
-    for start in range(0, count, step):
-        yield [array.slice(start, step) for array in arrays]
 
 
 def once_per_distinct_value(kernel: Callable[..., Any]) -> Callable[..., Any]:

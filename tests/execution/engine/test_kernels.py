@@ -88,19 +88,16 @@ def test_a_chain_of_keys_does_not_index_arrays(engine, keys):
 
 
 @pytest.mark.parametrize(("data_type", "wrap"), [(TEXT, str), (array_of(TEXT), lambda text: [text, None])])
-def test_a_row_function_converts_large_values_in_pieces(monkeypatch, data_type, wrap):
-    def record(convert):
-        def recording(values, *rest, **options):
-            counts.append(len(values))
-            return convert(values, *rest, **options)
+def test_a_row_function_converts_large_results_in_pieces(monkeypatch, data_type, wrap):
+    def record(values, *rest, **options):
+        counts.append(len(values))
+        return to_arrow(values, *rest, **options)
 
-        return recording
+    def enlarge(text):
+        return text and wrap(text * 100_000)
 
-    counts = []
-    values = [None if number % 7 == 0 else wrap(f"{number:03}" * 100_000) for number in range(100)]
-    monkeypatch.setattr(kernels, "from_arrow", record(from_arrow))
-    monkeypatch.setattr(kernels, "to_arrow", record(to_arrow))
-    status = kernels.FragmentStatus()
-    kernel = kernels.row_kernel("twice", lambda value: value * 2, [data_type], data_type, status, takes_null=False)
-    assert from_arrow(kernel(to_arrow(values, data_type)), data_type) == [value and value * 2 for value in values]
+    counts, texts = [], [None if number % 7 == 0 else f"{number:03}" for number in range(100)]
+    monkeypatch.setattr(kernels, "to_arrow", record)
+    kernel = kernels.row_kernel("enlarge", enlarge, [TEXT], data_type, kernels.FragmentStatus(), takes_null=False)
+    assert from_arrow(kernel(to_arrow(texts, TEXT)), data_type) == list(map(enlarge, texts))
     assert max(counts) < 40
