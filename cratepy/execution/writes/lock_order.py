@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import pyarrow as pa
-import pyarrow.compute as pc
 import trio
 
 from cratepy import limits
@@ -18,6 +17,7 @@ from cratepy.execution.engine.partitioning import take_rows
 from cratepy.execution.results import Result
 from cratepy.resources import bulk
 from cratepy.runtime.tasks import run_in_thread
+from cratepy.types import lazy_compute as pc
 
 #: A search that returns more is sorted in parts of this size, or of a smaller one on a small node.
 SORTED_SEARCH_BYTES_MAX: Final = 32 * limits.MIB
