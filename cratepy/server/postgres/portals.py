@@ -571,13 +571,15 @@ def _get_client_visible_shape(columns: tuple[OutputColumn, ...] | None) -> list[
     """Return the names and types of the columns as a client sees them, or None if ``columns`` is None.
 
     A named type, such as an enum, is identified by its OID, so new labels do not count as a change. Neither do more
-    digits of a numeric, which a write can give to an inferred column: each value is sent with its own scale.
+    digits of a numeric, which a write can give to an inferred column: each value is sent with its own scale. Nor do
+    the new keys of an object, which is sent as JSON.
     """
     if columns is None:
         return None
     types = ((column.name, to_result_type(column.type)) for column in columns)
+    growing = (TypeKind.NUMERIC, TypeKind.OBJECT)
     return [
-        (name, type_oid(kind) if (inner := innermost(kind)).named or inner.kind == TypeKind.NUMERIC else kind)
+        (name, type_oid(kind) if (inner := innermost(kind)).named or inner.kind in growing else kind)
         for name, kind in types
     ]
 

@@ -272,3 +272,16 @@ def test_an_interval_for_an_inferred_type_is_its_text(cluster):
     same = f"span = '{mixed}'::interval AND o['span']::interval = span AND twice::interval = span * 2"
     assert node.sql(f"SELECT {same} FROM inferred_intervals")["rows"] == [[True]] * 8
     node.sql("DROP TABLE inferred_intervals")
+
+
+@pytest.mark.parametrize("is_binary", [False, True])
+def test_a_prepared_query_returns_the_keys_that_an_object_has_gained(cluster, is_binary):
+    with psycopg.connect(cluster.nodes[0].dsn, autocommit=True) as connection:
+        set_json_loads(loads, connection)
+        connection.execute("CREATE TABLE gained_keys (id int PRIMARY KEY, o object, list array(object))")
+        connection.execute("INSERT INTO gained_keys (id) VALUES (1)")
+        for key, sql, value in [("a", "1", 1), ("b", "1.50::numeric(5, 2)", Decimal("1.50")), ("c", "'1.50'", "1.50")]:
+            connection.execute(f"UPDATE gained_keys SET o = {{{key} = {sql}}}, list = [{{{key} = {sql}}}] WHERE id = 1")
+            found = connection.execute("SELECT o, list FROM gained_keys WHERE id = 1", prepare=True, binary=is_binary)
+            assert found.fetchall() == [({key: value}, [{key: value}])]
+        connection.execute("DROP TABLE gained_keys")
