@@ -34,6 +34,20 @@ _SEES_HISTORY = re.compile(
 )
 #: An UPDATE computes generated columns again, and one of a primary key rewrites the table as DDL does.
 _LEFT_OUT = ("generated-double-keeps-other-last-digits", "update-of-a-key-moves-the-row")
+#: These expect the refusal to change a key, a routing value or a partition, whereas a transaction moves the row.
+_REFUSED_MOVES = (
+    "column-of-the-source-of-a-partition-cannot-be-updated",
+    "column-that-makes-the-partition-is-not-changed",
+    "default-of-a-partition-key-does-not-reach-a-placed-row",
+    "generated-partition-key-does-not-reach-a-placed-row",
+    "object-around-the-source-of-a-partition-cannot-be-updated",
+    "object-that-has-the-partition-is-not-changed",
+    "source-of-a-partition-cannot-be-updated",
+    "update-cannot-change-a-generated-key",
+    "update-of-a-key-by-another-column-is-refused",
+    "update-of-the-partition-is-refused",
+    "upsert-cannot-change-a-generated-routing-column",
+)
 _SEARCH = re.compile(r"\b(knn_)?match\s*\(|materialized", re.IGNORECASE)
 #: The gate runs every so many groups, and more of those with searches, rollups or a claim to an access path.
 _SAMPLE, _SHORTCUT_SAMPLE = 60, 5
@@ -42,7 +56,7 @@ _SAMPLE, _SHORTCUT_SAMPLE = 60, 5
 def _is_eligible(record: Record) -> bool:
     return (
         record.fails is None
-        and record.id not in _LEFT_OUT
+        and record.id not in (*_LEFT_OUT, *_REFUSED_MOVES)
         and bool(_QUERY.match(record.sql) or _WRITE.match(record.sql))
         and any(map(_WRITE.match, record.setup))
         and all(_WRITE.match(sql) or _DEFINITION.match(sql) for sql in record.setup)

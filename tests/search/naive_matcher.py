@@ -37,9 +37,8 @@ class Language:
             first = 0
             for ways in chosen:
                 said = dict(enumerate(" ".join(ways).split(), first))
-                said = {position: word for position, word in said.items() if word not in self.stop_words}
-                words |= said
-                first = max(said, default=first - 1) + 1 + _GAP
+                words |= {position: word for position, word in said.items() if word not in self.stop_words}
+                first += len(said) + _GAP  # As in Lucene, a stop word keeps its position at the end of a text too.
             yield words
 
 
