@@ -84,6 +84,8 @@ class SenderWatch:
         self._saved = SavedSenders()
         self._watched_ms = 0
         self._is_out = True
+        #: True for one round after an outage, or after the first rule has started the watch on all nodes at once.
+        self._awaits_peers = False
         #: When the node last started, or found a master again.
         self.resumed_ms = 0
         #: Up to this time, senders may have delivered samples whose receipts were lost in the node's last outage.
@@ -97,7 +99,7 @@ class SenderWatch:
     @property
     def is_informed(self) -> bool:
         """False from an outage until the node knows again whom to wait for."""
-        return not self._is_out
+        return not (self._is_out or self._awaits_peers)
 
     def find_progress(self, table: RelationName) -> Progress | None:
         """Return how far the senders of a table have come, or None if it gets no current samples."""
@@ -124,7 +126,8 @@ class SenderWatch:
             self._senders, self._saved, self._watched_ms = Senders(), SavedSenders(), 0
             self._receipts.written_ms.clear()
         # A process that was suspended has had an outage too.
-        if self._is_out or self._clock.wall_ms() - self._watched_ms > limits.RULE_GAP_MS:
+        is_resuming = self._is_out or self._clock.wall_ms() - self._watched_ms > limits.RULE_GAP_MS
+        if is_resuming:
             await self._resume()
         local = self._receipts.take()
         receipts = [*local, *self._received]
@@ -136,6 +139,7 @@ class SenderWatch:
             self._progress = await trio.to_thread.run_sync(self._update, receipts, self._cluster.state, now_ms)
         self._watched_ms = now_ms
         self._is_out = False
+        self._awaits_peers = is_resuming and bool(self._list_peers())  # An agent may write only to them.
         async with trio.open_nursery() as nursery:
             for node_id in self._list_peers() if local or deferrals else ():
                 nursery.start_soon(self._send, node_id, PutReceipts(local, deferrals))
