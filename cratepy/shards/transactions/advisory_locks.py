@@ -104,21 +104,11 @@ class AdvisoryLocks:
         if (held := holder.locks.get((key, is_shared))) is None:
             if len(holder.locks) >= SESSION_ADVISORY_LOCKS_MAX:
                 raise TooManyRequests(f"A session holds at most {SESSION_ADVISORY_LOCKS_MAX} advisory locks")
-            claim = Claim(
-                id=self._clock.new_id(),
-                key=key,
-                is_shared=is_shared,
-                session=(self._cluster.node_id, context.session_id),
-                since_ms=self._clock.wall_ms(),
-                waits=waits,
-            )
-            ask = partial(self._ask, claim)
-            try:
-                held = await (limit_wait(self._cluster, claim.session, ask, context.lock_timeout_s) if waits else ask())
-            except BaseException:
-                # The master may have queued or granted the claim although the wait has failed.
-                self._send_release([claim.id])
-                raise
+            # A new master grants nothing for some seconds. That is no wait for a lock, so its timeout begins later.
+            if not waits or context.lock_timeout_s is not None:
+                held = await self._claim(context, key, is_shared=is_shared, waits=False)
+            if waits and held is None:
+                held = await self._claim(context, key, is_shared=is_shared, waits=True)
             if held is None:
                 return False
             holder.locks[key, is_shared] = held
@@ -129,6 +119,26 @@ class AdvisoryLocks:
         elif held.step is None:
             held.step = transaction.step
         return True
+
+    async def _claim(
+        self, context: StatementContext, key: AdvisoryKey, *, is_shared: bool, waits: bool
+    ) -> HeldLock | None:
+        """Return the lock that the master grants, or None if it is taken and the session does not wait."""
+        claim = Claim(
+            id=self._clock.new_id(),
+            key=key,
+            is_shared=is_shared,
+            session=(self._cluster.node_id, context.session_id),
+            since_ms=self._clock.wall_ms(),
+            waits=waits,
+        )
+        ask = partial(self._ask, claim)
+        try:
+            return await (limit_wait(self._cluster, claim.session, ask, context.lock_timeout_s) if waits else ask())
+        except BaseException:
+            # The master may have queued or granted the claim although the wait has failed.
+            self._send_release([claim.id])
+            raise
 
     async def _ask(self, claim: Claim) -> HeldLock | None:
         """Ask the master until it grants the claim, or return None if it refuses."""

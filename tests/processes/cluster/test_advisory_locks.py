@@ -181,6 +181,7 @@ def test_a_holder_is_disconnected_when_its_lock_passes_on(tmp_path: Path) -> Non
 
         cluster.wait_ready()
         master.kill()
+        c.execute("SET lock_timeout = '1s'")  # The new master's pause is longer, and does not count.
         call(c, "pg_advisory_lock(1)")
         with pytest.raises(errors.AdminShutdown):
             call(b, "1")
