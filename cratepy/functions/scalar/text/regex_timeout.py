@@ -9,11 +9,16 @@ import contextlib
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from cratepy.resources.machine import processor_seconds
+
 _T = TypeVar("_T")
 #: A match on a short string that takes longer is restarted with the GIL released. Releasing it costs more than most
 #: matches.
 _QUICK_S: Final = 0.001
 _SHORT_TEXT: Final = 256
+#: How often a match is restarted if other threads have used up its time, and by how much that time then grows at most.
+_RESTARTS_MAX: Final = 2
+_GROWTH_MAX: Final = 16
 
 
 def match_within(seconds: float, match: Callable[[float, bool], _T], text: str) -> _T:
@@ -24,4 +29,15 @@ def match_within(seconds: float, match: Callable[[float, bool], _T], text: str) 
     if len(text) <= _SHORT_TEXT:
         with contextlib.suppress(TimeoutError):
             return match(min(_QUICK_S, seconds), False)
-    return match(seconds, True)
+    timeout_s = seconds
+    for _ in range(_RESTARTS_MAX):
+        started_s, _ = processor_seconds()
+        try:
+            return match(timeout_s, True)
+        except TimeoutError:
+            # The library counts the processor time of all threads, so a harmless match can run out on a busy node.
+            used_s = processor_seconds()[0] - started_s
+            if used_s >= seconds / 2:
+                raise
+            timeout_s *= seconds / max(used_s, seconds / _GROWTH_MAX)
+    return match(timeout_s, True)

@@ -16,6 +16,7 @@ from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.text.like import compile_like
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.patterns import regexp_matches
+from cratepy.functions.scalar.text.regex_timeout import match_within
 from cratepy.plan_analysis.volatility import is_foldable_function
 from tests.named_limits import limits
 
@@ -47,6 +48,19 @@ def test_a_regex_that_exceeds_the_time_limit_raises(
     monkeypatch.setattr(limits, "REGEX_S", 0.01)
     with pytest.raises(SQLParseError, match=r"took longer than 0.0\d s for a text of 5001 characters"):
         call()
+
+
+def test_a_match_gets_more_time_if_other_threads_have_used_it_up() -> None:
+    def match(timeout_s: float, _is_concurrent: bool) -> str:
+        if timeout_s < needed_s:
+            raise TimeoutError
+        return "found"
+
+    needed_s = 10
+    assert match_within(1, match, TEXT) == "found"
+    needed_s = 1_000
+    with pytest.raises(TimeoutError):
+        match_within(1, match, TEXT)
 
 
 @pytest.mark.parametrize("name", ["op_~", "op_~*", "regexp_replace", "regexp_count", "regexp_instr"])
