@@ -197,3 +197,9 @@ def test_strings_are_read_as_in_postgres(postgres):
 
 def test_spaces_may_follow_the_comma_of_a_year():
     assert compute("to_date", (TEXT, TEXT), DATE, ["1, 970-1-2"], "Y,YYY-MM-DD") == [86_400_000]
+
+
+def test_a_tie_in_the_fraction_is_rounded_away_from_the_year_2000():
+    texts = ["1980-01-01 0.845", "2020-01-01 0.845"]
+    found = compute("_parse_timestamp", (TEXT,) * 3, TIMESTAMPTZ_MICROS, texts, "YYYY-MM-DD SS.FF2", "UTC")
+    assert [micros % 10**6 for micros in found] == [840_000, 850_000]

@@ -34,6 +34,7 @@ from cratepy.functions.scalar.time.templates import WORDS, Token, split_template
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.scalar_casts import round_to_precision
 from cratepy.types.temporal import JULIAN_EPOCH, MICROS, civil_from_days, days_from_civil
 from cratepy.types.time_zones import require_zone
 
@@ -267,8 +268,8 @@ def _parse_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[.
             return days_from_civil(*date) * result.unit.per_day
         if not _has_offset(reader.fields):
             micros = require_zone(zone).from_local(micros, MICROS)
-        step = 10 ** (6 - next((int(word[2]) for word in reversed(reader.keywords) if word.startswith("FF")), 6))
-        return int(micros + step // 2) // step * step // result.unit.micros
+        digits = next((int(word[2]) for word in reversed(reader.keywords) if word.startswith("FF")), 6)
+        return int(round_to_precision(int(micros), digits)) // result.unit.micros
 
     return parse
 
