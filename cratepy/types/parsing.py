@@ -16,6 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
+from cratepy.errors import RowOverflow
 from cratepy.support.decoders import make_json_decoder
 from cratepy.types import intervals
 from cratepy.types.canonical_strings import parse_time_of_day
@@ -319,7 +320,10 @@ _LOOSE_PUNCTUATION: Final = re.compile(r"(?<![\d+-])([+-])\s++(?=[\d.])|(?<=[a-z
 
 def parse_interval(text: str) -> list[int]:
     """Parse an interval for a cast, in which whole days are carried out of the time."""
-    return intervals.make_interval(*intervals.unpack(parse_interval_fields(text)))
+    try:
+        return intervals.make_interval(*intervals.unpack(parse_interval_fields(text)))
+    except RowOverflow as error:  # It is the input that is wrong, and not a computation.
+        raise Unparsable(text) from error
 
 
 def parse_interval_fields(text: str) -> list[int]:

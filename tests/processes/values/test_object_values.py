@@ -285,3 +285,12 @@ def test_a_prepared_query_returns_the_keys_that_an_object_has_gained(cluster, is
             found = connection.execute("SELECT o, list FROM gained_keys WHERE id = 1", prepare=True, binary=is_binary)
             assert found.fetchall() == [({key: value}, [{key: value}])]
         connection.execute("DROP TABLE gained_keys")
+
+
+def test_an_interval_that_is_out_of_range_is_bad_input(cluster):
+    node = cluster.nodes[0]
+    node.sql("CREATE TABLE long_intervals (o object AS (span interval))")
+    with pytest.raises(SqlError) as raised:
+        node.sql("INSERT INTO long_intervals VALUES (?)", args=[{"span": "9223372036854775808"}])
+    assert raised.value.status == 400
+    node.sql("DROP TABLE long_intervals")
