@@ -407,10 +407,10 @@ class WriteRouter:
             by_shard.setdefault(shard_key, set()).add(row_id)
         deleted: set[str] = set()
         for shard_key in sorted(by_shard):
-            own = sorted(by_shard[shard_key])
-            own_seen = {row_id: seen[row_id] for row_id in own if row_id in seen}
+            shard_ids = sorted(by_shard[shard_key])
+            seq_nos = {row_id: seen[row_id] for row_id in shard_ids if row_id in seen}
             deleted.update(
-                await lock_rows(self._cluster, self._clock, definition, shard_key, own, mode=mode, seen=own_seen)
+                await lock_rows(self._cluster, self._clock, definition, shard_key, shard_ids, mode=mode, seen=seq_nos)
             )
         return deleted
 
