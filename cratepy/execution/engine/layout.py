@@ -20,7 +20,7 @@ from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS, WIDE_ROW_
 from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
 from cratepy.execution.engine.search.searched_shapes import find_unrepeated_shapes
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
-from cratepy.model.plan.expressions import Aggregate, Call, Expression, Literal
+from cratepy.model.plan.expressions import Aggregate, Call, Literal
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
@@ -31,7 +31,7 @@ from cratepy.model.plan.relations import (
     SetOperation,
     WindowCalculation,
 )
-from cratepy.model.plan.walk import expressions_of, operators, subexpressions
+from cratepy.model.plan.walk import has_columns, operators, subexpressions
 from cratepy.types.data_types import TypeKind
 from cratepy.types.value_sizes import has_variable_size
 
@@ -132,24 +132,28 @@ def input_row_bytes(inputs: Sequence[EngineInput], ignored: frozenset[int] = fro
 
 
 def computed_row_bytes(relation: Relation) -> int:
-    """Estimate the bytes per row of the longest select list or list of aggregates, which is computed all at once.
+    """Estimate the bytes per row of the longest select list or list of aggregates, which is computed all at once."""
+    counts = (
+        len(node.items if isinstance(node, Project) else node.aggregates)
+        for node in operators(relation)
+        if isinstance(node, Project | Aggregation)
+    )
+    return _VALUE_BYTES * max(counts, default=0)
 
-    ``repeat(t, 1000)`` counts as a list of a thousand values, wherever it stands.
+
+def limit_slow_batch_rows(call: Call) -> int:
+    """Return the most rows that a built-in function of the engine may get at once, so that it can be stopped soon.
+
+    The sizes of stored values are allowed for elsewhere. ``repeat(t, 1000)`` counts as a thousand short values.
     """
-    counts = [0]
-    for node in operators(relation):
-        if isinstance(node, Project | Aggregation):
-            counts.append(len(node.items if isinstance(node, Project) else node.aggregates))
-        for expression in expressions_of(node):
-            counts += map(_count_repetitions, subexpressions(expression))
-    return _VALUE_BYTES * max(counts)
-
-
-def _count_repetitions(expression: Expression) -> int:
-    match expression:
-        case Call("repeat", (_, Literal(int(count)))):
-            return count
-    return 0
+    if call.function not in SLOW_FUNCTION_BATCH_ROWS:
+        return LONG_BATCH_ROWS
+    row_bytes = 0
+    for part in subexpressions(call):
+        match part:
+            case Call("repeat", (text, Literal(int(count)))) if has_columns(text):
+                row_bytes += count * _VALUE_BYTES
+    return limit_batch_rows(SLOW_FUNCTION_BATCH_ROWS[call.function], row_bytes)
 
 
 def _streamed_row_bytes(given: EngineInput) -> int:

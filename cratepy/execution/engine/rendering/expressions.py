@@ -19,7 +19,7 @@ import pyarrow as pa
 from cratepy.execution.engine.kernels import (
     arrow_types,
 )
-from cratepy.execution.engine.layout import LONG_BATCH_ROWS, SLOW_FUNCTION_BATCH_ROWS
+from cratepy.execution.engine.layout import limit_slow_batch_rows
 from cratepy.execution.engine.rendering.call_templates import (
     LIKE_OPERATORS,
     can_use_template,
@@ -382,7 +382,7 @@ def _render_membership(operand: Expression, values: Sequence[Any], ctx: RenderCo
 
 def _render_copied_arguments(call: Call, ctx: RenderContext) -> list[str]:
     """Render the arguments of a built-in engine function that copies strings, each with a size check."""
-    ctx.batch_rows_max = min(ctx.batch_rows_max, SLOW_FUNCTION_BATCH_ROWS.get(call.function, LONG_BATCH_ROWS))
+    ctx.batch_rows_max = min(ctx.batch_rows_max, limit_slow_batch_rows(call))
     outer = ctx.text_copy
     copy = outer or describe_copy(call, lambda constant: measure_constant(constant, ctx))
     rendered = []
