@@ -185,9 +185,9 @@ def raw_value(value: Any, data_type: DataType) -> Any:
     The strings that represent NUMERIC values become Python numbers, microseconds become milliseconds with a fraction,
     and intervals become text. Values of other types are returned unchanged.
     """
-    if has_time_form(data_type):
+    if innermost(data_type).has_micros or (data_type.kind == TypeKind.INTERVAL and type(value) is list):
         return to_json_value(value, data_type)
-    if data_type.element is not None and type(value) is list and innermost(data_type).kind == TypeKind.NUMERIC:
+    if data_type.element is not None and type(value) is list and has_raw_form(data_type):
         return [raw_value(item, data_type.element) for item in value]
     return read_text(value, data_type) if data_type.kind == TypeKind.NUMERIC and type(value) is str else value
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.errors import RowOverflow
+from cratepy.errors import DatetimeOverflow, RowOverflow
 from cratepy.support.decoders import make_json_decoder
 from cratepy.types import intervals
 from cratepy.types.canonical_strings import parse_time_of_day
@@ -323,7 +323,7 @@ def parse_interval(text: str) -> list[int]:
     try:
         return intervals.make_interval(*intervals.unpack(parse_interval_fields(text)))
     except RowOverflow as error:  # It is the input that is wrong, and not a computation.
-        raise Unparsable(text) from error
+        raise DatetimeOverflow(f'interval out of range: "{text}"') from error
 
 
 def parse_interval_fields(text: str) -> list[int]:

@@ -264,6 +264,8 @@ def test_an_interval_for_an_inferred_type_is_its_text(cluster):
     with psycopg.connect(node.dsn, autocommit=True) as connection:
         connection.execute(insert.format("span", "6, %s"), [mixed])
         connection.cursor().executemany(insert.format("span", "%s, %s::interval"), [(7, mixed), (8, mixed)])
+        connection.execute("PREPARE set_span AS UPDATE inferred_intervals SET span = $1 WHERE id = $2")
+        connection.execute(f"EXECUTE set_span('{mixed}'::interval, 7); EXECUTE set_span('{mixed}', 8)")
         with pytest.raises(psycopg.DataError, match="was inferred"):
             connection.execute(insert.format("numbers", "9, '1 day'::interval"))
     node.sql("REFRESH TABLE inferred_intervals")
@@ -290,7 +292,7 @@ def test_a_prepared_query_returns_the_keys_that_an_object_has_gained(cluster, is
 def test_an_interval_that_is_out_of_range_is_bad_input(cluster):
     node = cluster.nodes[0]
     node.sql("CREATE TABLE long_intervals (o object AS (span interval))")
-    with pytest.raises(SqlError) as raised:
+    with pytest.raises(SqlError, match="interval out of range") as raised:
         node.sql("INSERT INTO long_intervals VALUES (?)", args=[{"span": "9223372036854775808"}])
     assert raised.value.status == 400
     node.sql("DROP TABLE long_intervals")
