@@ -201,7 +201,8 @@ class Expressions:
                 f"({number} * 0.5)",
                 f"abs({number})",
                 f"floor({_finite(number)})",
-                f"sqrt(abs({number}))",
+                # A constant would be a numeric, whose root has more digits than in PostgreSQL.
+                f"sqrt(CAST(abs({number}) AS DOUBLE PRECISION))",
                 f"CAST({other} AS DOUBLE PRECISION)",
             )
         )
