@@ -192,7 +192,10 @@ def _find_range(block: BlockRows, source: str) -> tuple[int, int] | None:
 
 
 def _find_targets(join: Join, *, by_right: bool) -> Iterator[_Target]:
-    """Yield the scan columns that the keys of one side of the join can filter. ``by_right`` says which side."""
+    """Yield the scan columns that the keys of one side of the join can filter.
+
+    The right side supplies the keys if ``by_right`` is True, and otherwise the left one.
+    """
     building, filtered = (join.right, join.left) if by_right else (join.left, join.right)
     if join.kind in (DROPS_LEFT if by_right else DROPS_RIGHT):
         for key, partner in find_equal_columns(join, building, filtered):

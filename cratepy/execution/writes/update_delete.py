@@ -198,7 +198,7 @@ class UpdateDeleteExecutor:
     async def _write_keys(
         self, plan: UpdatePlan | DeletePlan, context: StatementContext, progress: WriteProgress
     ) -> None:
-        """Do what :meth:`write_rows` does for the rows of a list of keys, without making a batch of them."""
+        """Do what :meth:`write_rows` does for the rows of a list of keys, without a batch unless it must be sorted."""
         rows, sizer = await self._services.key_reads.read_for_update(plan.find, context), _make_sizer(plan)
         if context.transaction_id and len(rows) > 1:  # They have to be sorted before they are locked.
             found_rows = Result(columns=plan.find.columns, batches=[batch_of_rows(rows, plan.find.columns)])

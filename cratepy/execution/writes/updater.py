@@ -359,7 +359,8 @@ class Updater:
     async def _list_replaced(self, candidates: Candidates, found: ReadRows, outcome: UpdateOutcome) -> set[int]:
         """Return the positions of the rows that were deleted after the search, and whose ids other rows have now.
 
-        Only their primaries know that, and tell it when the rows are locked. All of them are, to keep the order.
+        Only a row's primary knows that, and reports it in its reply to a lock request. If any row has changed, this
+        locks all rows of the round, because locking the changed ones first would break the order of locks.
         """
         # The write of a row that has been read before has asked the primary already.
         if candidates.seen is None or candidates.is_pinned or outcome.read.issuperset(found.positions):

@@ -84,7 +84,7 @@ class SenderWatch:
         self._saved = SavedSenders()
         self._watched_ms = 0
         self._is_out = True
-        #: True for one round after an outage, or after the first rule has started the watch on all nodes at once.
+        #: True for one round after the watch has started or resumed, while the other nodes' receipts are on their way.
         self._awaits_peers = False
         #: When the node last started, or found a master again.
         self.resumed_ms = 0
@@ -139,7 +139,7 @@ class SenderWatch:
             self._progress = await trio.to_thread.run_sync(self._update, receipts, self._cluster.state, now_ms)
         self._watched_ms = now_ms
         self._is_out = False
-        self._awaits_peers = is_resuming and bool(self._list_peers())  # An agent may write only to them.
+        self._awaits_peers = is_resuming and bool(self._list_peers())  # Some agents never write to this node.
         async with trio.open_nursery() as nursery:
             for node_id in self._list_peers() if local or deferrals else ():
                 nursery.start_soon(self._send, node_id, PutReceipts(local, deferrals))
