@@ -2,9 +2,13 @@
 
 from unittest import mock
 
+import trio
+
+from cratepy.shards.mirroring.resizing import Resizer
 from cratepy.upkeep.views.handover import Handover
 from tests.simulation.nodes.scripts import fetch
 from tests.simulation.test_retention_by_size import create, list_ages, run_rounds, run_script, write
+from tests.simulation.test_rewrites import is_copied
 
 CREATE_ROLLUP = """CREATE MATERIALIZED VIEW {} CLUSTERED INTO 1 SHARDS WITH ("refresh.every" = 'never') AS
     SELECT date_trunc('hour', ts) AS hour, count(*) AS n FROM t GROUP BY 1"""
@@ -32,5 +36,38 @@ def test_a_rollup_records_no_failure_if_another_is_created_while_rows_expire():
         assert await list_ages(node) == [0]
         for rollup in ("hourly", "later"):
             assert await fetch(node, f"SELECT sum(n) FROM {rollup}") == [(2,)]
+
+    run_script(script)
+
+
+def test_a_rewrite_of_values_waits_while_retention_blocks_the_expiring_partitions():
+    async def script(node):
+        reasons, publish, advance = [], Handover.publish, Resizer._advance
+
+        async def advance_after_block(resizer, *arguments, **options):
+            if reasons:
+                await advance(resizer, *arguments, **options)
+
+        async def publish_late(handover, command):
+            reasons.extend(await fetch(node, "SELECT DISTINCT cause, reason FROM sys.resizes"))
+            await trio.sleep(10)
+            assert await list_ages(node) == [0, 60]
+            await publish(handover, command)
+
+        await create(node)
+        await write(node, 0, 60, rows=1)
+        await node.sql(CREATE_ROLLUP.format("hourly"))
+        with (
+            mock.patch.object(Resizer, "_advance", advance_after_block),
+            mock.patch.object(Handover, "publish", publish_late),
+        ):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(node.sql, "ALTER TABLE t ALTER age TYPE BIGINT USING age + 1")
+                await node.cluster.wait_for(is_copied, timeout_s=120)
+                await node.sql("""ALTER TABLE t SET ("retention.period" = '30 days')""")
+                await run_rounds(node)
+        assert reasons == [("partitions", "in another partition, writes are blocked")]
+        assert await list_ages(node) == [1]
+        assert await fetch(node, "SELECT sum(n) FROM hourly") == [(2,)]
 
     run_script(script)

@@ -46,7 +46,7 @@ from cratepy.model.cluster.commands import (
 from cratepy.model.cluster.partitions import full_definition, partitions_of
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
-from cratepy.model.cluster.view_dependencies import find_broken_views, refuse_broken_views
+from cratepy.model.cluster.view_dependencies import find_broken_views, find_rollups_above, refuse_broken_views
 
 #: How often a resize may try to seal its table.
 RESIZE_SEALS_MAX: Final = 20
@@ -387,7 +387,15 @@ def _source_of(state: ClusterState, mirror_uuid: str) -> TableDefinition | None:
 
 def describe_resize_wait(state: ClusterState, leader: TableDefinition) -> str:
     """Describe what keeps a running resize from its next step. Return an empty string if nothing does."""
-    return next(filter(None, (_describe_wait(state, source) for source, _ in _list_sources(state, leader))), "")
+    wait = next(filter(None, (_describe_wait(state, source) for source, _ in _list_sources(state, leader))), "")
+    return wait or ("writes are blocked" if _would_change_protected_rows(state, leader) else "")
+
+
+def _would_change_protected_rows(state: ClusterState, table: TableDefinition) -> bool:
+    """Return True if a rewrite changes values, and the table or one of its partitions is closed or read-only."""
+    if table.rewrite is None or not table.rewrite.changes_values:
+        return False
+    return any(map(is_write_protected, _with_partitions(state, table)))
 
 
 def _describe_wait(state: ClusterState, source: TableDefinition) -> str:
@@ -446,11 +454,12 @@ def _find_rewrite_failure(state: ClusterState, table: TableDefinition) -> str:
         return f'another statement has changed the definition of column "{name}"; try again'
     for _, name in find_broken_views(state, table, apply_rewrite(table)):
         return f'a new materialized view reads column "{name}"'
-    entries = _with_partitions(state, table)
-    if any(entry.running_resize is None for entry in entries):
+    if any(entry.running_resize is None for entry in _with_partitions(state, table)):
         return "a partition was restored into the table; try again"
-    assert table.rewrite is not None
-    if table.rewrite.changes_values and any(map(is_write_protected, entries)):
+    # Retention claims the rollups, and then blocks the partitions that it is about to drop. The rewrite waits for that.
+    rollups = (view.materialized for view in find_rollups_above(state, table.name))
+    may_be_expiring = any(rollup is not None and rollup.claim is not None for rollup in rollups)
+    if not may_be_expiring and _would_change_protected_rows(state, table):
         return "the table or one of its partitions was closed or made read-only, and the statement would change rows"
     return ""
 
