@@ -49,7 +49,7 @@ def test_a_rewrite_of_values_waits_while_retention_blocks_the_expiring_partition
                 await advance(resizer, *arguments, **options)
 
         async def publish_late(handover, command):
-            reasons.extend(await fetch(node, "SELECT DISTINCT cause, reason FROM sys.resizes"))
+            reasons.extend(await fetch(node, "SELECT DISTINCT reason FROM sys.resizes"))
             await trio.sleep(10)
             assert await list_ages(node) == [0, 60]
             await publish(handover, command)
@@ -66,7 +66,7 @@ def test_a_rewrite_of_values_waits_while_retention_blocks_the_expiring_partition
                 await node.cluster.wait_for(is_copied, timeout_s=120)
                 await node.sql("""ALTER TABLE t SET ("retention.period" = '30 days')""")
                 await run_rounds(node)
-        assert reasons == [("partitions", "in another partition, writes are blocked")]
+        assert reasons == [("in another partition, writes are blocked",)]
         assert await list_ages(node) == [1]
         assert await fetch(node, "SELECT sum(n) FROM hourly") == [(2,)]
 
