@@ -14,7 +14,7 @@ from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.model.plan.expressions import Expression, SortKey
 from cratepy.model.plan.relations import Aggregation, Join, Limit, Sort
 from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath
-from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, array_of
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, array_of
 from tests.execution.engine.tables import CONTEXT, Table, aggregate, call, item, lit
 
 ROWS = 50_000
@@ -65,3 +65,32 @@ def test_merge_join_matches_nan_across_batches(engine: Engine, kind: str, condit
     join = Join(kind, LEFT.leaf, RIGHT.leaf, condition)
     batches = trio.run(engine.run_small, join, [LEFT.given, RIGHT.given], context)
     assert sum(batch.num_rows for batch in batches) == wanted
+
+
+@pytest.mark.parametrize(
+    ("further", "matches"),
+    [
+        (lit(None, BOOLEAN), False),
+        (lit(False, BOOLEAN), False),
+        (lit(True, BOOLEAN), True),
+        (call("op_<", lit(None, DOUBLE), RIGHT[0]), False),
+        (call("op_<", call("random", result=DOUBLE), lit(0.0, DOUBLE)), False),
+    ],
+)
+@pytest.mark.parametrize(
+    ("kind", "rows_with_matches", "rows_without"),
+    [
+        ("inner", 10_002, 0),
+        ("left", 10_004, 10_004),
+        ("full", 10_005, 10_007),
+        ("semi", 10_002, 0),
+        ("anti", 2, 10_004),
+    ],
+)
+def test_merge_join_tests_a_condition_without_columns(engine, further, matches, kind, rows_with_matches, rows_without):
+    context = msgspec.structs.replace(CONTEXT, settings={CLOSED_PATHS: str(AccessPath.IN_MEMORY)})
+    condition = call("op_and", call("op_=", LEFT[0], RIGHT[0]), further)
+    # A join that follows a key has no check for cancellation, which would name columns.
+    join = Join(kind, LEFT.leaf, RIGHT.leaf, condition, follows_key=True)
+    batches = trio.run(engine.run_small, join, [LEFT.given, RIGHT.given], context)
+    assert sum(batch.num_rows for batch in batches) == (rows_with_matches if matches else rows_without)

@@ -560,6 +560,9 @@ class Renderer:
             if self._gathers_sides and relation.kind in ("semi", "anti"):
                 written = [part for condition in written for part in split_off_nan(condition)]
             conditions.extend(render(condition, self._ctx) for condition in equate_as_texts(written, left_ids))
+            if self._gathers_sides and relation.kind == "full" and len(written) > 1 and (read := column_ids(*written)):
+                # A full merge join ignores its additional conditions if they name no column, like ``a = b AND NULL``.
+                conditions.append(_mention_column(f"c{min(read)}"))
         words = _JOINS
         if relation.builds_right:
             left, right, words = right, left, _MIRRORED_JOINS
@@ -578,10 +581,7 @@ class Renderer:
             named = set(re.findall(r"\bc\d+\b", " ".join(conditions))).intersection(
                 f"c{column.id}" for column in columns
             )
-            always = join_conditions(
-                ["random() >= 0", *(f"(CASE WHEN random() < 0 THEN {name} END) IS NULL" for name in sorted(named))],
-                "OR",
-            )
+            always = join_conditions(["random() >= 0", *map(_mention_column, sorted(named))], "OR")
             joined_rows = f"SELECT {shown} FROM ({joined_rows} LIMIT {_ALL_ROWS}) AS {self._new_alias()} WHERE {always}"
         # The engine assumes that a constant column of one side is still constant after an outer join has added NULLs.
         padded = {column.id for side in _padded_sides(relation) for column in output_columns(side)}
@@ -687,6 +687,11 @@ class Renderer:
 def _padded_sides(join: Join) -> tuple[Relation, ...]:
     """Return the sides whose columns an outer join pads with NULLs for unmatched rows."""
     return {"left": (join.right,), "right": (join.left,), "full": (join.left, join.right)}.get(join.kind, ())
+
+
+def _mention_column(column: str) -> str:
+    """Return a condition that is always true, and that the engine takes to depend on the column."""
+    return f"(CASE WHEN random() < 0 THEN {column} END) IS NULL"
 
 
 def _hide_constant(column: str) -> str:
