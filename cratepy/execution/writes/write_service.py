@@ -365,14 +365,12 @@ class WriteService:
         tables that are gone are skipped, and so are cold partitions, which take no writes.
         """
         wanted = {entry for uuid in tables for entry in tables_with_shards(self._cluster.state, uuid)}
-        await wait_for_routing(
-            self._cluster,
-            lambda state: not any(_has_new_primary(state, uuid) for uuid in wanted),
-            timeout_s=limits.ROUTING_WAIT_S,
-        )
         pending: set[tuple[str, int]] | None = None
         skipped: list[str] = []
         for attempt in range(limits.ROUTING_RETRIES_MAX):
+            # A cold shard moves by getting a new primary, so a retry has to wait too.
+            awaited = wanted if pending is None else {uuid for uuid, _ in pending}
+            await wait_for_routing(self._cluster, partial(_have_started, awaited), timeout_s=limits.ROUTING_WAIT_S)
             state = self._cluster.state
             by_node: dict[str, list[tuple[str, int]]] = {}
             for named in sorted(wanted):
@@ -582,6 +580,10 @@ class WriteService:
             request.shards, self._store.copy, optimize, self._optimizing, may_be_abandoned=True
         )
         return Counted(missing=missing)
+
+
+def _have_started(table_uuids: Collection[str], state: ClusterState) -> bool:
+    return not any(_has_new_primary(state, uuid) for uuid in table_uuids)
 
 
 def _has_new_primary(state: ClusterState, table_uuid: str) -> bool:

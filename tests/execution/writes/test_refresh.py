@@ -38,6 +38,36 @@ def test_a_shard_that_is_closed_meanwhile_is_looked_up_again(tmp_path, monkeypat
     trio.run(main)
 
 
+def test_a_shard_that_gets_a_new_primary_meanwhile_is_waited_for(tmp_path, monkeypatch):
+    async def main():
+        async with open_cluster(tmp_path, table(shards=1)) as cluster, trio.open_nursery() as nursery:
+            state, writes, asked = cluster.shared.state, cluster.first.writes, []
+            (routing,) = state.tables[cluster.uuid].routing
+            new_primary = msgspec.structs.replace(routing.primary, state="initializing")
+            moving = msgspec.structs.replace(routing, in_sync=(), copies=(new_primary,))
+            entry = msgspec.structs.replace(state.tables[cluster.uuid], routing=(moving,))
+
+            async def start_later():
+                await trio.sleep(0.1)
+                cluster.shared.publish(msgspec.structs.replace(state, version=state.version + 2))
+
+            async def move_at_first(_node_id, _action, _handle, request, _timeout_s):
+                asked.append(request.shards)
+                if len(asked) > 1:
+                    return []
+                cluster.shared.publish(
+                    msgspec.structs.replace(state, version=state.version + 1, tables={cluster.uuid: entry})
+                )
+                nursery.start_soon(start_later)
+                return request.shards
+
+            monkeypatch.setattr(writes, "_ask", move_at_first)
+            result = await writes.refresh(RefreshPlan(tables=(cluster.uuid,)))
+            assert (result.warnings, len(asked)) == ((), 2)
+
+    trio.run(main)
+
+
 def test_a_damaged_shard_is_an_error(tmp_path, monkeypatch):
     def fail(_shard):
         raise ShardFailed("a file is damaged")
