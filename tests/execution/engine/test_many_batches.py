@@ -94,3 +94,14 @@ def test_merge_join_tests_a_condition_without_columns(engine, further, matches, 
     join = Join(kind, LEFT.leaf, RIGHT.leaf, condition, follows_key=True)
     batches = trio.run(engine.run_small, join, [LEFT.given, RIGHT.given], context)
     assert sum(batch.num_rows for batch in batches) == (rows_with_matches if matches else rows_without)
+
+
+@pytest.mark.parametrize(
+    ("kind", "wanted"), [("inner", 2), ("left", 4), ("right", 3), ("full", 5), ("semi", 2), ("anti", 2)]
+)
+def test_merge_join_on_an_equality_that_only_the_engine_recognizes(engine, kind, wanted):
+    context = msgspec.structs.replace(CONTEXT, settings={CLOSED_PATHS: str(AccessPath.IN_MEMORY)})
+    left, right = Table(1, 1, (INTEGER,), [(1,), (2,), (3,), (4,)]), Table(2, 2, (INTEGER,), [(3,), (4,), (5,)])
+    join = Join(kind, left.leaf, right.leaf, call("op_not", call("op_<>", left[0], right[0])))
+    batches = trio.run(engine.run_small, join, [left.given, right.given], context)
+    assert sum(batch.num_rows for batch in batches) == wanted

@@ -572,17 +572,17 @@ class Renderer:
         else:
             source = f"{left} CROSS JOIN {right}"
         shown = ", ".join(f"c{column.id}" for column in columns) or "1 AS none"
-        joined_rows = f"SELECT {shown} FROM {source}"
         if checks.pairs and takes_filters:
-            joined_rows += f" WHERE {checks.pairs}"
+            source += f" WHERE {checks.pairs}"
+        joined_rows = f"SELECT {shown} FROM {source}"
         if self._gathers_sides and conditions and relation.kind not in ("semi", "anti"):
             # If a column is projected away directly above a merge join, the join condition reads the wrong columns. A
-            # filter that mentions the condition's columns keeps them.
-            named = set(re.findall(r"\bc\d+\b", " ".join(conditions))).intersection(
-                f"c{column.id}" for column in columns
-            )
+            # filter that mentions the condition's columns keeps them, including those that the check has added.
+            kept = [f"c{column_id}" for column_id in (*(column.id for column in columns), *checks.added_ids)]
+            named = set(re.findall(r"\bc\d+\b", " ".join(conditions))).intersection(kept)
             always = join_conditions(["random() >= 0", *map(_mention_column, sorted(named))], "OR")
-            joined_rows = f"SELECT {shown} FROM ({joined_rows} LIMIT {_ALL_ROWS}) AS {self._new_alias()} WHERE {always}"
+            all_rows = f"SELECT {', '.join(kept) or shown} FROM {source} LIMIT {_ALL_ROWS}"
+            joined_rows = f"SELECT {shown} FROM ({all_rows}) AS {self._new_alias()} WHERE {always}"
         # The engine assumes that a constant column of one side is still constant after an outer join has added NULLs.
         padded = {column.id for side in _padded_sides(relation) for column in output_columns(side)}
         if hidden := padded & self._key_columns:
