@@ -367,10 +367,13 @@ class WriteService:
         wanted = {entry for uuid in tables for entry in tables_with_shards(self._cluster.state, uuid)}
         pending: set[tuple[str, int]] | None = None
         skipped: list[str] = []
+        wait_s = limits.ROUTING_WAIT_S
         for attempt in range(limits.ROUTING_RETRIES_MAX):
-            # A cold shard moves by getting a new primary, so a retry has to wait too.
+            # A cold shard moves by getting a new primary, so a retry has to wait too. All attempts share the time.
             awaited = wanted if pending is None else {uuid for uuid, _ in pending}
-            await wait_for_routing(self._cluster, partial(_have_started, awaited), timeout_s=limits.ROUTING_WAIT_S)
+            began = trio.current_time()
+            await wait_for_routing(self._cluster, partial(_have_started, awaited), timeout_s=max(0, wait_s))
+            wait_s -= trio.current_time() - began
             state = self._cluster.state
             by_node: dict[str, list[tuple[str, int]]] = {}
             for named in sorted(wanted):
