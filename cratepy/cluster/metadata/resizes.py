@@ -28,7 +28,7 @@ from cratepy.cluster.metadata.materialized_views import notify_broken_views
 from cratepy.cluster.metadata.table_commands import check_shard_limit, drop_tables, extend_ordinals, with_definitions
 from cratepy.errors import OperationOnInaccessibleRelation, RelationUnknown, VersionConflict
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
-from cratepy.model.catalog.retention import retention_policy
+from cratepy.model.catalog.retention import has_policy, retention_policy
 from cratepy.model.catalog.rewrites import apply_rewrite, find_disturbed_column
 from cratepy.model.catalog.schema import Partition, TableDefinition
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS
@@ -53,6 +53,10 @@ RESIZE_SEALS_MAX: Final = 20
 #: The primary terms of the new shards start this far above the old ones, so that a pair of ``_seq_no`` and
 #: ``_primary_term`` never identifies two row versions.
 RESIZE_TERM_GAP: Final = 1_000
+#: How long a rewrite waits for a blocked partition that retention may be about to drop.
+REWRITE_BLOCKED_S: Final = 30.0
+
+BLOCKED_WRITES: Final = "writes are blocked"
 
 replace = msgspec.structs.replace
 
@@ -387,21 +391,24 @@ def _source_of(state: ClusterState, mirror_uuid: str) -> TableDefinition | None:
 
 def describe_resize_wait(state: ClusterState, leader: TableDefinition) -> str:
     """Describe what keeps a running resize from its next step. Return an empty string if nothing does."""
-    wait = next(filter(None, (_describe_wait(state, source) for source, _ in _list_sources(state, leader))), "")
-    return wait or ("writes are blocked" if _would_change_protected_rows(state, leader) else "")
+    return next(filter(None, (_describe_wait(state, source) for source, _ in _list_sources(state, leader))), "")
 
 
-def _would_change_protected_rows(state: ClusterState, table: TableDefinition) -> bool:
-    """Return True if a rewrite changes values, and the table or one of its partitions is closed or read-only."""
-    if table.rewrite is None or not table.rewrite.changes_values:
-        return False
-    return any(map(is_write_protected, _with_partitions(state, table)))
+def is_rewrite_blocked(state: ClusterState, table: TableDefinition) -> bool:
+    """Return True if a rewrite would change rows of a table or partition that is closed or read-only."""
+    return any(_has_protected_rows(state, source) for source, _ in _list_sources(state, table))
+
+
+def _has_protected_rows(state: ClusterState, source: TableDefinition) -> bool:
+    rewrite = find_leader(state, source).rewrite
+    return rewrite is not None and rewrite.changes_values and is_write_protected(source)
 
 
 def _describe_wait(state: ClusterState, source: TableDefinition) -> str:
     """Describe what the resize of one table or partition waits for, or return an empty string."""
     assert source.resize is not None
-    return describe_switch_wait(state, source.uuid, source.resize.mirror_uuid, step=source.resize.step)
+    wait = describe_switch_wait(state, source.uuid, source.resize.mirror_uuid, step=source.resize.step)
+    return wait or (BLOCKED_WRITES if _has_protected_rows(state, source) else "")
 
 
 def describe_switch_wait(state: ClusterState, old_uuid: str, mirror_uuid: str, *, step: int) -> str:
@@ -426,8 +433,11 @@ def describe_switch_wait(state: ClusterState, old_uuid: str, mirror_uuid: str, *
     return ""
 
 
-def find_resize_failure(state: ClusterState, leader: TableDefinition) -> str:
-    """Return the reason why a running resize must be abandoned, with advice, or an empty string if it can continue."""
+def find_resize_failure(state: ClusterState, leader: TableDefinition, *, blocked_s: float) -> str:
+    """Return the reason why a running resize must be abandoned, with advice, or an empty string if it can continue.
+
+    ``blocked_s`` is the time for which :func:`is_rewrite_blocked` has been true.
+    """
     assert leader.resize is not None
     if leader.resize.step >= 2 * RESIZE_SEALS_MAX:
         return (
@@ -436,6 +446,8 @@ def find_resize_failure(state: ClusterState, leader: TableDefinition) -> str:
         )
     if leader.rewrite is not None and (failure := _find_rewrite_failure(state, leader)):
         return failure
+    if is_rewrite_blocked(state, leader) and not _may_be_expiring(state, leader, blocked_s):
+        return "the table or one of its partitions was closed or made read-only, and the statement would change rows"
     mirrors = (state.tables[resize.mirror_uuid] for _, resize in _list_sources(state, leader))
     for routing in (routing for mirror in mirrors for routing in mirror.routing):
         if not routing.in_sync and routing.copies[0].node_id is None:
@@ -456,12 +468,18 @@ def _find_rewrite_failure(state: ClusterState, table: TableDefinition) -> str:
         return f'a new materialized view reads column "{name}"'
     if any(entry.running_resize is None for entry in _with_partitions(state, table)):
         return "a partition was restored into the table; try again"
-    # Retention claims the rollups, and then blocks the partitions that it is about to drop. The rewrite waits for that.
-    rollups = (view.materialized for view in find_rollups_above(state, table.name))
-    may_be_expiring = any(rollup is not None and rollup.claim is not None for rollup in rollups)
-    if not may_be_expiring and _would_change_protected_rows(state, table):
-        return "the table or one of its partitions was closed or made read-only, and the statement would change rows"
     return ""
+
+
+def _may_be_expiring(state: ClusterState, table: TableDefinition, blocked_s: float) -> bool:
+    """Return True if a block may come from retention, which blocks the partitions that it is about to drop.
+
+    It claims the table's rollups for as long as it hands the rows over. Without rollups, it needs only a few seconds.
+    """
+    if not table.partitioned_by or not has_policy(table.settings):
+        return False
+    rollups = (view.materialized for view in find_rollups_above(state, table.name))
+    return blocked_s < REWRITE_BLOCKED_S or any(rollup is not None and rollup.claim is not None for rollup in rollups)
 
 
 def _count_started_copies(routing: ShardRouting) -> int:

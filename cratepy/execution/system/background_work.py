@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, Literal
 
-from cratepy.cluster.metadata.resizes import describe_resize_wait
+from cratepy.cluster.metadata.resizes import BLOCKED_WRITES, describe_resize_wait
 from cratepy.model.catalog.retention import has_policy
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.publications import Subscription
@@ -122,7 +122,9 @@ def list_resizes(state: ClusterState, visible: ClusterState) -> Iterator[ResizeS
         cause = _find_copying_cause(shards, resize.step) or (
             "snapshot" if state.is_being_saved(table.uuid) else "replicas" if reason else "switching"
         )
-        if kind == "rewrite" and not reason:
+        if reason == BLOCKED_WRITES:
+            cause = "writes"
+        elif kind == "rewrite" and not reason:
             # All partitions switch together, and only after the running writes.
             if table.uuid not in table_waits:
                 table_waits[table.uuid] = describe_resize_wait(state, table)

@@ -15,7 +15,7 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.cluster.metadata.resizes import describe_resize_wait, find_leader, find_resize_failure
+from cratepy.cluster.metadata.resizes import describe_resize_wait, find_leader, find_resize_failure, is_rewrite_blocked
 from cratepy.cluster.service import until_state
 from cratepy.model.catalog.mirrors import Resize
 from cratepy.model.catalog.schema import TableDefinition
@@ -48,6 +48,8 @@ class Resizer:
         self._waiting: dict[Resize, trio.CancelScope] = {}
         #: When this node first saw each resize in its current step, as the master of ``_term``.
         self._since: dict[Resize, float] = {}
+        #: Since when each rewrite has been unable to switch because writes are blocked, by the uuid of its mirror.
+        self._blocked_since: dict[str, float] = {}
         self._term = 0
         self._resized = TableFindings(lambda table: table.definition.running_resize)
 
@@ -64,6 +66,8 @@ class Resizer:
         }
         known, self._term = self._since if self._term == state.coordination.term else {}, state.coordination.term
         self._since = {resize: known.get(resize, now) for resize in running}
+        blocked = (resize.mirror_uuid for resize, table in running.items() if is_rewrite_blocked(state, table))
+        self._blocked_since = {uuid: self._blocked_since.get(uuid, now) for uuid in blocked}
         for resize in [resize for resize in self._waiting if resize not in running]:
             self._waiting[resize].cancel()
         for resize, source in running.items():
@@ -80,7 +84,9 @@ class Resizer:
         That is to abort after a failure, to seal the table (block its writes for the switch) once its rows are copied,
         or to unseal it after a timeout. ``waited_s`` is the time spent in the current step.
         """
-        failure, missing = find_resize_failure(state, source), describe_resize_wait(state, source)
+        now = self._clock.monotonic()
+        failure = find_resize_failure(state, source, blocked_s=now - self._blocked_since.get(resize.mirror_uuid, now))
+        missing = describe_resize_wait(state, source)
         if resize.is_sealed and waited_s < RESIZE_SLOW_SEAL_S:
             waited_s = self._cluster.transport.measure_silence_of_all(waited_s)
         is_late = waited_s >= limits.RESIZE_SEAL_S
