@@ -41,7 +41,8 @@ class Panels:
         panels = [self._series, self._rolled_up, self._first_rows, self._last_points, self._joined] * 3
         panels += [self._top_groups, self._large_join] * 3
         panels += [self._totals, self._search, self._by_key, self._rows, self._per_host, self._nearest] * 2
-        panels += [self._variables, self._twice, self._files, self._search] * 2
+        panels += [self._variables, self._twice, self._files] * 2
+        panels += [self._search] * 6  # Few searches have a word that a stored filter rules out.
         panels += [self._count, self._subtotals, self._windows, self._gaps, self._ranked, self._log_series]
         return self.shape.choice(panels + [self._of_view] * 2 * bool(self.data.views))()
 

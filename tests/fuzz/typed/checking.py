@@ -29,6 +29,8 @@ _GENERATIONS: Final = (range(320), range(320, 360), range(360, 400))
 _IDS: Final = range(_GENERATIONS[-1].stop)
 #: The share of the columns that have one value in each series, as a tag has. In the others, values change with time.
 _TAG_SHARE: Final = 0.6
+#: The columns that the seeds test in turn. Only those of places take the path of bounding boxes, so they recur.
+_TESTED_COLUMNS: Final = (*COLUMNS, *[column for column in COLUMNS if column.declared.startswith("geo_")] * 4)
 _ORDERINGS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 #: A condition in SQL, and its value for the row with an id.
 Condition = tuple[str, Callable[[int], bool | None]]
@@ -47,7 +49,7 @@ class TypedChecker:
         if seed // SEEDS_PER_TABLES != self._number:
             self._load(seed // SEEDS_PER_TABLES)
         self.counts[STATEMENTS] += 1
-        chance, column = random.Random(f"typed {seed}"), COLUMNS[seed % len(COLUMNS)]
+        chance, column = random.Random(f"typed {seed}"), _TESTED_COLUMNS[seed % len(_TESTED_COLUMNS)]
         drawn = chance.choice(((), (), (), ("small_batches", "few_rows"), ("row_selection",), ("all",)))
         closed = ", ".join(choose_closed(drawn, seed=seed))
         settings = f"SET closed_access_paths = '{closed}'; SET force_optimizations = {chance.choice(('on', 'off'))};"
