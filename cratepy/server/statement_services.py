@@ -21,6 +21,7 @@ from cratepy.execution.bound_statement import bind_statement
 from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.execution.engine.constants import compute_constants, fold
 from cratepy.execution.engine.engine import Engine, start_loop_thread
+from cratepy.execution.engine.finished_inputs import release_finished_inputs
 from cratepy.execution.engine.stream import StreamLoop
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.references.service import KEY_STATEMENT_SETTINGS
@@ -147,6 +148,7 @@ class StatementServices:
             places=places,
             outside=outside,
             convert_rows=partial(convert_rows, self.engine),
+            release_inputs=release_finished_inputs,
         )
         self.execution = ExecutionService(
             cluster=cluster,

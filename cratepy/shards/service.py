@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import trio
 
 from cratepy.cluster.service import ClusterService
@@ -46,6 +48,7 @@ class ShardServices:
         places: RepositoryLocations,
         outside: ExternalAccessPolicy,
         convert_rows: ConvertRows,
+        release_inputs: Callable[[], None],
         scheduler: Scheduler | None = None,
     ) -> None:
         self.store = store
@@ -100,7 +103,7 @@ class ShardServices:
             backlog=self.lifecycle.backlog,
         )
         self._scrubber = Scrubber(tasks=cluster.tasks, store=store, clock=clock)
-        self._file_releaser = FileReleaser(tasks=cluster.tasks, store=store, clock=clock)
+        self._file_releaser = FileReleaser(tasks=cluster.tasks, store=store, clock=clock, release_inputs=release_inputs)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Start the background tasks of all services in ``nursery``."""

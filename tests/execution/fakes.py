@@ -26,6 +26,7 @@ from cratepy.execution.distributed.freshness import Freshness
 from cratepy.execution.distributed.phases import NodeServices
 from cratepy.execution.distributed.queries import QueryRunner
 from cratepy.execution.distributed.query_context import QueryRegistry
+from cratepy.execution.engine.finished_inputs import release_finished_inputs
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.jobs import Job, JobRegistry
@@ -559,6 +560,7 @@ async def _start_server(
             places=NO_LOCATIONS,
             outside=outside,
             convert_rows=lambda _table, rows: rows,
+            release_inputs=release_finished_inputs,
         ),
         running_queries=registry,
         outside=outside,

@@ -10,6 +10,7 @@ It only ever drops references, and never unmaps a file, so it cannot harm a read
 from __future__ import annotations
 
 import gc
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -27,8 +28,11 @@ FILE_CYCLE_CHECK_S: Final = 300.0
 class FileReleaser:
     """The task that releases the deleted files of one node."""
 
-    def __init__(self, *, tasks: TaskSupervisor, store: ShardStore, clock: Clock) -> None:
-        self._tasks, self._store, self._clock = tasks, store, clock
+    def __init__(
+        self, *, tasks: TaskSupervisor, store: ShardStore, clock: Clock, release_inputs: Callable[[], None]
+    ) -> None:
+        """``release_inputs`` makes the query engine drop the inputs of its finished queries."""
+        self._tasks, self._store, self._clock, self._release_inputs = tasks, store, clock, release_inputs
         #: The deleted files that were in use at the last check for reference cycles, and the time of that check.
         self._checked_paths = frozenset[str]()
         self._checked_at = clock.monotonic()
@@ -44,6 +48,7 @@ class FileReleaser:
 
     def _release(self) -> None:
         self._store.release_deleted_files()
+        self._release_inputs()
         now = self._clock.monotonic()
         if now - self._checked_at < FILE_CYCLE_CHECK_S:
             return

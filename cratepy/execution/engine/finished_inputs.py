@@ -1,0 +1,17 @@
+"""Frees the Python objects that the engine has finished with, such as the inputs of its last query.
+
+The engine's threads do not hold the GIL. Its binding (PyO3) therefore queues the objects that they drop, until Python
+next calls the engine. On an idle node that may be never, and a deleted file that they point into would keep its space.
+"""
+
+from __future__ import annotations
+
+import sys
+
+
+def release_finished_inputs() -> None:
+    """Call the engine for no other purpose, unless this process has never used it."""
+    if "datafusion" in sys.modules:
+        from datafusion import RuntimeEnvBuilder
+
+        RuntimeEnvBuilder()
