@@ -10,7 +10,7 @@ from cratepy.shards.mirroring.resizing import Resizer
 from cratepy.upkeep.views.handover import Handover
 from tests.simulation.nodes.scripts import fetch
 from tests.simulation.test_retention_by_size import alter_partition, create, list_ages, run_rounds, run_script, write
-from tests.simulation.test_rewrites import is_copied, rewriting
+from tests.simulation.test_rewrites import is_copied
 
 CREATE_ROLLUP = """CREATE MATERIALIZED VIEW {} CLUSTERED INTO 1 SHARDS WITH ("refresh.every" = 'never') AS
     SELECT date_trunc('hour', ts) AS hour, count(*) AS n FROM t GROUP BY 1"""
@@ -79,14 +79,30 @@ def test_a_rewrite_of_values_waits_while_retention_blocks_the_expiring_partition
     run_script(script)
 
 
-def test_a_rewrite_of_values_gives_up_if_a_user_blocks_a_partition_of_a_table_with_retention():
+def test_a_blocked_rewrite_lets_other_partitions_be_written_and_gives_up_in_the_end():
     async def script(node):
+        advance_after_writes, is_blocked = Resizer._advance_after_writes, trio.Event()
+
+        async def block_first(resizer, *arguments):
+            if not is_blocked.is_set():
+                await alter_partition(node, 1, 'SET ("blocks.write" = true)')
+                is_blocked.set()
+            await advance_after_writes(resizer, *arguments)
+
+        async def rewrite():
+            with pytest.raises(ResizeFailed, match="made read-only"):
+                await node.sql("ALTER TABLE t ALTER age TYPE BIGINT USING age + 1")
+
         await create(node)
         await write(node, 0, 1, rows=1)
         await node.sql("""ALTER TABLE t SET ("retention.period" = '30 days')""")
-        with pytest.raises(ResizeFailed, match="made read-only"):
-            async with rewriting(node, "ALTER age TYPE BIGINT USING age + 1"):
-                await alter_partition(node, 1, 'SET ("blocks.write" = true)')
+        with mock.patch.object(Resizer, "_advance_after_writes", block_first):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(rewrite)
+                await is_blocked.wait()
+                await trio.sleep(1)
+                with trio.fail_after(1):  # This is simulated time.
+                    await write(node, 0, rows=1, is_flushed=False)
         assert await list_ages(node) == [0, 1]
 
     run_script(script)

@@ -28,7 +28,7 @@ from cratepy.cluster.metadata.materialized_views import notify_broken_views
 from cratepy.cluster.metadata.table_commands import check_shard_limit, drop_tables, extend_ordinals, with_definitions
 from cratepy.errors import OperationOnInaccessibleRelation, RelationUnknown, VersionConflict
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
-from cratepy.model.catalog.retention import has_policy, retention_policy
+from cratepy.model.catalog.retention import removes_rows, retention_policy
 from cratepy.model.catalog.rewrites import apply_rewrite, find_disturbed_column
 from cratepy.model.catalog.schema import Partition, TableDefinition
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS
@@ -476,7 +476,7 @@ def _may_be_expiring(state: ClusterState, table: TableDefinition, blocked_s: flo
 
     It claims the table's rollups for as long as it hands the rows over. Without rollups, it needs only a few seconds.
     """
-    if not table.partitioned_by or not has_policy(table.settings):
+    if not table.partitioned_by or not removes_rows(table.settings):
         return False
     rollups = (view.materialized for view in find_rollups_above(state, table.name))
     return blocked_s < REWRITE_BLOCKED_S or any(rollup is not None and rollup.claim is not None for rollup in rollups)

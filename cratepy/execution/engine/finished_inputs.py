@@ -10,7 +10,7 @@ import sys
 
 
 def release_finished_inputs() -> None:
-    """Call the engine for no other purpose, unless this process has never used it."""
+    """Make a trivial call to the engine, so that it frees the queued objects. Do nothing if it was never imported."""
     if "datafusion" in sys.modules:
         from datafusion import RuntimeEnvBuilder
 

@@ -48,7 +48,7 @@ class Resizer:
         self._waiting: dict[Resize, trio.CancelScope] = {}
         #: When this node first saw each resize in its current step, as the master of ``_term``.
         self._since: dict[Resize, float] = {}
-        #: Since when each rewrite has been unable to switch because writes are blocked, by the uuid of its mirror.
+        #: When this node first saw that each rewrite was blocked, by the uuid of its mirror.
         self._blocked_since: dict[str, float] = {}
         self._term = 0
         self._resized = TableFindings(lambda table: table.definition.running_resize)
@@ -64,8 +64,9 @@ class Resizer:
         running = {
             resize: table for table in tables if (resize := table.running_resize) and find_leader(state, table) is table
         }
-        known, self._term = self._since if self._term == state.coordination.term else {}, state.coordination.term
-        self._since = {resize: known.get(resize, now) for resize in running}
+        if self._term != state.coordination.term:
+            self._term, self._since, self._blocked_since = state.coordination.term, {}, {}
+        self._since = {resize: self._since.get(resize, now) for resize in running}
         blocked = (resize.mirror_uuid for resize, table in running.items() if is_rewrite_blocked(state, table))
         self._blocked_since = {uuid: self._blocked_since.get(uuid, now) for uuid in blocked}
         for resize in [resize for resize in self._waiting if resize not in running]:
@@ -89,13 +90,15 @@ class Resizer:
         missing = describe_resize_wait(state, source)
         if resize.is_sealed and waited_s < RESIZE_SLOW_SEAL_S:
             waited_s = self._cluster.transport.measure_silence_of_all(waited_s)
-        is_late = waited_s >= limits.RESIZE_SEAL_S
+        # A blocked rewrite cannot switch, so it lets the writes to the other partitions go on at once.
+        is_late = waited_s >= limits.RESIZE_SEAL_S or resize.mirror_uuid in self._blocked_since
         is_copied = not missing and (resize.step == 0 or is_late)
         command = AdvanceResize(mirror_uuid=resize.mirror_uuid, step=resize.step, failure=failure)
         if failure:
             logger.warning("replacing the shards of %s failed: %s", source.name, failure)
         elif resize.holds_writes and not resize.is_sealed and is_late:
-            logger.warning("%s accepts writes again: the running ones did not end in time for its switch", source.name)
+            reason = missing or "the running ones did not end in time for its switch"
+            logger.warning("%s accepts writes again: %s", source.name, reason)
             command = replace(command, holds_writes=False)
         elif resize.is_sealed and is_late:
             logger.warning(

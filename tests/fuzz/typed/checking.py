@@ -29,7 +29,7 @@ _GENERATIONS: Final = (range(320), range(320, 360), range(360, 400))
 _IDS: Final = range(_GENERATIONS[-1].stop)
 #: The share of the columns that have one value in each series, as a tag has. In the others, values change with time.
 _TAG_SHARE: Final = 0.6
-#: The columns that the seeds test in turn. Only those of places take the path of bounding boxes, so they recur.
+#: The columns that the seeds test in turn. Only geo columns use bounding boxes, so they are repeated.
 _TESTED_COLUMNS: Final = (*COLUMNS, *[column for column in COLUMNS if column.declared.startswith("geo_")] * 4)
 _ORDERINGS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 #: A condition in SQL, and its value for the row with an id.
