@@ -29,10 +29,12 @@ KINDS = {
     "aggregation": ("SELECT a.id * 100000::bigint + g.n AS {m}, count(*) FROM big a, generate_series(1, 900) AS g(n) "
     "GROUP BY 1"),
     "cross join": "SELECT count(*) AS {m} FROM big a CROSS JOIN big b CROSS JOIN big c WHERE a.n + b.n + c.n = -1",
+    # The last conditions of these joins read unique columns of all three tables, so that no rule can count the pairs
+    # by groups. That would end the statement within a second, before it is cancelled.
     "nested-loop join": ("SELECT count(*) AS {m} FROM big a JOIN big b ON a.n * 7 > b.n * 3 + 1 JOIN big c "
-    "ON c.n > a.n - b.n"),
+    "ON a.id * c.id > b.id"),
     "many-to-many join": ("SELECT count(*) AS {m} FROM big a JOIN big b ON a.g = b.g JOIN big c ON b.g = c.g "
-    "AND c.n <> a.n"),
+    "AND a.id * c.id <> b.id"),
     "generate_series": "SELECT sum(n) AS {m} FROM generate_series(1, 9000000000000) AS g(n)",
 }  # fmt: skip
 #: A query whose client stays connected but never reads the result.
