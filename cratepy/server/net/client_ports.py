@@ -11,6 +11,7 @@ import logging
 import socket
 from collections.abc import Iterator
 from ipaddress import ip_address
+from typing import Final
 
 from cratepy.cluster.transport.security import is_loopback
 from cratepy.errors import CrateError
@@ -19,6 +20,9 @@ from cratepy.server.net.sockets import listen_on
 from cratepy.support.records import dataclass
 
 log = logging.getLogger("cratepy.node")
+
+#: How often the system is asked for another port, if the one that it chose is taken on loopback.
+ANY_PORT_RETRIES_MAX: Final = 20
 
 
 class StartError(CrateError):
@@ -84,6 +88,25 @@ def open_client_ports(config: NodeConfig, *, will_share: bool = False) -> Iterat
 
 
 def _listen(setting: str, host: str, ports: PortRange, *, is_shared: bool) -> ClientPort:
+    """Open a port. For port 0, the system chooses one that is free on ``host``, so ask again if loopback has it taken.
+
+    Raises StartError.
+    """
+    port = _listen_once(setting, host, ports, is_shared=is_shared)
+    for _ in range(ANY_PORT_RETRIES_MAX if ports.first == 0 else 0):
+        if len(port.listeners) > 1 or _covers_loopback(port.listeners[0]):
+            break
+        with port.listeners[0]:  # While it is open, the system cannot choose it again.
+            port = _listen_once(setting, host, ports, is_shared=is_shared)
+    return port
+
+
+def _covers_loopback(listener: socket.socket) -> bool:
+    address = listener.getsockname()[0]
+    return is_loopback(address) or ip_address(address).is_unspecified
+
+
+def _listen_once(setting: str, host: str, ports: PortRange, *, is_shared: bool) -> ClientPort:
     """Listen on the first free port of the range, and also on loopback if ``host`` does not cover it.
 
     Raises StartError.
@@ -96,7 +119,7 @@ def _listen(setting: str, host: str, ports: PortRange, *, is_shared: bool) -> Cl
     address, number = first.getsockname()[:2]
     if ports.first not in (0, number):
         log.warning("port %d (%s) is taken, so this node listens on port %d", ports.first, setting, number)
-    if is_loopback(address) or ip_address(address).is_unspecified:
+    if _covers_loopback(first):
         return ClientPort((first,))
     try:
         return ClientPort((first, listen_on("127.0.0.1", [number], is_shared=is_shared)))

@@ -40,6 +40,18 @@ def test_any_other_address_gets_a_second_listener_on_loopback(monkeypatch: pytes
             _addresses(f"http.port={number}")
 
 
+def test_any_port_is_one_that_is_free_on_loopback_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client_ports, "is_loopback", lambda host: host == "127.0.0.1")
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        first_choices, listen_on = [[taken.getsockname()[1]]], client_ports.listen_on
+
+        def choose_the_taken_port_first(host, ports, **options):
+            return listen_on(host, first_choices.pop() if first_choices else ports, **options)
+
+        monkeypatch.setattr(client_ports, "listen_on", choose_the_taken_port_first)
+        assert _addresses("network.host=127.0.0.2") == [["127.0.0.2", "127.0.0.1"]] * 2
+
+
 def test_a_port_is_shared_only_with_reuse_port() -> None:
     shared = "network.tcp.reuse_port=true"
     with open_client_ports(load_config(["http.port=0", "psql.port=0", shared])) as first:
