@@ -10,6 +10,7 @@ import trio
 
 from cratepy.errors import CrateError, DuplicateKey, JobKilled
 from cratepy.execution.plan_executor import wait_for_earlier_writes
+from cratepy.execution.results import Result
 from cratepy.execution.writes.updater import Updater
 from tests.simulation.nodes.node import ConnectionLost, Process
 from tests.simulation.nodes.scenarios import (
@@ -55,6 +56,27 @@ def test_competing_upserts_insert_once_and_lose_no_update() -> None:
                 nursery.start_soon(count, client)
         assert sorted(seen) == [(n,) for n in range(1, 46)]
         assert await read(nodes[0]) == [("a", 45)]
+
+    run_scenario(script)
+
+
+@pytest.mark.parametrize("statement", ["UPDATE t SET name = 'x'", "INSERT INTO t SELECT -id, 'x', n FROM t"])
+def test_a_few_rows_are_checked_together_although_they_arrive_one_by_one(statement: str) -> None:
+    async def script(world: World) -> None:
+        node, receive, rest = world.living[0], Result.receive, []
+
+        async def receive_one_row(result: Result) -> Any:
+            batch = rest.pop() if rest else await receive(result)
+            if batch is not None and batch.num_rows > 1:
+                rest.append(batch.slice(1))
+            return batch if batch is None else batch.slice(0, 1)
+
+        await create_table(world)
+        await node.sql("INSERT INTO t VALUES (1, 'a', 1), (2, 'b', 2), (3, 'c', 3)")
+        before = await read(node)
+        with mock.patch.object(Result, "receive", receive_one_row), pytest.raises(DuplicateKey):
+            await node.sql(statement)
+        assert await read(node) == before
 
     run_scenario(script)
 

@@ -13,18 +13,18 @@ are converted and validated as a *block* of Arrow columns. Start at ``InsertExec
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 import pyarrow as pa
 import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, DuplicateKey, Fault, SequenceExhausted, StaleRouting
-from cratepy.execution.batches import batch_bytes, split_batch
+from cratepy.execution.batches import batch_bytes
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, NEEDS_CONVERSION, UnnestedArrays, as_unnested_arrays
 from cratepy.execution.writes.block_writer import (
@@ -39,6 +39,7 @@ from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_c
 from cratepy.execution.writes.few_rows import FewRowsWriter, StartedRows
 from cratepy.execution.writes.in_order import skip_rows_after_failure
 from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress, add_row_count, mention_written
+from cratepy.execution.writes.query_batches import regroup_for_writing
 from cratepy.execution.writes.refused_rows import has_refusing_partition
 from cratepy.execution.writes.repeated_rows import MetRows
 from cratepy.execution.writes.returning import returning_result
@@ -59,14 +60,9 @@ from cratepy.model.plan.expressions import Cast, Expression, Literal
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, run_path_async
-from cratepy.resources import bulk
 from cratepy.resources.batch_gate import BatchGate
 from cratepy.runtime.future import Future
 from cratepy.storage.rows.ids import ids_at
-
-#: INSERT … SELECT writes consecutive batches of at most this size together, up to this many.
-WRITE_SMALL_BATCH_BYTES: Final = 16 * limits.KIB
-WRITE_SMALL_BATCHES_MAX: Final = 64
 
 
 class InsertExecutor:
@@ -225,7 +221,7 @@ class InsertExecutor:
                 gate.release(size_bytes)
 
         with gate:
-            async with trio.open_nursery() as nursery, aclosing(_resize_batches(rows)) as combined:
+            async with trio.open_nursery() as nursery, aclosing(regroup_for_writing(rows)) as combined:
                 async for batch in combined:
                     await gate.acquire(size_bytes := batch_bytes(batch))
                     if progress.errors:
@@ -465,23 +461,6 @@ class _NeedsQuery(Exception):
     """Raised when array elements cannot be written directly, so that the query must compute them or
     report the error.
     """
-
-
-async def _resize_batches(result: Result) -> AsyncGenerator[pa.RecordBatch, None]:
-    """Yield the batches of a result, with large ones split, and small ones joined since each costs a durable write."""
-    held: list[pa.RecordBatch] = []
-    while (batch := await result.receive()) is not None:
-        is_small = batch.get_total_buffer_size() <= WRITE_SMALL_BATCH_BYTES
-        if held and (not is_small or len(held) == WRITE_SMALL_BATCHES_MAX or batch.schema != held[0].schema):
-            yield pa.concat_batches(held)
-            held = []
-        if is_small:
-            held.append(batch)
-        else:
-            for piece in split_batch(batch, batch.num_rows, bulk.batch_bytes()):
-                yield piece
-    if held:
-        yield pa.concat_batches(held)
 
 
 def _duplicate_is_error(is_refused: bool) -> int | CrateError:

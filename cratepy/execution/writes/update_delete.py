@@ -16,7 +16,7 @@ need the lookup by id after each merge or concurrent write.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
@@ -48,6 +48,7 @@ from cratepy.execution.writes.found_rows import (
 from cratepy.execution.writes.inserts import execute_one_by_one
 from cratepy.execution.writes.lock_order import receive_in_lock_order
 from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress
+from cratepy.execution.writes.query_batches import regroup_for_writing
 from cratepy.execution.writes.replaced_tables import submit_for_table
 from cratepy.execution.writes.returning import result_of_answer
 from cratepy.execution.writes.routing.pending import try_single_row_write
@@ -181,19 +182,29 @@ class UpdateDeleteExecutor:
         self, plan: UpdatePlan | DeletePlan, rows: Result, context: StatementContext, progress: WriteProgress
     ) -> None:
         """Change the rows that a search returns, until there is an error. Any node can do this."""
+        sizer = _make_sizer(plan)
+        async with aclosing(self._group_found_rows(plan, rows, context, progress)) as batches:
+            while not progress.errors and (batch := await anext(batches, None)) is not None:
+                start = 0
+                while start < batch.num_rows and not progress.errors:
+                    part = batch.slice(start, sizer.rows) if start or sizer.rows < batch.num_rows else batch
+                    found, start = FoundRows.from_batch(part, plan.find.columns), start + part.num_rows
+                    await self._write_until_decided(plan, found, context, progress, sizer)
+
+    def _group_found_rows(
+        self, plan: UpdatePlan | DeletePlan, rows: Result, context: StatementContext, progress: WriteProgress
+    ) -> AsyncGenerator[pa.RecordBatch, None]:
+        """Return the rows of a search in the batches in which they are written."""
 
         async def find_shards(batch: pa.RecordBatch) -> list[int]:
             definition = definition_of(self._cluster, plan.table_uuid, plan.table)
             return await self.find_shards(definition, FoundRows.from_batch(batch, plan.find.columns))
 
-        receive = partial(receive_in_lock_order, rows, find_shards) if context.transaction_id else rows.receive
-        sizer = _make_sizer(plan)
-        while not progress.errors and (batch := await receive()) is not None:
-            start = 0
-            while start < batch.num_rows and not progress.errors:
-                part = batch.slice(start, sizer.rows) if start or sizer.rows < batch.num_rows else batch
-                found, start = FoundRows.from_batch(part, plan.find.columns), start + part.num_rows
-                await self._write_until_decided(plan, found, context, progress, sizer)
+        if context.transaction_id:
+            return _receive_all(partial(receive_in_lock_order, rows, find_shards))
+        if progress.hand_over is not None:
+            return _receive_all(rows.receive)  # Rows can be handed over only from the batch that was received last.
+        return regroup_for_writing(rows)
 
     async def _write_keys(
         self, plan: UpdatePlan | DeletePlan, context: StatementContext, progress: WriteProgress
@@ -541,6 +552,11 @@ class UpdateDeleteExecutor:
         are_constants = all(is_constant(value) and not is_undetermined(value.type) for value in values)
         # An item may take a unique key that an earlier one has freed, so those items have to keep their order.
         return are_constants and not list_changed_keys(update_changes(plan), self._services.layout_of(plan))
+
+
+async def _receive_all(receive: Callable[[], Awaitable[pa.RecordBatch | None]]) -> AsyncGenerator[pa.RecordBatch, None]:
+    while (batch := await receive()) is not None:
+        yield batch
 
 
 def _make_sizer(plan: UpdatePlan | DeletePlan) -> bulk.BatchSizer:
