@@ -13,6 +13,7 @@ corrupt.
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 
@@ -49,10 +50,12 @@ def open_copy(
     create: bool,
     following: PrimaryHistory | None,
     cold_reader: ColdReader | None,
+    find_buffer_quota: Callable[[], int],
 ) -> ShardFollower | None:
     """Load a shard copy from its directory into ``core``. Return its follower if ``following`` is given (a replica),
     otherwise None.
 
+    ``find_buffer_quota`` returns how many bytes the replay may buffer, which changes as other copies are opened.
     The new primary of a cold partition starts idle, and has not contacted the repository.
     With ``create``, a missing copy is created. Raises ShardFailed if the copy is corrupt or missing, OSError, and for a
     replica Diverged.
@@ -92,7 +95,7 @@ def open_copy(
     core.change_tracker = ChangeTracker(core.clock, manifest.max_seq_no, rows)
     # A copy opened as primary does not yet know what the other copies have, and its replay ends with a flush.
     core.role.is_fully_replicated = core.counters.was_created or following is not None
-    follower = _replay(core, writer, maintainer, following)
+    follower = _replay(core, writer, maintainer, following, find_buffer_quota)
     core.role.checkpoint_at_open = min(manifest.local_checkpoint, manifest.max_seq_no)
     core.role.seq_no_at_open = core.history.max_seq_no
     if following is None:
@@ -105,7 +108,11 @@ def open_copy(
 
 
 def _replay(
-    core: ShardCore, writer: ShardWriter, maintainer: ShardMaintainer, following: PrimaryHistory | None
+    core: ShardCore,
+    writer: ShardWriter,
+    maintainer: ShardMaintainer,
+    following: PrimaryHistory | None,
+    find_buffer_quota: Callable[[], int],
 ) -> ShardFollower | None:
     """Replay the translogs and flush. Return the follower if the copy is a replica.
 
@@ -127,6 +134,7 @@ def _replay(
                 is_past_checkpoint = True
             if is_past_checkpoint:
                 continue
+            core.buffer_bytes_max = find_buffer_quota()
             with core.write_lock:
                 writer.apply_logged(header, ids, rows, size)
             if core.state.active.buffered_bytes > core.buffer_bytes_max and not core.is_build_deferred:

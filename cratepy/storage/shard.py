@@ -134,6 +134,7 @@ class Shard:
         create: bool,
         following: PrimaryHistory | None = None,
         cold_reader: ColdReader | None = None,
+        find_replay_quota: Callable[[], int] = lambda: limits.SHARD_BUFFER_BYTES_MAX,
     ) -> None:
         self.table_uuid = definition.uuid
         self.shard = shard
@@ -161,6 +162,7 @@ class Shard:
             create=create,
             following=following,
             cold_reader=cold_reader,
+            find_buffer_quota=find_replay_quota,
         )
         self.replication = ShardReplication(self._core, self._maintainer, follower)
         self.changes = ChangeFeed(self._core, self._maintainer)

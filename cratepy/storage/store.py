@@ -78,6 +78,8 @@ class ShardStore:
         #: Held while a copy of the shard is opened or closed. A replica may be asked to follow while it is being
         #: promoted, and both steps write files, which must not happen while the table's directory is being deleted.
         self._opening: dict[tuple[str, int], threading.Lock] = {}
+        #: The shards that are being opened, whose replays share memory.
+        self._replaying: set[tuple[str, int]] = set()
         #: The copies whose files are being received, by table uuid, shard and directory name.
         self._incoming = weakref.WeakValueDictionary[tuple[str, int, str], IncomingCopy]()
         #: The closed copies that something still refers to: those that were closed since the last call of
@@ -125,9 +127,13 @@ class ShardStore:
         with self._get_opening_lock(definition.uuid, shard):
             if not is_wanted():
                 raise StaleRouting(f"copy {allocation_id} of [{definition.name}][{shard}] is not wanted any more")
-            return self._open_shard(
-                definition, shard, allocation_id, primary_term=primary_term, create=create, following=following
-            )
+            self._replaying.add((definition.uuid, shard))
+            try:
+                return self._open_shard(
+                    definition, shard, allocation_id, primary_term=primary_term, create=create, following=following
+                )
+            finally:
+                self._replaying.discard((definition.uuid, shard))
 
     def _get_opening_lock(self, table_uuid: str, shard: int) -> threading.Lock:
         with self._lock:
@@ -160,6 +166,7 @@ class ShardStore:
                 primary_term=primary_term,
                 create=create,
                 following=following,
+                find_replay_quota=lambda: self._compute_buffer_quota(len(self._replaying)),
             )
             try:
                 self._sync_parent_directories(directory, is_new=opened.was_created)
@@ -512,11 +519,15 @@ class ShardStore:
         """Return ``size``, capped at an eighth of the process's memory limit if there is one."""
         return size if self._memory_quota is None else min(size, self._memory_quota)
 
+    def _compute_buffer_quota(self, copies: int) -> int:
+        """Return how many bytes each of so many copies may buffer."""
+        # Distribute only half of the memory, to leave room for frozen buffers that are being written.
+        share = self.buffered_bytes_max // 2 // max(1, copies)
+        return max(SHARD_BUFFER_BYTES_MIN, min(limits.SHARD_BUFFER_BYTES_MAX, share))
+
     def _update_buffer_quotas(self, opened: Shard | None) -> None:
         """Recompute each active shard's write buffer quota after a copy was opened, closed, woken or made idle."""
-        # Distribute only half of the memory, to leave room for frozen buffers that are being written.
-        share = self.buffered_bytes_max // 2 // max(1, len(self._active))
-        share = max(SHARD_BUFFER_BYTES_MIN, min(limits.SHARD_BUFFER_BYTES_MAX, share))
+        share = self._compute_buffer_quota(len(self._active))
         if share != self._buffer_quota:
             self._buffer_quota = share
             for shard in self._active.values():

@@ -5,7 +5,11 @@ from __future__ import annotations
 import errno
 import random
 import sys
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,9 +18,12 @@ import pytest
 from cratepy.errors import ShardFailed
 from cratepy.storage.maintenance import segment_files
 from cratepy.storage.shard import Shard
+from cratepy.storage.store import ShardStore
+from cratepy.storage.translog.replay import Replay
 from tests import effort
+from tests.fake_clock import FakeClock
 from tests.named_limits import limits
-from tests.storage.shards import delete, insert, open_shard, scanned
+from tests.storage.shards import delete, insert, open_shard, scanned, table
 
 
 @pytest.fixture(autouse=True)
@@ -108,3 +115,36 @@ def test_a_full_disk_in_the_background_refresh_does_not_prevent_opening(
     monkeypatch.undo()
     assert shard.build_segment()
     assert scanned(shard) == [(row_id, *row) for row_id, row in rows.items()]
+
+
+@pytest.mark.parametrize("copies", [1, 4])
+def test_replays_share_the_buffer_memory_of_a_small_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, copies: int
+) -> None:
+    definition = table()
+
+    def open_copy(store: ShardStore, number: int) -> Shard:
+        return store.open_shard(definition, number, "copy-1", primary_term=1, create=True)
+
+    with closing(ShardStore(tmp_path, clock=FakeClock())) as store:
+        for number in range(copies):
+            shard = open_copy(store, number)
+            for batch in range(120):
+                shard.write(insert({f"k{batch}-{row}": (row, f"{batch:5}{row:5}" * 1_000) for row in range(10)}))
+            assert shard.stats().segments == ()
+
+    # The replays start together, and none of them ends before the others have read their translogs.
+    together, real = threading.Barrier(copies, timeout=60), Replay.operations
+
+    def operations(replay: Replay, ends: Any) -> Iterator[Any]:
+        together.wait()
+        yield from real(replay, ends)
+        together.wait()
+
+    monkeypatch.setattr(Replay, "operations", operations)
+    store = ShardStore(tmp_path, clock=FakeClock(), memory_bytes=64 * limits.MIB)
+    with closing(store), ThreadPoolExecutor(copies) as threads:
+        for shard in threads.map(partial(open_copy, store), range(copies)):
+            # A sixteenth of the memory holds about 400 of these rows.
+            assert max(segment.rows for segment in shard.stats().segments) <= 430 // copies + 10
+            assert len(scanned(shard)) == 1_200
