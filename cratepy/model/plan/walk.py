@@ -201,12 +201,24 @@ def transform(expression: Expression, change: ExpressionMap) -> Expression:
 
 def replace_subexpressions(expression: Expression, replace: Callable[[Expression], Expression | None]) -> Expression:
     """Rewrite an expression top-down. ``replace`` returns the replacement of a node, or None to descend into it."""
+    return _Replacer(replace).visit(expression)
 
-    def visit(node: Expression) -> Expression:
-        replacement = replace(node)
-        return map_child_expressions(node, visit) if replacement is None else replacement
 
-    return visit(expression)
+class _Replacer:
+    """Applies ``replace`` recursively.
+
+    A nested function would refer to itself. That cycle would keep what ``replace`` holds, such as the parameters of a
+    bulk request, until the next garbage collection.
+    """
+
+    __slots__ = ("_replace",)
+
+    def __init__(self, replace: Callable[[Expression], Expression | None]) -> None:
+        self._replace = replace
+
+    def visit(self, node: Expression) -> Expression:
+        replacement = self._replace(node)
+        return map_child_expressions(node, self.visit) if replacement is None else replacement
 
 
 def subexpressions(expression: Expression) -> Iterator[Expression]:

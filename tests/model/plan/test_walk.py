@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gc
 import sys
+import weakref
 
 import msgspec
 
@@ -16,6 +18,7 @@ from cratepy.model.plan.walk import (
     map_all_expressions,
     outer_columns,
     outer_references,
+    replace_subexpressions,
     substitute,
     transform,
 )
@@ -82,3 +85,19 @@ def test_outer_columns_are_bound_in_limits_and_scan_filters_too() -> None:
     assert outer_columns(tree) == {99: outer}
     bound = map_all_expressions(tree, lambda expression: bind_outer_columns(expression, {99: lit(7)}))
     assert bound == Limit(msgspec.structs.replace(scan, filter=eq(b["ta.a"], lit(7))), lit(7), None)
+
+
+def test_a_rewrite_frees_its_replacements_without_a_garbage_collection() -> None:
+    class Parameters:
+        def replace(self, node: Expression) -> Expression | None:
+            return lit(2) if node == lit(1) else None
+
+    parameters = Parameters()
+    held = weakref.ref(parameters)
+    gc.disable()
+    try:
+        assert replace_subexpressions(gt(lit(1), lit(3)), parameters.replace) == gt(lit(2), lit(3))
+        del parameters
+        assert held() is None
+    finally:
+        gc.enable()
