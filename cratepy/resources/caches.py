@@ -118,6 +118,9 @@ class Cache(CountedCache, Generic[_K, _V]):
         if is_by_table or name is CacheName.PLAN_DETAILS:
             with _SWEPT_LOCK:
                 (_BY_TABLE if is_by_table else _SWEPT).add(self)
+        elif name in (CacheName.COLUMNS, CacheName.UNPACKED_CHUNKS):
+            with _SWEPT_LOCK:
+                _OF_COLUMNS.add(self)
 
     def get(self, key: _K, version: object = None) -> _V | None:
         """Return the value of a key, or None if there is none or it was stored with another version."""
@@ -224,7 +227,17 @@ class Cache(CountedCache, Generic[_K, _V]):
 
 _SWEPT: Final = WeakSet[Cache[Any, Any]]()
 _BY_TABLE: Final = WeakSet[Cache[Any, Any]]()
+_OF_COLUMNS: Final = WeakSet[Cache[Any, Any]]()
 _SWEPT_LOCK: Final = threading.Lock()
+
+
+def evict_cached_columns() -> bool:
+    """Evict half of the cached columns and their chunks. Return False if there were none."""
+    with _SWEPT_LOCK:
+        caches = [cache for cache in _OF_COLUMNS if cache.size]
+    for cache in caches:
+        cache.evict_half()
+    return bool(caches)
 
 
 def sweep_plan_details() -> None:

@@ -24,6 +24,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.resources import machine
+from cratepy.resources.caches import evict_cached_columns
 
 #: Up to this pressure, replies may exceed their account, and no slow reader is disconnected.
 LOW_PRESSURE: Final = 0.45
@@ -55,6 +56,8 @@ TEXT_BUILDS_BYTES_MAX: Final = 2 * 1024 * limits.MIB
 _CHECK_INTERVAL_S: Final = 1.0
 #: How many such intervals a thread waits for a full node. It then goes on, because the memory may never come back.
 FULL_NODE_CHECKS_MAX: Final = 20
+#: How many times the cached columns are halved before a full node refuses a value.
+EVICTION_ROUNDS_MAX: Final = 4
 
 
 class Use(StrEnum):
@@ -221,6 +224,10 @@ class Ledger:
             # The frames of an earlier error may still hold large values, and allocators keep what was freed.
             gc.collect()
             release_free_memory()
+            for _ in range(EVICTION_ROUNDS_MAX):
+                if self.measure_use() + needed <= allowed or not evict_cached_columns():
+                    break
+                release_free_memory()
         used = self.measure_use()
         if used + needed > allowed:
             raise _node_full_error(name, needed=needed, used=used, allowed=allowed)

@@ -6,8 +6,10 @@ import threading
 
 import pytest
 
+from cratepy.errors import CircuitBreaking
 from cratepy.resources import machine
 from cratepy.resources.memory import LEDGER, Account, Promise
+from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.text.building import hold_build_memory
 from tests.named_limits import limits
 from tests.resources.ledgers import limit_memory
@@ -91,3 +93,21 @@ def test_a_build_waits_for_a_full_node_and_counts_toward_its_pressure(monkeypatc
         assert len(checks) == limits.FULL_NODE_CHECKS_MAX
         assert LEDGER.measure_use() == 740 * limits.MIB
     assert LEDGER.measure_use() == 700 * limits.MIB
+
+
+def test_a_full_node_evicts_cached_columns_before_it_refuses_a_value(monkeypatch: pytest.MonkeyPatch) -> None:
+    limit_memory(monkeypatch, 1_000)
+    cache = ColumnCache(200)
+    for key in range(20):
+        cache.put(key, "column", size=10)
+        cache.unpacked.put(key, "chunk", size=10)
+    monkeypatch.setattr(machine, "private_memory_bytes", lambda: 480 + cache.cached_bytes + cache.unpacked.cached_bytes)
+    for needed, kept in [(20, 200), (300, 50)]:
+        LEDGER.check_room("a value", needed)
+        assert (cache.cached_bytes, cache.unpacked.cached_bytes) == (kept, kept)
+    # A value that could never fit costs no cached column.
+    with pytest.raises(CircuitBreaking):
+        LEDGER.check_room("a value", 901)
+    assert cache.cached_bytes == 50
+    with pytest.raises(CircuitBreaking, match="the node uses 480 bytes"):
+        LEDGER.check_room("a value", 421)
