@@ -231,13 +231,15 @@ _OF_COLUMNS: Final = WeakSet[Cache[Any, Any]]()
 _SWEPT_LOCK: Final = threading.Lock()
 
 
-def evict_cached_columns() -> bool:
-    """Evict half of the cached columns and their chunks. Return False if there were none."""
+def evict_cached_columns(wanted_bytes: int) -> bool:
+    """Evict half of the cached columns and their chunks, or return False if they hold fewer than ``wanted_bytes``."""
     with _SWEPT_LOCK:
-        caches = [cache for cache in _OF_COLUMNS if cache.size]
+        caches = list(_OF_COLUMNS)
+    if sum(cache.size for cache in caches) < wanted_bytes:
+        return False
     for cache in caches:
         cache.evict_half()
-    return bool(caches)
+    return True
 
 
 def sweep_plan_details() -> None:

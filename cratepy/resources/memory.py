@@ -225,7 +225,8 @@ class Ledger:
             gc.collect()
             release_free_memory()
             for _ in range(EVICTION_ROUNDS_MAX):
-                if self.measure_use() + needed <= allowed or not evict_cached_columns():
+                missing = self.measure_use() + needed - allowed
+                if missing <= 0 or not evict_cached_columns(missing):
                     break
                 release_free_memory()
         used = self.measure_use()

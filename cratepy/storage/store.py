@@ -49,8 +49,8 @@ class ShardStore:
     def __init__(
         self, path: Path, *, clock: Clock, files: FileSystem | None = None, memory_bytes: int | None = None
     ) -> None:
-        """Create the store. Write buffers and the column cache each use at most an eighth of ``memory_bytes``, the
-        process's memory limit.
+        """Create the store. Write buffers, replays and the column cache each use at most an eighth of
+        ``memory_bytes``, the process's memory limit.
         """
         self._path = path / TABLES_DIRECTORY
         self._memory_quota = None if memory_bytes is None else memory_bytes // 8

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import threading
+from weakref import WeakSet
 
 import pytest
 
 from cratepy.errors import CircuitBreaking
-from cratepy.resources import machine
+from cratepy.resources import caches, machine
 from cratepy.resources.memory import LEDGER, Account, Promise
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.text.building import hold_build_memory
@@ -97,6 +98,7 @@ def test_a_build_waits_for_a_full_node_and_counts_toward_its_pressure(monkeypatc
 
 def test_a_full_node_evicts_cached_columns_before_it_refuses_a_value(monkeypatch: pytest.MonkeyPatch) -> None:
     limit_memory(monkeypatch, 1_000)
+    monkeypatch.setattr(caches, "_OF_COLUMNS", WeakSet())  # Other tests may have left caches.
     cache = ColumnCache(200)
     for key in range(20):
         cache.put(key, "column", size=10)
@@ -105,9 +107,8 @@ def test_a_full_node_evicts_cached_columns_before_it_refuses_a_value(monkeypatch
     for needed, kept in [(20, 200), (300, 50)]:
         LEDGER.check_room("a value", needed)
         assert (cache.cached_bytes, cache.unpacked.cached_bytes) == (kept, kept)
-    # A value that could never fit costs no cached column.
-    with pytest.raises(CircuitBreaking):
-        LEDGER.check_room("a value", 901)
+    # A value that would not fit beside empty caches either costs no cached column.
+    for needed in (421, 901):
+        with pytest.raises(CircuitBreaking, match="the node uses 580 bytes"):
+            LEDGER.check_room("a value", needed)
     assert cache.cached_bytes == 50
-    with pytest.raises(CircuitBreaking, match="the node uses 480 bytes"):
-        LEDGER.check_room("a value", 421)

@@ -21,7 +21,7 @@ from cratepy.support.records import dataclass
 
 log = logging.getLogger("cratepy.node")
 
-#: How often the system is asked for another port, if the one that it chose is taken on loopback.
+#: How many times the system is asked for another port, if the one that it chose is taken on loopback.
 ANY_PORT_RETRIES_MAX: Final = 20
 
 
