@@ -39,11 +39,15 @@ if "HYPOTHESIS_PROFILE" not in os.environ:
 MEMORY_FILE_SYSTEM = "/dev/shm"
 MEMORY_FILE_SYSTEM_BYTES_MIN = 8 << 30
 SYSTEM_TIME_ZONES = "/usr/share/zoneinfo"
+#: After this time, the long form of a test is taken to hang. Some need 170 s on an idle machine, and 300 on a busy one.
+LONG_TIMEOUT_S = 900
 
 
-@pytest.hookimpl(tryfirst=True)  # before Hypothesis reads its option
+@pytest.hookimpl(tryfirst=True)  # before Hypothesis and pytest-timeout read their options
 def pytest_configure(config: pytest.Config) -> None:
     effort.is_long = config.getoption("--long")
+    if effort.is_long and config.option.timeout is None:
+        config.option.timeout = LONG_TIMEOUT_S
     if (seed := config.getoption("--seed")) is not None:
         effort.first_seed = config.option.hypothesis_seed = seed
         settings.load_profile("fresh")
