@@ -37,11 +37,13 @@ async def lose_a_node_during_inserts(world: World, *, rows: int) -> None:
             keys.extend(new)
             assert await handler.sql("INSERT INTO t VALUES " + ", ".join(f"({key})" for key in new)) == rows
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(3):
-            nursery.start_soon(insert)
-        await trio.sleep(world.chance.stream("moment").uniform(4, 8) * (world.network.delay_s[1] + world.sync_s))
-        world.crash(next(node.name for node in world.living if node is not handler), is_power_cut=True)
+    # A simulated shard otherwise forgets its requests after three quiet seconds, which is less than a failover takes.
+    with mock.patch.multiple(limits, SHARD_INACTIVE_S=300.0, SHARD_INACTIVE_CROWDED_S=60.0):
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(insert)
+            await trio.sleep(world.chance.stream("moment").uniform(4, 8) * (world.network.delay_s[1] + world.sync_s))
+            world.crash(next(node.name for node in world.living if node is not handler), is_power_cut=True)
     await handler.sql("REFRESH TABLE t")
     assert await handler.sql("SELECT id FROM t ORDER BY id") == [(key,) for key in keys]
 
