@@ -5,14 +5,31 @@ from __future__ import annotations
 import math
 import threading
 import time
+from functools import partial
 
+import pyarrow as pa
 import pytest
 import trio
 
-from cratepy.execution.local_operators import fits_single_engine_call, row_count_upper_bound
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.local_operators import (
+    OperatorResult,
+    finish_in_engine,
+    fits_single_engine_call,
+    row_count_upper_bound,
+)
 from cratepy.execution.rows.executor import try_run_in_python
 from cratepy.model.plan.expressions import Call, Literal, Parameter
-from cratepy.model.plan.relations import Item, Join, Project, Relation, SetOperation, TableFunction, Values
+from cratepy.model.plan.relations import (
+    Item,
+    Join,
+    MaterializedScan,
+    Project,
+    Relation,
+    SetOperation,
+    TableFunction,
+    Values,
+)
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, REAL, TEXT, DataType, array_of
 from tests.execution.fakes import COLUMN, scan, statement
@@ -41,6 +58,13 @@ def test_many_rows_or_a_large_join_do_not_fit_a_single_engine_call() -> None:
     assert fits_single_engine_call(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX], statement("n1"))
     assert not fits_single_engine_call(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX + 1], statement("n1"))
     assert not fits_single_engine_call(Join("inner", scan(), scan(), None), [1_000, 1_000], statement("n1"))
+
+
+def test_a_few_spilled_rows_are_left_to_a_stream() -> None:
+    spilled = FragmentInput((COLUMN,), [[pa.record_batch({f"c{COLUMN.id}": [1]})]], is_streamed=True)
+    relation = MaterializedScan(table="w", number=0, columns=scan().columns)
+    finish = partial(finish_in_engine, relation, OperatorResult(inputs=[spilled]), statement("n1"), engine=None)
+    assert not trio.run(finish).is_complete
 
 
 def test_a_row_of_constants_needs_no_engine() -> None:

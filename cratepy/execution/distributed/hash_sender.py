@@ -123,7 +123,9 @@ class HashSender:
         return Partitioning(self._keys, self._partitions, by_engine=by_engine, route=route, joins_batches=True)
 
 
-async def _hold_rows(compute: Compute, partitioning: Partitioning | None, buffer: BatchBuffer) -> list[pa.RecordBatch]:
+async def _hold_rows(
+    compute: Compute, partitioning: Partitioning | None, buffer: BatchBuffer
+) -> Sequence[pa.RecordBatch]:
     """Compute all rows of the phase, and keep them in a buffer until the senders have agreed on their receivers."""
 
     async def hold(_: int, batch: pa.RecordBatch) -> bool:

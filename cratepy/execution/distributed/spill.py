@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import mmap
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import IO
 
@@ -19,6 +19,7 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking, DiskFull
 from cratepy.execution.batches import batch_bytes, compact
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.lazy_batches import LazyBatches, chain_batches
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.shards.lifecycle.workers import Workers
 
@@ -43,7 +44,11 @@ class BatchBuffer:
         self._memory_bytes_max = memory_bytes_max
         self._on_growth = on_growth
         self._on_spill = on_spill
+        #: The batches before ``_batches``, up to the end of the last finished file.
+        self._runs: list[Sequence[pa.RecordBatch]] = []
         self._batches: list[pa.RecordBatch] = []
+        #: The number of rows in each batch of the open file.
+        self._file_rows: list[int] = []
         self._file: IO[bytes] | None = None
         self._writer: pa.ipc.RecordBatchStreamWriter | None = None
         self.memory_bytes = 0
@@ -66,12 +71,12 @@ class BatchBuffer:
         self.file_bytes += size
         self._on_spill(size)
 
-    async def batches(self) -> list[pa.RecordBatch]:
+    async def batches(self) -> Sequence[pa.RecordBatch]:
         """Return all batches in the order they were added. Batches that are added later go to a new file."""
         if self._writer is not None:
-            self._batches = self._batches + await self._workers.run_file_io(self._read)
-            self._writer = None
-        return self._batches
+            self._runs += [self._batches, await self._workers.run_file_io(self._read)]
+            self._batches, self._file_rows, self._writer = [], [], None
+        return chain_batches([*self._runs, self._batches]) if self._runs else self._batches
 
     async def as_input(self, columns: tuple[OutputColumn, ...]) -> FragmentInput:
         """Return all batches as an engine input.
@@ -83,7 +88,7 @@ class BatchBuffer:
 
     def close(self) -> None:
         """Release the memory and the spill file. Batches that were already returned stay readable."""
-        self._batches = []
+        self._runs, self._batches = [], []
         if self._file is not None:
             self._file.close()
             self._file = None
@@ -97,10 +102,11 @@ class BatchBuffer:
                 options = pa.ipc.IpcWriteOptions(unify_dictionaries=False)
                 self._writer = pa.ipc.new_stream(self._file, batch.schema, options=options)
             self._writer.write_batch(compact(batch))
+            self._file_rows.append(batch.num_rows)
         except OSError as error:
             raise DiskFull(f"cannot write the rows between two phases to {self._spill_path}: {error}") from error
 
-    def _read(self) -> list[pa.RecordBatch]:
+    def _read(self) -> LazyBatches:
         """Finish the spill file and return its batches, backed by a memory map."""
         assert self._file is not None
         assert self._writer is not None
@@ -108,5 +114,7 @@ class BatchBuffer:
         self._file.flush()
         mapped = mmap.mmap(self._file.fileno(), 0, access=mmap.ACCESS_READ)
         self._file.close()
-        with pa.ipc.open_stream(pa.BufferReader(pa.py_buffer(mapped))) as reader:
-            return list(reader)
+        header, *messages = pa.ipc.MessageReader.open_stream(pa.BufferReader(pa.py_buffer(mapped)))
+        assert len(messages) == len(self._file_rows), "the rows of a query have no dictionaries"
+        schema = pa.ipc.read_schema(header)
+        return LazyBatches(lambda index: pa.ipc.read_record_batch(messages[index], schema), self._file_rows)

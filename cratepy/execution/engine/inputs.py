@@ -17,6 +17,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.kernels import encode_values
+from cratepy.execution.lazy_batches import list_row_counts
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import is_table_function, table_function_of
 from cratepy.model.plan.expressions import Call, Expression, Literal, OuterColumn
@@ -145,7 +146,7 @@ class FragmentInput:
         """Return the total number of rows: in memory, not yet read, and in external files."""
         if self.rows is not None:
             return len(self.rows)
-        here = sum(batch.num_rows for partition in self.partitions for batch in partition)
+        here = sum([sum(list_row_counts(partition)) for partition in self.partitions])
         if self.found is not None:
             here += self.found.row_count
         if self.unread:

@@ -11,8 +11,10 @@ attempt has two. A merge join of strings needs a pool of about 64 MiB.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
+
+import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.batches import batch_bytes, widest_row_bytes
@@ -20,6 +22,7 @@ from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS, WIDE_ROW_
 from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
 from cratepy.execution.engine.search.searched_shapes import find_unrepeated_shapes
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
+from cratepy.execution.lazy_batches import chain_batches
 from cratepy.model.plan.expressions import Aggregate, Call, Literal
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -61,6 +64,8 @@ _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
 _VALUE_BYTES: Final = 16
 #: The engine counts keys that are lists once, but holds them this many times while it returns or spills their groups.
 _LIST_KEY_COPIES: Final = 3
+#: A batch of lists takes this many times its size, outside the pool, while the engine encodes each element for hashing.
+_LIST_KEY_ENCODING: Final = 6
 
 
 def choose_session_config(
@@ -87,8 +92,9 @@ def choose_session_config(
         LONG_BATCH_ROWS if is_parallel and has_enough_memory else NARROW_BATCH_ROWS.get(mode, BATCH_ROWS),
     )
     row_bytes = max(map(_streamed_row_bytes, inputs), default=0)
-    batch_rows = limit_batch_rows(batch_rows, row_bytes)
-    if row_bytes >= WIDE_ROW_BYTES and not has_own_pool and any(map(_groups_by_lists, nodes)):
+    has_long_list_keys = row_bytes >= WIDE_ROW_BYTES and any(map(_groups_by_lists, nodes))
+    batch_rows = limit_batch_rows(batch_rows, row_bytes * (_LIST_KEY_ENCODING if has_long_list_keys else 1))
+    if has_long_list_keys and not has_own_pool:
         memory_bytes, has_own_pool = memory_bytes // _LIST_KEY_COPIES, True
     if not is_parallel:
         batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[ExecutionMode.NARROW], memory_bytes // _POOL_BYTES_PER_ROW))
@@ -183,14 +189,14 @@ def _row_bytes(given: FragmentInput, ignored: frozenset[int]) -> int:
     if not any(has_variable_size(column.type) for column in given.columns):
         return 0
     rows = given.row_count
-    batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
+    batches: Iterator[pa.RecordBatch] = iter(chain_batches(given.partitions))
     if ignored:
         kept = [index for index, column in enumerate(given.columns) if column.id not in ignored]
-        batches = [batch.select(kept) for batch in batches if kept]
+        batches = (batch.select(kept) for batch in batches if kept)
     if rows <= limits.EAGER_SCAN_ROWS_MAX:
         held = max(map(widest_row_bytes, batches), default=0)
     else:
-        held = batch_bytes(batches[0]) // batches[0].num_rows if batches else 0
+        held = next((batch_bytes(batch) // batch.num_rows for batch in batches), 0)
     return max(held, unread_bytes(given) // max(rows, 1))
 
 

@@ -22,6 +22,7 @@ from cratepy.execution.batches import batch_bytes, compact
 from cratepy.execution.engine.inputs import FileChunks, FragmentInput, LazyRows
 from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.rendering.context import opaque
+from cratepy.execution.lazy_batches import chain_batches
 from cratepy.resources import bulk
 from cratepy.resources.memory import LEDGER
 from cratepy.support.records import dataclass
@@ -62,7 +63,7 @@ def register_streamed(
             return
         unread = (batch for part in given.unread[first::partitions] for batch in _read_part(part, status, batch_rows))
         read = unread if chunks is None else map(status.call_checked, iter(next_chunk, None))
-        here = [batch for partition in given.partitions for batch in partition][first::partitions]
+        here = chain_batches(given.partitions)[first::partitions]
         for whole in itertools.chain(here, read):
             for start in range(0, whole.num_rows, batch_rows):
                 batch = whole.slice(start, batch_rows)

@@ -16,6 +16,7 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.batches import array_bytes
 from cratepy.execution.engine.inputs import EngineInput, Series
+from cratepy.execution.lazy_batches import chain_batches
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter
 from cratepy.model.plan.plans import StatementContext
@@ -112,7 +113,7 @@ def _measure_columns(given: EngineInput) -> list[int]:
     """Return the average bytes of a value in each column of an input, from a few of its parts."""
     samples: list[tuple[int, Sequence[int]]] = []
     if not isinstance(given, Series) and any(has_variable_size(column.type) for column in given.columns):
-        batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
+        batches = chain_batches(given.partitions)
         samples += [
             (batch.num_rows, [array_bytes(column) // batch.num_rows for column in batch.columns])
             for batch in batches[:: len(batches) // _SAMPLES + 1]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from typing import Any
 
 import numpy as np
@@ -10,6 +11,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.batches import batch_of, copied_bytes
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.lazy_batches import LazyBatches, list_row_counts
 from cratepy.execution.rows.executor import RowInput
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.relations import ROW_POSITION, MaterializedScan, OutputColumn, output_columns
@@ -70,16 +72,19 @@ class MaterializedRows:
             column.source: self._find_column(column.source) for column in scan.columns if column.source != ROW_POSITION
         }
         schema = arrow_schema(columns)
-        batches: list[pa.RecordBatch] = []
-        start = 0
-        for batch in self.result.partitions[0]:
-            end = start + batch.num_rows
+        kept = self.result.partitions[0]
+        row_counts = list_row_counts(kept)
+        starts = list(itertools.accumulate(row_counts, initial=0))
+
+        def pick_columns(index: int) -> pa.RecordBatch:
+            batch = kept[index]
             arrays = [
-                pa.array(np.arange(start, end))
+                pa.array(np.arange(starts[index], starts[index + 1]))
                 if column.source == ROW_POSITION
                 else batch.column(indexes[column.source])
                 for column in scan.columns
             ]
-            batches.append(batch_of(schema, arrays, batch.num_rows))
-            start = end
-        return FragmentInput(columns, [batches], is_streamed=self.result.is_streamed)
+            return batch_of(schema, arrays, batch.num_rows)
+
+        batches, is_streamed = LazyBatches(pick_columns, row_counts), self.result.is_streamed
+        return FragmentInput(columns, [batches if is_streamed else list(batches)], is_streamed=is_streamed)

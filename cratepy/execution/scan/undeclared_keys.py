@@ -81,13 +81,11 @@ def _is_unique_input(given: FragmentInput, blocks: Sequence[BlockRows], key: Seq
 
     All live rows of the blocks are compared, so that the result holds whatever rows a statement selects from them.
     """
+    if not given.unread and (given.is_streamed or given.row_count > rows_max):
+        return False
     batches = [batch for partition in given.partitions for batch in partition]
     if not given.unread:
-        return (
-            given.row_count <= rows_max
-            and not given.is_streamed
-            and are_rows_distinct([partial(map, batch.column, [f"c{id_}" for id_ in key]) for batch in batches])
-        )
+        return are_rows_distinct([partial(map, batch.column, [f"c{id_}" for id_ in key]) for batch in batches])
     if batches or len(blocks) < len(given.unread):
         return False
     sources = tuple(blocks[0].source_of(id_) for id_ in key)

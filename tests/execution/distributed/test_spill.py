@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from pathlib import Path
 
 import pyarrow as pa
@@ -10,7 +11,10 @@ import trio
 
 from cratepy.errors import CircuitBreaking, DiskFull
 from cratepy.execution.distributed.spill import BatchBuffer
+from cratepy.execution.scan.materialized_rows import MaterializedRows
+from cratepy.model.plan.relations import MaterializedScan, OutputColumn, ScanColumn
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.types.data_types import BIGINT
 from tests.named_limits import limits
 
 
@@ -54,6 +58,50 @@ def test_all_rows_come_back_in_order_from_memory_and_file(tmp_path: Path) -> Non
 
     trio.run(main)
     assert list(tmp_path.iterdir()) == [], "the file never had a name"
+
+
+def test_batches_can_be_added_after_a_reading_and_picked_by_position(tmp_path: Path) -> None:
+    async def main() -> None:
+        kept = buffer(tmp_path, 10_000)
+        for i in range(10):
+            await kept.add(batch(i))
+        earlier = await kept.batches()
+        for i in range(10, 20):
+            await kept.add(batch(i))
+        batches, expected = await kept.batches(), [batch(i) for i in range(20)]
+        kept.close()
+        assert list(earlier) == expected[:10]
+        for chosen in (slice(None), slice(1, None, 3), slice(8, 12), slice(19, 40), slice(30, None)):
+            assert list(batches[chosen]) == expected[chosen]
+        assert (len(batches), batches[-1], batches[1::2][2]) == (20, expected[-1], expected[5])
+
+    trio.run(main)
+
+
+def test_a_wide_spill_file_is_not_held_in_memory_as_batches(tmp_path: Path) -> None:
+    """Arrow would need about 130 MiB to describe these columns in all batches."""
+    columns = tuple(OutputColumn(number, f"n{number}", BIGINT) for number in range(900))
+    wide = pa.record_batch({f"c{column.id}": pa.array([column.id, None]) for column in columns})
+    scan = MaterializedScan(
+        table="w", number=0, columns=tuple(ScanColumn(c.id, c.name, c.type, c.name) for c in columns)
+    )
+
+    def count_batches() -> int:
+        return sum(type(held) is pa.RecordBatch for held in gc.get_objects())
+
+    async def main() -> None:
+        kept = buffer(tmp_path, 0)
+        for _ in range(300):
+            await kept.add(wide)
+        before = count_batches()
+        given = await kept.as_input(columns)
+        scanned = MaterializedRows(given).read(scan)
+        kept.close()
+        assert count_batches() <= before
+        assert (given.row_count, scanned.row_count) == (600, 600)
+        assert given.partitions[0][299] == scanned.partitions[0][299] == wide
+
+    trio.run(main)
 
 
 def test_the_spill_file_has_a_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -183,9 +183,10 @@ class JoinSizes:
 
     def _sample_counts(self, given: FragmentInput, names: Sequence[str]) -> np.ndarray | None:
         """Return how often each combination of the columns' values occurs in a sample, or None if there is none."""
+        if not names or given.is_streamed:
+            return None
         batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
-        parts = [*batches, *given.unread]
-        if not names or not parts or given.is_streamed:
+        if not (parts := [*batches, *given.unread]):
             return None
         samples = []
         # Rows at a fixed distance could hide keys that repeat in a cycle. The seed is fixed, so the choice is too.
