@@ -154,9 +154,7 @@ async def finish_in_engine(
     # Scans are reduced only on the way to a stream. If access paths are forced, unread scans must go that way.
     is_unread = any(given.unread for given in result.inputs) and is_forced(context)
     input_rows = [given.row_count for given in result.inputs]
-    # However few the rows of a spill file are, one call would hold their whole result in memory.
-    is_spilled = any(given.is_streamed and not given.unread for given in result.inputs)
-    if may_stream and (is_unread or is_spilled or not fits_single_engine_call(relation, input_rows, context)):
+    if may_stream and (is_unread or not fits_single_engine_call(relation, input_rows, context)):
         return result
     if may_stream and choose_result_rows(relation, result.inputs, context) is not None:
         return result

@@ -26,9 +26,11 @@ from cratepy.model.plan.relations import (
     MaterializedScan,
     Project,
     Relation,
+    ScanColumn,
     SetOperation,
     TableFunction,
     Values,
+    output_columns,
 )
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, REAL, TEXT, DataType, array_of
@@ -60,10 +62,11 @@ def test_many_rows_or_a_large_join_do_not_fit_a_single_engine_call() -> None:
     assert not fits_single_engine_call(Join("inner", scan(), scan(), None), [1_000, 1_000], statement("n1"))
 
 
-def test_a_few_spilled_rows_are_left_to_a_stream() -> None:
-    spilled = FragmentInput((COLUMN,), [[pa.record_batch({f"c{COLUMN.id}": [1]})]], is_streamed=True)
-    relation = MaterializedScan(table="w", number=0, columns=scan().columns)
-    finish = partial(finish_in_engine, relation, OperatorResult(inputs=[spilled]), statement("n1"), engine=None)
+def test_a_few_wide_rows_from_outside_the_shards_are_left_to_a_stream() -> None:
+    batch = pa.record_batch({"c1": pa.array(["x" * limits.MIB], pa.string_view())})
+    relation = MaterializedScan(table="w", number=0, columns=(ScanColumn(1, "body", TEXT, "body"),))
+    given = FragmentInput(output_columns(relation), [[batch] * 100])
+    finish = partial(finish_in_engine, relation, OperatorResult(inputs=[given]), statement("n1"), engine=None)
     assert not trio.run(finish).is_complete
 
 

@@ -23,6 +23,7 @@ from cratepy.execution.distributed.side_streams import SideStreams
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.lazy_batches import LazyBatches, list_row_counts
 from cratepy.execution.local_operators import run_operators
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
@@ -75,7 +76,8 @@ class PeerStepRunner:
     async def _compute_totals(self, step: PeerTotals, received: BatchBuffer) -> pa.RecordBatch:
         """Aggregate this node's rows into one, without the engine if that is possible."""
         columns = tuple(OutputColumn(c.id, c.name, c.type) for c in referenced_columns(step.aggregates).values())
-        batches = [batch.select([f"c{column.id}" for column in columns]) for batch in await received.batches()]
+        names, whole = [f"c{column.id}" for column in columns], await received.batches()
+        batches = LazyBatches(lambda index: whole[index].select(names), list_row_counts(whole))
         inputs = [FragmentInput(columns, [batches], is_streamed=received.file_bytes > 0)]
         totals = Aggregation(ExchangeInput(0, columns), (), step.aggregates)
         result = await run_operators(totals, inputs, self.context, engine=self.engine, workers=self.workers)

@@ -72,7 +72,10 @@ class BatchBuffer:
         self._on_spill(size)
 
     async def batches(self) -> Sequence[pa.RecordBatch]:
-        """Return all batches in the order they were added. Batches that are added later go to a new file."""
+        """Return the batches in the order they were added, perhaps without the empty ones.
+
+        Batches that are added later go to a new file.
+        """
         if self._writer is not None:
             self._runs += [self._batches, await self._workers.run_file_io(self._read)]
             self._batches, self._file_rows, self._writer = [], [], None

@@ -26,6 +26,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES
 from cratepy.execution.engine.partitioning import Partitioning, Parts, take_rows
+from cratepy.execution.lazy_batches import chain_batches
 from cratepy.execution.scan.programs import leaves
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.expressions import Literal
@@ -172,7 +173,7 @@ class SpilledGroups:
 
         async def aggregate(_: int) -> None:
             for merged in tasks:
-                batches = [batch for partition in merged for batch in await partition.batches()]
+                batches = chain_batches([await partition.batches() for partition in merged])
                 given = FragmentInput(columns, [batches], is_streamed=not is_serial)
                 async with self._engine.open(step, [given], self._context, is_serial=is_serial) as stream:
                     while item := await stream.receive():

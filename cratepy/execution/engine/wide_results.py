@@ -28,6 +28,7 @@ from cratepy.model.plan.relations import (
     Relation,
     Scan,
     SetOperation,
+    SystemScan,
     output_columns,
 )
 from cratepy.model.plan.walk import child_expressions, operators, subexpressions
@@ -53,7 +54,7 @@ def is_pipelined(operator: Relation) -> bool:
     """Return True if the operator passes each batch on without waiting for the next, and adds no rows."""
     if isinstance(operator, SetOperation):
         return operator.kind == "union_all"
-    return isinstance(operator, Scan | ExchangeInput | Filter | Project | Limit)
+    return isinstance(operator, Scan | SystemScan | ExchangeInput | Filter | Project | Limit)
 
 
 def is_wide_result(*, rows: int, row_bytes: int) -> bool:
