@@ -9,7 +9,7 @@ from __future__ import annotations
 import trio
 
 from cratepy.resources.bulk import BATCH_COPIES
-from cratepy.resources.memory import LEDGER, Use
+from cratepy.resources.memory import EVICTION_PRESSURE, LEDGER, Use, make_room
 
 
 class BatchGate:
@@ -35,6 +35,8 @@ class BatchGate:
     async def acquire(self, size_bytes: int) -> None:
         """Wait until a batch of this size may start. Only one task may call this."""
         await trio.lowlevel.checkpoint()
+        if LEDGER.measure_pressure() > EVICTION_PRESSURE:  # The primaries make room too, but may be on other nodes.
+            await trio.to_thread.run_sync(make_room)
         while self._sizes:
             if len(self._sizes) < self._batches_max and self._account.try_reserve(BATCH_COPIES * size_bytes):
                 break

@@ -32,7 +32,7 @@ LOW_PRESSURE: Final = 0.45
 MEDIUM_PRESSURE: Final = 0.5
 #: Above this, the large holders of an account take turns, and sessions may not exceed theirs.
 HIGH_PRESSURE: Final = 0.6
-#: Above this, work on large blocks returns free memory to the system, and evicts cached columns if that is not enough.
+#: Above this, bulk writes and work on large blocks release free memory, and evict cached columns if that is not enough.
 EVICTION_PRESSURE: Final = 0.7
 #: Large values that would raise the pressure above this are refused. Ten large ordinary queries at once fill 84 % of a
 #: 2 GiB node and must not be refused.
@@ -245,6 +245,14 @@ def _node_full_error(name: str, *, needed: int, used: int, allowed: int) -> Circ
     )
     error.is_node_full = needed <= allowed
     return error
+
+
+def make_room() -> bool:
+    """Evict half of the cached columns if the node is nearly full, and return True then. Call on a worker thread."""
+    if LEDGER.measure_pressure() <= EVICTION_PRESSURE:
+        return False
+    release_free_memory()
+    return LEDGER.measure_pressure() > EVICTION_PRESSURE and evict_cached_columns(0)
 
 
 def release_free_memory() -> None:

@@ -8,6 +8,7 @@ from cratepy.limits import MIB
 from cratepy.resources import bulk
 from cratepy.resources.batch_gate import BatchGate
 from cratepy.resources.memory import LEDGER, Account, Use
+from cratepy.storage.chunks.column_cache import ColumnCache
 
 
 @pytest.fixture(autouse=True)
@@ -26,6 +27,17 @@ def test_requests_follow_the_previous_rows_and_grow_gradually_after_one_did_not_
     for rows in (3_000, 6_000, 10_000):
         sizer.record(rows=1, size_bytes=10)
         assert sizer.rows == rows
+
+
+@pytest.mark.parametrize(("used_mib", "kept"), [(350, 200), (370, 100)])
+def test_a_load_evicts_cached_columns_on_a_nearly_full_node(monkeypatch, used_mib, kept):
+    monkeypatch.setattr(LEDGER, "measure_use", lambda: used_mib * MIB)
+    cache = ColumnCache(200)
+    for key in range(20):
+        cache.put(key, "column", size=10)
+    with BatchGate(1) as gate:
+        trio.run(gate.acquire, 100)
+    assert cache.cached_bytes == kept
 
 
 def test_a_statement_waits_only_for_its_own_batches(monkeypatch):

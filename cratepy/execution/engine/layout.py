@@ -93,7 +93,9 @@ def choose_session_config(
     )
     row_bytes = max(map(_streamed_row_bytes, inputs), default=0)
     has_long_list_keys = row_bytes >= WIDE_ROW_BYTES and any(map(_groups_by_lists, nodes))
-    batch_rows = limit_batch_rows(batch_rows, row_bytes * (_LIST_KEY_ENCODING if has_long_list_keys else 1))
+    # Each partition encodes batches. A single one keeps them long, because it would only spill more and shorter runs.
+    copies = _LIST_KEY_ENCODING if has_long_list_keys and is_parallel else 1
+    batch_rows = limit_batch_rows(batch_rows, copies * row_bytes)
     if has_long_list_keys and not has_own_pool:
         memory_bytes, has_own_pool = memory_bytes // _LIST_KEY_COPIES, True
     if not is_parallel:

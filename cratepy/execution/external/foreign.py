@@ -41,7 +41,7 @@ from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.oids import PARAMETER_TYPES
 from cratepy.protocols.postgres.text import text_encoder
 from cratepy.resources import bulk
-from cratepy.resources.memory import LEDGER, Use
+from cratepy.resources.memory import LEDGER, Use, make_room
 from cratepy.runtime.loop_thread import LoopThread
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, arrow_schema
 from cratepy.types.data_types import (
@@ -256,7 +256,8 @@ async def _close(connection: Any) -> None:
 def _decode_rows(
     scan: ExternalScan, rows: FetchedRows, *, is_crate: bool, warn: Callable[[str], None]
 ) -> pa.RecordBatch:
-    """Decode fetched rows into a batch of the scan's declared types."""
+    """Decode fetched rows into a batch of the scan's declared types. A nearly full node first evicts columns."""
+    make_room()
     cells, remote, arrays = rows.split_columns(), rows.oids, []
     for index, column in enumerate(scan.columns):
         try:

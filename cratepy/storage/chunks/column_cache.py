@@ -18,7 +18,7 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.resources.caches import Cache, CacheName
-from cratepy.resources.memory import EVICTION_PRESSURE, LEDGER, release_free_memory
+from cratepy.resources.memory import make_room
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 from cratepy.types.null_arrays import shared_nulls
 from cratepy.types.string_arrays import take_string_views
@@ -75,12 +75,7 @@ class ColumnCache:
 
     def make_room(self) -> None:
         """Give up cached columns and chunks if the node is nearly full. Call this on a worker thread."""
-        if LEDGER.measure_pressure() <= EVICTION_PRESSURE:
-            return
-        release_free_memory()
-        if LEDGER.measure_pressure() > EVICTION_PRESSURE:
-            self._entries.evict_half()
-            self.unpacked._entries.evict_half()
+        if make_room():
             self.drop_released()
 
     def drop_released(self) -> None:
