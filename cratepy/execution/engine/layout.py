@@ -93,7 +93,7 @@ def choose_session_config(
     )
     row_bytes = max(map(_streamed_row_bytes, inputs), default=0)
     has_long_list_keys = row_bytes >= WIDE_ROW_BYTES and any(map(_groups_by_lists, nodes))
-    # Each partition encodes batches. A single one keeps them long, because it would only spill more and shorter runs.
+    # Spilling keeps long batches. With short ones it runs for minutes, and leaves free memory with every engine thread.
     copies = _LIST_KEY_ENCODING if has_long_list_keys and is_parallel else 1
     batch_rows = limit_batch_rows(batch_rows, copies * row_bytes)
     if has_long_list_keys and not has_own_pool:
