@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Container
+from contextlib import suppress
 from enum import StrEnum, auto
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
@@ -109,12 +110,14 @@ class Cache(CountedCache, Generic[_K, _V]):
     is removed by the next sweep after its table has been dropped.
     """
 
-    __slots__ = ("__weakref__", "_entries", "_usual_limit")
+    __slots__ = ("__weakref__", "_entries", "_usual_limit", "released")
 
     def __init__(self, name: CacheName, size_limit: int, *, is_by_table: bool = False) -> None:
         super().__init__(name, size_limit)
         self._entries: OrderedDict[_K, _Entry[_V]] = OrderedDict()
         self._usual_limit = size_limit
+        #: The keys of entries that keep the memory of another cache's evicted entries alive, until `drop_released`.
+        self.released: list[_K] = []
         if is_by_table or name is CacheName.PLAN_DETAILS:
             with _SWEPT_LOCK:
                 (_BY_TABLE if is_by_table else _SWEPT).add(self)
@@ -190,6 +193,12 @@ class Cache(CountedCache, Generic[_K, _V]):
         with self._lock:
             self._grow(-sum(self._entries.pop(key).size for key in list(filter(is_dead, self._entries))))
 
+    def drop_released(self) -> None:
+        """Remove the entries whose keys are in ``released``."""
+        with suppress(IndexError):  # Another thread may take the last key.
+            while self.released:
+                self.remove(self.released.pop())
+
     def evict_half(self) -> None:
         """Evict the oldest entries until half of the present size is left, because other work needs the memory."""
         with self._lock:
@@ -239,6 +248,8 @@ def evict_cached_columns(wanted_bytes: int) -> bool:
         return False
     for cache in caches:
         cache.evict_half()
+    for cache in caches:
+        cache.drop_released()
     return True
 
 

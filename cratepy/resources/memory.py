@@ -247,12 +247,12 @@ def _node_full_error(name: str, *, needed: int, used: int, allowed: int) -> Circ
     return error
 
 
-def make_room() -> bool:
-    """Evict half of the cached columns if the node is nearly full, and return True then. Call on a worker thread."""
-    if LEDGER.measure_pressure() <= EVICTION_PRESSURE:
-        return False
-    release_free_memory()
-    return LEDGER.measure_pressure() > EVICTION_PRESSURE and evict_cached_columns(0)
+def make_room() -> None:
+    """If the node is nearly full, release free memory, and then half of the cached columns. Call on a worker thread."""
+    if LEDGER.measure_pressure() > EVICTION_PRESSURE:
+        release_free_memory()
+        if LEDGER.measure_pressure() > EVICTION_PRESSURE:
+            evict_cached_columns(0)
 
 
 def release_free_memory() -> None:

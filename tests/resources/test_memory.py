@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import threading
-from weakref import WeakSet
+from weakref import WeakSet, finalize
 
 import pytest
 
 from cratepy.errors import CircuitBreaking
 from cratepy.resources import caches, machine
-from cratepy.resources.memory import LEDGER, Account, Promise
+from cratepy.resources.memory import LEDGER, Account, Promise, make_room
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.text.building import hold_build_memory
 from tests.named_limits import limits
@@ -112,3 +112,18 @@ def test_a_full_node_evicts_cached_columns_before_it_refuses_a_value(monkeypatch
         with pytest.raises(CircuitBreaking, match="the node uses 580 bytes"):
             LEDGER.check_room("a value", needed)
     assert cache.cached_bytes == 50
+
+
+def test_making_room_also_drops_the_columns_that_keep_evicted_chunks_alive(monkeypatch: pytest.MonkeyPatch) -> None:
+    limit_memory(monkeypatch, 1_000)
+    monkeypatch.setattr(caches, "_OF_COLUMNS", WeakSet())
+    monkeypatch.setattr(machine, "private_memory_bytes", lambda: 800)
+    cache = ColumnCache(200)
+    for key in range(4):
+        cache.put(key, "column", size=10)
+    chunk = set()
+    finalize(chunk, cache.released.append, 3)
+    cache.unpacked.put("chunk", chunk, size=10)
+    del chunk
+    make_room()
+    assert [key for key in range(4) if cache.peek(key)] == [2]

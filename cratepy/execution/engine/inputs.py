@@ -81,9 +81,6 @@ class LazyRows(Protocol):
     def wide_bytes(self) -> int:
         """Estimate the size of all values if the rows are wide, and otherwise return 0 quickly."""
 
-    def make_room(self) -> None:
-        """Evict cached columns if the node is nearly full."""
-
     def value_bytes(self) -> Sequence[int]:
         """Estimate the average size of a value in each column."""
 

@@ -24,7 +24,7 @@ from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.rendering.context import opaque
 from cratepy.execution.lazy_batches import chain_batches
 from cratepy.resources import bulk
-from cratepy.resources.memory import LEDGER
+from cratepy.resources.memory import LEDGER, make_room
 from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema
@@ -83,7 +83,7 @@ def _read_part(part: LazyRows, status: FragmentStatus, batch_rows: int) -> Itera
         return
     batches = part.read_slices(batch_rows) if _is_oversized(part) else iter([status.call_checked(part.read)])
     while (batch := status.call_checked(next, batches, None)) is not None:
-        part.make_room()
+        make_room()
         status.call_checked(LEDGER.check_room, "the rows of a scan", bulk.BATCH_COPIES * min(size, bulk.batch_bytes()))
         # Empty columns share one array. The pool would count it once, although a sort copies it for each of them.
         is_sparse = sum(column.null_count == len(column) for column in batch.columns) >= limits.EMPTY_COLUMNS_MIN

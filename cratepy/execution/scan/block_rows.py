@@ -110,9 +110,6 @@ class BlockRows(msgspec.Struct, frozen=True):
             return self.row_count * max(sum(self.value_bytes()), cell_bytes)
         return self.row_count * cell_bytes if cell_bytes >= _WIDE_ROW_BYTES else 0
 
-    def make_room(self) -> None:
-        self.block.cache.make_room()
-
     def read(self) -> pa.RecordBatch:
         arrays = [self.column(column.source) for column in self.columns]
         return batch_of(self.schema, arrays, self.row_count)
@@ -231,9 +228,6 @@ class UnsearchedRows:
 
     def wide_bytes(self) -> int:
         return self.all_rows.wide_bytes()
-
-    def make_room(self) -> None:
-        self.all_rows.make_room()
 
     def search(self) -> BlockRows:
         """Ask the full-text index for the block's matching rows and return them as a selection."""

@@ -29,6 +29,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.plan.transactions import TransactionStamp
 from cratepy.model.series_rows import SeriesRows
+from cratepy.resources.memory import make_room
 from cratepy.resources.scheduler import TableThreads, limit_threads
 from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.future import OnDone
@@ -234,7 +235,7 @@ class PrimaryWriter:
         """
         rows = [batch.rows for _, batch in batches if isinstance(batch.rows, pa.RecordBatch)]
         if sum(part.get_total_buffer_size() for part in rows) >= limits.LARGE_BATCH_BYTES:
-            batches[0][0].cache.make_room()
+            make_room()
         return _write_each(batches, self.admit, self._begin_sync, write)
 
     def _begin_sync(self, copy: Shard, position: int) -> None:

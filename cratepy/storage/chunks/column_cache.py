@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
 from typing import Any, Final, Protocol
 
 import numpy as np
@@ -18,7 +17,6 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.resources.caches import Cache, CacheName
-from cratepy.resources.memory import make_room
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 from cratepy.types.null_arrays import shared_nulls
 from cratepy.types.string_arrays import take_string_views
@@ -51,7 +49,8 @@ class ColumnCache:
         self.peek: Callable[[Any], Any] = self._entries.peek
         self.remove: Callable[[Any], None] = self._entries.remove
         #: The keys of entries that hold the memory of an evicted unpacked chunk, until the next chunk is unpacked.
-        self.released: list[object] = []
+        self.released: list[object] = self._entries.released
+        self.drop_released = self._entries.drop_released
         #: True if :meth:`drop_retired` is due although no file may have been deleted.
         self.has_retired_keys = False
         self._lock = threading.Lock()
@@ -72,17 +71,6 @@ class ColumnCache:
     @property
     def cached_bytes(self) -> int:
         return self._entries.size
-
-    def make_room(self) -> None:
-        """Give up cached columns and chunks if the node is nearly full. Call this on a worker thread."""
-        if make_room():
-            self.drop_released()
-
-    def drop_released(self) -> None:
-        """Remove the entries that hold the memory of evicted unpacked chunks."""
-        with suppress(IndexError):  # Another thread may take the last key.
-            while self.released:
-                self.remove(self.released.pop())
 
     def schedule_build(self, key: Any, make: Callable[[], tuple[Any, int]]) -> None:
         """Queue a cache entry to be built later by :meth:`build_next`. Drop the request if the queue is full."""

@@ -15,6 +15,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
+from cratepy.resources.memory import make_room
 from cratepy.storage.buffer.segment_order import SegmentOrder
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
@@ -76,7 +77,7 @@ def write_buffer(
         directory,
         number=number,
         schema=schema,
-        batches=_making_room(batches, cache),
+        batches=_making_room(batches),
         hashes=hashes,
         layout=layout,
         codec=layout.merge_codec if is_final else None,
@@ -124,7 +125,7 @@ def write_merged(
         directory,
         number=number,
         schema=schema,
-        batches=_making_room(batches, cache),
+        batches=_making_room(batches),
         layout=layout,
         runs=lambda: plan.runs,
         codec=layout.merge_codec,
@@ -132,11 +133,11 @@ def write_merged(
     return open_segment(MappedSegments(files, directory), entry, cache)
 
 
-def _making_room(batches: Iterator[pa.RecordBatch], cache: ColumnCache) -> Iterator[pa.RecordBatch]:
+def _making_room(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
     """Yield the blocks, and make room for encoding each large one. Unlike a query, this work cannot be refused."""
     for batch in batches:
         if isinstance(batch, pa.RecordBatch) and batch.get_total_buffer_size() >= limits.LARGE_BATCH_BYTES:
-            cache.make_room()
+            make_room()
         yield batch
 
 
