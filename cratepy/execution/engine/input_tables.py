@@ -17,6 +17,7 @@ from cratepy.execution.engine.layout import BATCH_ROWS, LONG_BATCH_ROWS, NARROW_
 from cratepy.execution.engine.parquet import register_parquet
 from cratepy.execution.engine.rendering.context import opaque
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
+from cratepy.execution.lazy_batches import chain_batches
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import TypeKind
 
@@ -75,7 +76,7 @@ def _distribute_batches(given: FragmentInput, partitions: int, batch_rows: int |
     A small input stays in one list. If ``batch_rows`` is given, no batch has more rows than that. The result is never
     empty.
     """
-    batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
+    batches = list(chain_batches(given.partitions))
     if batch_rows is not None:
         batches = [piece for batch in batches for piece in _slices(batch, batch_rows)]
     schema = arrow_schema(given.columns)

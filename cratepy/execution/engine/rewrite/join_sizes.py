@@ -24,6 +24,7 @@ from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.partitioning import take
 from cratepy.execution.engine.search.collected_rows import VALUE_COPIES, estimate_row_bytes
 from cratepy.execution.engine.search.sorted_join import Search
+from cratepy.execution.lazy_batches import chain_batches
 from cratepy.functions.kernel_utils import as_large_string, to_numbers
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.relations import (
@@ -185,7 +186,7 @@ class JoinSizes:
         """Return how often each combination of the columns' values occurs in a sample, or None if there is none."""
         if not names or given.is_streamed:
             return None
-        batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
+        batches = list(chain_batches(given.partitions))
         if not (parts := [*batches, *given.unread]):
             return None
         samples = []
