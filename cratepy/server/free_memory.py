@@ -15,11 +15,13 @@ from cratepy.cluster.service import ClusterService
 from cratepy.execution.engine.engine import Engine
 from cratepy.resources import machine
 from cratepy.resources.caches import sweep_dropped_tables, sweep_plan_details
-from cratepy.resources.memory import release_free_memory
+from cratepy.resources.memory import LEDGER, release_free_memory
 from cratepy.runtime.background import Task, TaskSupervisor
 
 #: How often a node sweeps its caches and returns free memory, whatever its load.
 SWEEP_INTERVAL_S: Final = 20.0
+#: On a small node, a change of its memory limit divided by this is already worth a release.
+_CHANGE_FRACTION: Final = 16
 #: A node that uses less than this fraction of one processor counts as idle.
 _IDLE_SHARE: Final = 0.25
 #: The engine's allocator (mimalloc) marks free memory in one round and releases it in a later one, after its purge
@@ -38,7 +40,7 @@ async def release_memory_periodically(tasks: TaskSupervisor, engine: Engine) -> 
     async def release() -> None:
         nonlocal settled, is_due, worked_s
         memory, before_s, worked_s = machine.private_memory_bytes(), worked_s, machine.processor_seconds()[1]
-        has_changed = abs(memory - settled) > limits.TRIM_CHANGE_BYTES
+        has_changed = abs(memory - settled) > LEDGER.share(_CHANGE_FRACTION, limits.TRIM_CHANGE_BYTES)
         if has_changed or (is_due and worked_s - before_s < limits.TRIM_INTERVAL_S * _IDLE_SHARE):
             settled, is_due = memory, has_changed
             for _ in range(1 if has_changed else _IDLE_ROUNDS):

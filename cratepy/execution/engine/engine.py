@@ -22,13 +22,13 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError, drop_tracebacks
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.engine import failures
+from cratepy.execution.engine.allocator import release_engine_memory
 from cratepy.execution.engine.batch_sizes import WIDE_ROW_BYTES, BatchTooLarge, limit_batch_rows
 from cratepy.execution.engine.input_tables import register_inputs
 from cratepy.execution.engine.inputs import FragmentInput, Series, bind
 from cratepy.execution.engine.kernels import FragmentStatus, collect_within_limit, encode_values
 from cratepy.execution.engine.layout import (
     BATCH_ROWS,
-    LONG_BATCH_ROWS,
     NARROW_BATCH_ROWS,
     ONE_PARTITION_ROWS_MAX,
     choose_session_config,
@@ -198,6 +198,7 @@ class Engine:
         self.promql_lane = add_lane("large promql", Lane(1))
         self._start_loop = start_loop
         self._loop: StreamLoop | None = None
+        self._has_run = False
         self._lock = threading.Lock()
 
     @property
@@ -222,19 +223,9 @@ class Engine:
         self._sessions.put_back(self._sessions.take(kind), kind)
 
     def release_unused(self) -> None:
-        """Make the engine's allocator return free memory to the operating system.
-
-        The allocator has no call for that and does it only while its threads allocate, so this runs a small query.
-        """
-        if self._loop is not None:
-            kind = SessionOptions(
-                self._partitions,
-                LONG_BATCH_ROWS,
-                ExecutionMode.PARALLEL,
-                False,
-                memory_bytes=limits.ENGINE_MEMORY_BYTES,
-            )
-            self._sessions.take(kind).sql("SELECT count(DISTINCT value) FROM generate_series(1, 524288)").collect()
+        """Make the engine's allocator return free memory to the operating system, if the engine has been used."""
+        if self._has_run:
+            release_engine_memory()
 
     def _loop_thread(self) -> StreamLoop:
         """Return the asyncio loop thread, starting it on first use.
@@ -495,7 +486,7 @@ class Engine:
             keeps_order=in_order is not None,
         )
         status.batch_rows = kind.batch_rows
-        session = self._sessions.take(kind)
+        session, self._has_run = self._sessions.take(kind), True
         for kernel in (*ctx.kernels, hash_function()) if ctx.has_hashes else ctx.kernels:
             session.register_udf(kernel)
         for function in ctx.window_functions:

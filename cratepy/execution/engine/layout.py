@@ -64,8 +64,9 @@ _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
 _VALUE_BYTES: Final = 16
 #: The engine counts keys that are lists once, but holds them this many times while it returns or spills their groups.
 _LIST_KEY_COPIES: Final = 3
-#: A batch of lists takes this many times its size, outside the pool, while the engine encodes each element for hashing.
-_LIST_KEY_ENCODING: Final = 6
+#: The pool holds this many batches of such keys. A merge of their spill files reserves 32 at once, and the allocator
+#: keeps up to a hundred freed ones for each thread, outside the pool.
+_LIST_KEY_BATCHES: Final = 512
 
 
 def choose_session_config(
@@ -92,12 +93,11 @@ def choose_session_config(
         LONG_BATCH_ROWS if is_parallel and has_enough_memory else NARROW_BATCH_ROWS.get(mode, BATCH_ROWS),
     )
     row_bytes = max(map(_streamed_row_bytes, inputs), default=0)
-    has_long_list_keys = row_bytes >= WIDE_ROW_BYTES and any(map(_groups_by_lists, nodes))
-    # Spilling keeps long batches. With short ones it runs for minutes, and leaves free memory with every engine thread.
-    copies = _LIST_KEY_ENCODING if has_long_list_keys and is_parallel else 1
-    batch_rows = limit_batch_rows(batch_rows, copies * row_bytes)
-    if has_long_list_keys and not has_own_pool:
-        memory_bytes, has_own_pool = memory_bytes // _LIST_KEY_COPIES, True
+    batch_rows = limit_batch_rows(batch_rows, row_bytes)
+    if row_bytes >= WIDE_ROW_BYTES and any(map(_groups_by_lists, nodes)):
+        if not has_own_pool:
+            memory_bytes, has_own_pool = memory_bytes // _LIST_KEY_COPIES, True
+        batch_rows = min(batch_rows, max(1, memory_bytes // (_LIST_KEY_BATCHES * row_bytes)))
     if not is_parallel:
         batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[ExecutionMode.NARROW], memory_bytes // _POOL_BYTES_PER_ROW))
     scan_partitions = threads * (_JOIN_PARTITIONS if has_join(relation) else 1) if is_divided else 1

@@ -202,6 +202,12 @@ def _array_join_key_range(kind: SessionOptions) -> int:
     return (8_388_608 if kind.has_long_probes else 262_144) if kind.has_small_builds else 1_024
 
 
+def count_engine_threads() -> int:
+    """Return the number of threads on which the engine runs all queries."""
+    usual = ENGINE_THREADS_PER_PROCESSOR * machine.compute_threads() + ENGINE_SPARE_THREADS
+    return int(os.environ.get("TOKIO_WORKER_THREADS", usual))
+
+
 @functools.cache
 def _start_threads() -> None:
     """Start the engine's threads with a lower priority, so that small statements and writes go first.
@@ -215,8 +221,7 @@ def _start_threads() -> None:
         portability.lower_thread_priority(ENGINE_NICENESS)
         SessionContext().sql("SELECT 1")
 
-    threads = ENGINE_THREADS_PER_PROCESSOR * machine.compute_threads() + ENGINE_SPARE_THREADS
-    os.environ.setdefault("TOKIO_WORKER_THREADS", str(threads))
+    os.environ["TOKIO_WORKER_THREADS"] = str(count_engine_threads())
     with ThreadPoolExecutor(1) as own_thread:
         own_thread.submit(first_use).result()
 

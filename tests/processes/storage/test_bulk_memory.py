@@ -67,6 +67,13 @@ def test_the_large_blocks_of_an_earlier_version_fit_too(tmp_path, shape, operati
         check_peaks(cluster, table, operations)
 
 
+def test_a_small_node_counts_more_distinct_vectors_than_fit_into_its_pool(tmp_path):
+    with make_cluster(tmp_path, "", SMALL_LIMIT_MIB) as cluster:
+        BulkTable(cluster, SHAPES["vectors"], size_mib=40).load()
+        assert cluster.nodes[0].sql("SELECT count(DISTINCT body) FROM t")["rows"] == [[5_120]]
+        cluster.discard()
+
+
 def test_sys_memory_shows_what_buffers_caches_and_the_engine_hold(tmp_path):
     with make_cluster(tmp_path, "") as cluster:
         (node,) = cluster.nodes

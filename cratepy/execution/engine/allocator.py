@@ -1,0 +1,42 @@
+"""Makes the engine's allocator, mimalloc, give up the memory that it keeps for idle threads.
+
+Memory belongs to the thread that allocated it. If another thread frees it, as happens to most batches, the owner takes
+it back only after up to a hundred further allocations of more than 1 KiB. A thread that has gone to sleep therefore
+keeps its last batches, and 32 threads can keep 200 MiB. The engine does not export the allocator's functions, so the
+only remedy is a query that makes every thread allocate.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.execution.engine.sessions import count_engine_threads
+
+#: Each thread computes this many columns, each of which is an allocation of 2 KiB.
+_COLUMNS: Final = 110
+_ROWS: Final = 256
+#: Each partition holds its thread for this long, so that the next partition has to wake another.
+_HOLD_S: Final = 0.005
+
+
+def release_engine_memory() -> None:
+    """Run a small query on all threads of the engine. This blocks, and takes about 30 ms of processor time."""
+    from datafusion import SessionConfig, SessionContext, udf
+
+    threads = count_engine_threads()
+    session = SessionContext(SessionConfig().with_target_partitions(threads).with_batch_size(_ROWS))
+    session.register_udf(udf(_hold_thread, [pa.int64()], pa.int64(), "volatile", "hold_thread"))
+    session.register_record_batches("zeros", [[pa.record_batch({"zero": np.zeros(_ROWS, np.int64)})]] * threads)
+    columns = ", ".join(f"max(held + {number})" for number in range(_COLUMNS))
+    session.sql(f"SELECT {columns} FROM (SELECT hold_thread(zero) AS held FROM zeros)").collect()
+
+
+def _hold_thread(values: pa.Array) -> pa.Array:
+    """Return the values after a pause. Arrow's allocator keeps memory for this thread too, from scans and kernels."""
+    pa.default_memory_pool().release_unused()
+    time.sleep(_HOLD_S)
+    return values

@@ -1,0 +1,53 @@
+"""Tests that the engine gives up the memory that its allocator keeps for sleeping threads."""
+
+import json
+import subprocess
+import sys
+
+import trio
+
+from cratepy.execution.engine import engine as engine_module
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.inputs import rows_input
+from cratepy.model.plan.relations import ExchangeInput, OutputColumn
+from cratepy.types.data_types import INTEGER
+from tests.execution.engine.tables import CONTEXT
+
+#: The allocator reads its settings when it is loaded, so this needs a process of its own.
+FREES_BATCHES_ON_ANOTHER_THREAD = """
+from cratepy.server.cli import configure_allocators
+configure_allocators(1 << 30)
+
+from cratepy.execution.engine.allocator import release_engine_memory
+from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool
+from cratepy.resources.machine import private_memory_bytes
+
+kind = SessionOptions(8, 262_144, ExecutionMode.PARALLEL, False)
+session = SessionPool(memory_bytes=1 << 30, spill_path=None).take(kind)
+release_engine_memory()
+before = private_memory_bytes()
+session.sql("SELECT value * 2, value + 1 FROM generate_series(1, 12000000) WHERE value % 7 <> 0").collect()
+kept = [(private_memory_bytes() - before) >> 20]
+while kept[-1] > 16 and len(kept) <= 20:  # A busy machine may not wake every thread in one round.
+    release_engine_memory()
+    kept.append((private_memory_bytes() - before) >> 20)
+print(kept)
+"""
+
+
+def test_sleeping_threads_give_up_the_batches_that_another_thread_has_freed():
+    kept_mib = json.loads(subprocess.check_output([sys.executable, "-c", FREES_BATCHES_ON_ANOTHER_THREAD]))
+    assert kept_mib[0] > 64, "The allocator no longer keeps this memory, so the remedy may be needless."
+    assert kept_mib[-1] <= 16
+
+
+def test_an_engine_releases_memory_once_it_has_run_a_fragment_even_without_a_stream(tmp_path, monkeypatch):
+    releases = []
+    monkeypatch.setattr(engine_module, "release_engine_memory", lambda: releases.append(1))
+    engine = Engine(memory_bytes=1 << 26, spill_path=tmp_path, partitions=2)
+    engine.release_unused()
+    assert not releases
+    columns = (OutputColumn(1, "n", INTEGER),)
+    trio.run(engine.run_small, ExchangeInput(0, columns), [rows_input(columns, [(1,)])], CONTEXT)
+    engine.release_unused()
+    assert releases
