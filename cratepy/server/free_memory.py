@@ -20,7 +20,7 @@ from cratepy.runtime.background import Task, TaskSupervisor
 
 #: How often a node sweeps its caches and returns free memory, whatever its load.
 SWEEP_INTERVAL_S: Final = 20.0
-#: On a small node, a change of its memory limit divided by this is already worth a release.
+#: A small node releases memory as soon as its use has changed by its limit divided by this.
 _CHANGE_FRACTION: Final = 16
 #: A node that uses less than this fraction of one processor counts as idle.
 _IDLE_SHARE: Final = 0.25

@@ -24,7 +24,10 @@ _HOLD_S: Final = 0.005
 
 
 def release_engine_memory() -> None:
-    """Run a small query on all threads of the engine. This blocks, and takes about 30 ms of processor time."""
+    """Run a small query with a partition for each thread of the engine. This blocks.
+
+    It takes about a millisecond of processor time for each thread. A busy machine may not wake them all in one call.
+    """
     from datafusion import SessionConfig, SessionContext, udf
 
     threads = count_engine_threads()

@@ -23,11 +23,12 @@ from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetF
 from cratepy.execution.engine.search.searched_shapes import find_unrepeated_shapes
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
 from cratepy.execution.lazy_batches import chain_batches
-from cratepy.model.plan.expressions import Aggregate, Call, Literal
+from cratepy.model.plan.expressions import Aggregate, Call, Expression, Literal
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     Join,
+    OutputColumn,
     Project,
     ProjectSet,
     Relation,
@@ -92,9 +93,9 @@ def choose_session_config(
         batch_rows_max,
         LONG_BATCH_ROWS if is_parallel and has_enough_memory else NARROW_BATCH_ROWS.get(mode, BATCH_ROWS),
     )
-    row_bytes = max(map(_streamed_row_bytes, inputs), default=0)
-    batch_rows = limit_batch_rows(batch_rows, row_bytes)
-    if row_bytes >= WIDE_ROW_BYTES and any(map(_groups_by_lists, nodes)):
+    batch_rows = limit_batch_rows(batch_rows, max(map(_streamed_row_bytes, inputs), default=0))
+    row_bytes = max(map(_large_input_row_bytes, inputs), default=0) if any(map(_groups_by_lists, nodes)) else 0
+    if row_bytes >= WIDE_ROW_BYTES:
         if not has_own_pool:
             memory_bytes, has_own_pool = memory_bytes // _LIST_KEY_COPIES, True
         batch_rows = min(batch_rows, max(1, memory_bytes // (_LIST_KEY_BATCHES * row_bytes)))
@@ -172,14 +173,25 @@ def _streamed_row_bytes(given: EngineInput) -> int:
     return (spilled + sum(part.wide_bytes() for part in given.unread)) // max(given.row_count, 1)
 
 
+def _large_input_row_bytes(given: EngineInput) -> int:
+    """Estimate the average size of an input's rows, on disk or in memory. Return 0 if they are small even together."""
+    if not isinstance(given, FragmentInput):
+        return 0
+    held = next((batch_bytes(batch) // batch.num_rows for batch in chain_batches(given.partitions)), 0)
+    row_bytes = max(held, _streamed_row_bytes(given))
+    return row_bytes if row_bytes * given.row_count >= limits.LARGE_BATCH_BYTES else 0
+
+
 def _groups_by_lists(operator: Relation) -> bool:
-    """Return True for an aggregation that keeps the distinct values of an array or a vector."""
-    if not isinstance(operator, Aggregation):
-        return False
-    keys = [item.expression for item in operator.keys]
-    for item in operator.aggregates:
-        if isinstance(item.expression, Aggregate) and item.expression.is_distinct:
-            keys += item.expression.arguments
+    """Return True for an aggregation or a set operation that keeps the distinct values of an array or a vector."""
+    keys: list[Expression | OutputColumn] = []
+    if isinstance(operator, SetOperation) and operator.kind != "union_all":
+        keys += operator.columns
+    elif isinstance(operator, Aggregation):
+        keys += [item.expression for item in operator.keys]
+        for item in operator.aggregates:
+            if isinstance(item.expression, Aggregate) and item.expression.is_distinct:
+                keys += item.expression.arguments
     return any(key.type.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR) for key in keys)
 
 

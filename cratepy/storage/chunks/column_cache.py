@@ -48,7 +48,7 @@ class ColumnCache:
         self.put = self._entries.put
         self.peek: Callable[[Any], Any] = self._entries.peek
         self.remove: Callable[[Any], None] = self._entries.remove
-        #: The keys of entries that hold the memory of an evicted unpacked chunk, until the next chunk is unpacked.
+        #: The keys of entries that hold the memory of an evicted unpacked chunk, until `drop_released`.
         self.released: list[object] = self._entries.released
         self.drop_released = self._entries.drop_released
         #: True if :meth:`drop_retired` is due although no file may have been deleted.

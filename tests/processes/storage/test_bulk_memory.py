@@ -6,7 +6,7 @@ The long form has twice as much data as memory in each shape. ``pytest --long -s
 import psycopg
 import pytest
 
-from harness.processes import Cluster, checked_out, polls
+from harness.processes import Cluster, checked_out, peak_memory_mib, polls
 from tests import effort
 from tests.processes.storage.bulk_operations import SHAPES, TIMEOUT_S, BulkTable, measure
 
@@ -67,10 +67,18 @@ def test_the_large_blocks_of_an_earlier_version_fit_too(tmp_path, shape, operati
         check_peaks(cluster, table, operations)
 
 
-def test_a_small_node_counts_more_distinct_vectors_than_fit_into_its_pool(tmp_path):
+@pytest.mark.parametrize("size_mib", [20, 40], ids=["read at once", "streamed"])
+def test_a_small_node_counts_more_distinct_vectors_than_fit_into_its_pool(tmp_path, size_mib):
     with make_cluster(tmp_path, "", SMALL_LIMIT_MIB) as cluster:
-        BulkTable(cluster, SHAPES["vectors"], size_mib=40).load()
-        assert cluster.nodes[0].sql("SELECT count(DISTINCT body) FROM t")["rows"] == [[5_120]]
+        BulkTable(cluster, SHAPES["vectors"], size_mib=size_mib).load()
+        (node,) = cluster.nodes
+        for statement in (
+            "SELECT count(DISTINCT body) FROM t",
+            "SELECT count(*) FROM (SELECT body FROM t UNION SELECT body FROM t) AS u",
+        ):
+            with peak_memory_mib(node) as peak:
+                assert node.sql(statement)["rows"] == [[size_mib * 128]]
+                assert peak() < SMALL_LIMIT_MIB
         cluster.discard()
 
 
