@@ -6,23 +6,32 @@ batch copies it several times.
 
 from __future__ import annotations
 
+from typing import Final
+
 import trio
 
-from cratepy.resources.bulk import BATCH_COPIES
+from cratepy.resources.bulk import BATCH_COPIES, run_bytes
 from cratepy.resources.memory import EVICTION_PRESSURE, LEDGER, Use, make_room
+
+#: A large batch can fill a write buffer, which then takes up to this many runs while it becomes a segment.
+_RUNS_PER_WRITE: Final = 3
+_CHECK_INTERVAL_S: Final = 0.2
+#: How many such intervals a batch waits for merges. It then goes on, because the memory may never come back.
+MERGE_CHECKS_MAX: Final = 100
 
 
 class BatchGate:
     """Reserves the batches that one statement writes side by side. Leaving its ``with`` block releases the rest.
 
-    A statement always gets one batch, and further ones while the account has room. So it waits only for itself, and a
-    statement that is stuck on a missing shard holds up no other.
+    A statement always gets one batch, and further ones while the account has room. So it never waits for another
+    statement, and one that is stuck on a missing shard holds up no other. On a nearly full node, it waits for merges.
     """
 
     def __init__(self, batches_max: int) -> None:
         self._account = LEDGER.accounts[Use.BULK_WRITES]
         self._batches_max = batches_max
         self._sizes: list[int] = []
+        self._started_bytes = 0
         self._released = trio.Event()
 
     def __enter__(self) -> BatchGate:
@@ -37,6 +46,9 @@ class BatchGate:
         await trio.lowlevel.checkpoint()
         if LEDGER.measure_pressure() > EVICTION_PRESSURE:  # The primaries make room too, but may be on other nodes.
             await trio.to_thread.run_sync(make_room)
+        if self._started_bytes >= run_bytes():  # A small load should not wait for a merge.
+            await wait_for_merges()
+        self._started_bytes += size_bytes
         while self._sizes:
             if len(self._sizes) < self._batches_max and self._account.try_reserve(BATCH_COPIES * size_bytes):
                 break
@@ -52,3 +64,13 @@ class BatchGate:
         self._sizes.remove(size_bytes)
         self._account.release(BATCH_COPIES * size_bytes)
         self._released.set()
+
+
+async def wait_for_merges() -> None:
+    """Wait while a merge holds the memory that a write may need. Neither can be refused once it has begun."""
+    merges = LEDGER.accounts[Use.MERGES]
+    for _ in range(MERGE_CHECKS_MAX):
+        if not merges.reserved_bytes or LEDGER.measure_pressure(_RUNS_PER_WRITE * run_bytes()) <= 1:
+            break
+        await trio.to_thread.run_sync(make_room)
+        await trio.sleep(_CHECK_INTERVAL_S)

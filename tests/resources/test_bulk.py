@@ -40,6 +40,33 @@ def test_a_load_evicts_cached_columns_on_a_nearly_full_node(monkeypatch, used_mi
     assert cache.cached_bytes == kept
 
 
+@pytest.mark.parametrize(
+    ("used_mib", "merge_s", "batches", "waited_s"),
+    [(450, 5, 9, 5), (450, 60, 9, 20), (450, 60, 8, 0), (450, 0, 9, 0), (400, 60, 9, 0)],
+    ids=["until the merge ends", "not for ever", "small load", "no merge", "enough room"],
+)
+def test_a_large_load_waits_for_a_merge_on_a_nearly_full_node(monkeypatch, used_mib, merge_s, batches, waited_s):
+    merges, clock = Account(100), trio.testing.MockClock()
+    monkeypatch.setitem(LEDGER.accounts, Use.MERGES, merges)
+    monkeypatch.setattr(LEDGER, "measure_use", lambda: used_mib * MIB)
+    monkeypatch.setattr("cratepy.resources.batch_gate.make_room", lambda: None)
+    merges.reserved_bytes = min(merge_s, 1)
+
+    async def sleep(seconds):
+        clock.jump(seconds)
+        merges.reserved_bytes = int(clock.current_time() < merge_s)
+
+    async def load():
+        with BatchGate(1) as gate:
+            for _ in range(batches):
+                await gate.acquire(bulk.batch_bytes())
+                gate.release(bulk.batch_bytes())
+
+    monkeypatch.setattr(trio, "sleep", sleep)
+    trio.run(load)
+    assert clock.current_time() == pytest.approx(waited_s, abs=0.3)
+
+
 def test_a_statement_waits_only_for_its_own_batches(monkeypatch):
     account = Account(200 * bulk.BATCH_COPIES)
     monkeypatch.setitem(LEDGER.accounts, Use.BULK_WRITES, account)

@@ -61,6 +61,7 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.plan.transactions import LockMode
 from cratepy.model.plan.walk import referenced_columns
 from cratepy.resources import bulk
+from cratepy.resources.batch_gate import wait_for_merges
 from cratepy.resources.memory import LEDGER, Use
 from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.tasks import run_in_thread
@@ -329,6 +330,8 @@ class Updater:
                     reasons = await self._write(
                         candidates, found, batch, outcome, rule, moves or own_moves, wants_rows=wants_rows
                     )
+                if size_bytes >= limits.LARGE_BATCH_BYTES:
+                    await wait_for_merges()  # Before the write, a wait would give the rows time to change.
                 if candidates.seen is not None:  # Another row that gets such an id is not the one that was found.
                     outcome.missing.update(position for position, reason in reasons.items() if reason == "missing")
                     reasons = {position: reason for position, reason in reasons.items() if reason != "missing"}
