@@ -46,8 +46,7 @@ class BatchGate:
         await trio.lowlevel.checkpoint()
         if LEDGER.measure_pressure() > EVICTION_PRESSURE:  # The primaries make room too, but may be on other nodes.
             await trio.to_thread.run_sync(make_room)
-        if self._started_bytes >= run_bytes():  # A small load should not wait for a merge.
-            await wait_for_merges()
+        await wait_for_merges(self._started_bytes)
         self._started_bytes += size_bytes
         while self._sizes:
             if len(self._sizes) < self._batches_max and self._account.try_reserve(BATCH_COPIES * size_bytes):
@@ -66,11 +65,19 @@ class BatchGate:
         self._released.set()
 
 
-async def wait_for_merges() -> None:
-    """Wait while a merge holds the memory that a write may need. Neither can be refused once it has begun."""
+async def wait_for_merges(written_bytes: int) -> None:
+    """Wait while merges hold memory that the next batch of a statement may need, if it has already written much.
+
+    A merge cannot be refused once it has begun, and neither can the writing of a full buffer. So the two take turns.
+    """
+    if written_bytes < run_bytes():
+        return
     merges = LEDGER.accounts[Use.MERGES]
     for _ in range(MERGE_CHECKS_MAX):
-        if not merges.reserved_bytes or LEDGER.measure_pressure(_RUNS_PER_WRITE * run_bytes()) <= 1:
-            break
+        if not merges.reserved_bytes:
+            return
+        missing_bytes = LEDGER.measure_use() + _RUNS_PER_WRITE * run_bytes() - LEDGER.limit_bytes
+        if not LEDGER.limit_bytes or not 0 < missing_bytes <= merges.reserved_bytes:
+            return  # There is room, or the end of the merges would not make enough.
         await trio.to_thread.run_sync(make_room)
         await trio.sleep(_CHECK_INTERVAL_S)

@@ -42,19 +42,19 @@ def test_a_load_evicts_cached_columns_on_a_nearly_full_node(monkeypatch, used_mi
 
 @pytest.mark.parametrize(
     ("used_mib", "merge_s", "batches", "waited_s"),
-    [(450, 5, 9, 5), (450, 60, 9, 20), (450, 60, 8, 0), (450, 0, 9, 0), (400, 60, 9, 0)],
-    ids=["until the merge ends", "not for ever", "small load", "no merge", "enough room"],
+    [(450, 5, 9, 5), (450, 60, 9, 20), (450, 60, 8, 0), (450, 0, 9, 0), (400, 60, 9, 0), (500, 60, 9, 0)],
+    ids=["until the merge ends", "not for ever", "small load", "no merge", "enough room", "full for other reasons"],
 )
 def test_a_large_load_waits_for_a_merge_on_a_nearly_full_node(monkeypatch, used_mib, merge_s, batches, waited_s):
-    merges, clock = Account(100), trio.testing.MockClock()
+    merges, clock = Account(64 * MIB), trio.testing.MockClock()
     monkeypatch.setitem(LEDGER.accounts, Use.MERGES, merges)
     monkeypatch.setattr(LEDGER, "measure_use", lambda: used_mib * MIB)
     monkeypatch.setattr("cratepy.resources.batch_gate.make_room", lambda: None)
-    merges.reserved_bytes = min(merge_s, 1)
+    merges.reserved_bytes = 64 * MIB if merge_s else 0
 
     async def sleep(seconds):
         clock.jump(seconds)
-        merges.reserved_bytes = int(clock.current_time() < merge_s)
+        merges.reserved_bytes = 64 * MIB if clock.current_time() < merge_s else 0
 
     async def load():
         with BatchGate(1) as gate:

@@ -65,6 +65,8 @@ _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
 _VALUE_BYTES: Final = 16
 #: The engine counts keys that are lists once, but holds them this many times while it returns or spills their groups.
 _LIST_KEY_COPIES: Final = 3
+#: An input that is smaller than the pool divided by this is harmless even in one batch.
+_SMALL_INPUT_FRACTION: Final = 32
 #: The pool holds this many batches of such keys. A merge of their spill files reserves 32 at once, and the allocator
 #: keeps up to a hundred freed ones for each thread, outside the pool.
 _LIST_KEY_BATCHES: Final = 512
@@ -94,8 +96,7 @@ def choose_session_config(
         LONG_BATCH_ROWS if is_parallel and has_enough_memory else NARROW_BATCH_ROWS.get(mode, BATCH_ROWS),
     )
     batch_rows = limit_batch_rows(batch_rows, max(map(_streamed_row_bytes, inputs), default=0))
-    row_bytes = max(map(_large_input_row_bytes, inputs), default=0) if any(map(_groups_by_lists, nodes)) else 0
-    if row_bytes >= WIDE_ROW_BYTES:
+    if any(map(_groups_by_lists, nodes)) and (row_bytes := _find_large_wide_rows(inputs, memory_bytes)):
         if not has_own_pool:
             memory_bytes, has_own_pool = memory_bytes // _LIST_KEY_COPIES, True
         batch_rows = min(batch_rows, max(1, memory_bytes // (_LIST_KEY_BATCHES * row_bytes)))
@@ -173,13 +174,19 @@ def _streamed_row_bytes(given: EngineInput) -> int:
     return (spilled + sum(part.wide_bytes() for part in given.unread)) // max(given.row_count, 1)
 
 
-def _large_input_row_bytes(given: EngineInput) -> int:
-    """Estimate the average size of an input's rows, on disk or in memory. Return 0 if they are small even together."""
-    if not isinstance(given, FragmentInput):
-        return 0
-    held = next((batch_bytes(batch) // batch.num_rows for batch in chain_batches(given.partitions)), 0)
-    row_bytes = max(held, _streamed_row_bytes(given))
-    return row_bytes if row_bytes * given.row_count >= limits.LARGE_BATCH_BYTES else 0
+def _find_large_wide_rows(inputs: Sequence[EngineInput], memory_bytes: int) -> int:
+    """Return the largest row size among the inputs that are both large and wide, or 0 if there is none.
+
+    The size of rows in memory is estimated from their first batch.
+    """
+    widest = 0
+    for given in inputs:
+        if isinstance(given, FragmentInput):
+            held = next((batch_bytes(batch) // batch.num_rows for batch in chain_batches(given.partitions)), 0)
+            row_bytes = max(held, _streamed_row_bytes(given))
+            if row_bytes >= WIDE_ROW_BYTES and row_bytes * given.row_count >= memory_bytes // _SMALL_INPUT_FRACTION:
+                widest = max(widest, row_bytes)
+    return widest
 
 
 def _groups_by_lists(operator: Relation) -> bool:

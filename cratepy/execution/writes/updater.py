@@ -279,6 +279,8 @@ class Updater:
         rounds = self._services.reserver.count_lost_rounds(candidates.definition.uuid)
         with outcome.keep_partial_result(len(candidates.ids)), rounds as lost:
             while pending:
+                if not context.transaction_id:  # A transaction holds locks, and its rows fill no write buffer yet.
+                    await wait_for_merges(sizer.recorded_bytes)
                 if stops_at_error and outcome.errors:
                     first_error = min(outcome.errors)
                     pending = [position for position in pending if position < first_error]
@@ -330,8 +332,6 @@ class Updater:
                     reasons = await self._write(
                         candidates, found, batch, outcome, rule, moves or own_moves, wants_rows=wants_rows
                     )
-                if size_bytes >= limits.LARGE_BATCH_BYTES:
-                    await wait_for_merges()  # Before the write, a wait would give the rows time to change.
                 if candidates.seen is not None:  # Another row that gets such an id is not the one that was found.
                     outcome.missing.update(position for position, reason in reasons.items() if reason == "missing")
                     reasons = {position: reason for position, reason in reasons.items() if reason != "missing"}
