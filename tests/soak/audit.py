@@ -39,7 +39,7 @@ class Audit:
     def _take_sample(self):
         """Measure the survivor, unless it stands in for a node that is down."""
         site = self._site
-        least_bytes = watch_least_memory(site.survivor, seconds=site.scale.sample_s)
+        least_memory = watch_least_memory(site.survivor, seconds=site.scale.sample_s)
         nodes = list(site.nodes)
         try:
             records = watch_least_commit_records(nodes)
@@ -52,7 +52,7 @@ class Audit:
         latencies_ms = site.dashboards.take_latencies_ms()
         if latencies_ms:
             sample = measure(
-                site.survivor, least_memory_bytes=least_bytes, latencies_ms=latencies_ms, commit_records=records
+                site.survivor, least_memory=least_memory, latencies_ms=latencies_ms, commit_records=records
             )
             self.samples.append(sample)
             site.journal.say("  " + ", ".join(f"{name} {value:.1f}" for name, value in sample.measures.items()))

@@ -13,7 +13,7 @@ from tests.soak.journal import Journal
 from tests.soak.locks import count_commit_records, find_left_locks, watch_least_commit_records
 from tests.soak.pool import connect_to_node, make_node_dsn
 from tests.soak.site import WAIT_S, Scale, Site
-from tests.soak.trends import GROWTH_MAX, measure
+from tests.soak.trends import GROWTH_MAX, measure, watch_least_memory
 
 pytestmark = [pytest.mark.processes, pytest.mark.linux]
 
@@ -54,7 +54,8 @@ def test_the_applications_keep_their_invariants_through_migrations_and_accidents
             journal.extend(filter(None, [node.find_failure()]))
         assert not journal.findings
         records = watch_least_commit_records(site.nodes)
-        sample = measure(site.survivor, least_memory_bytes=1, latencies_ms=[1], commit_records=records)
+        least_memory = watch_least_memory(site.survivor, seconds=0)
+        sample = measure(site.survivor, least_memory=least_memory, latencies_ms=[1], commit_records=records)
         assert sample.measures.keys() == GROWTH_MAX.keys()
         assert sample.measures["commit records"] == 0
 

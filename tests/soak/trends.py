@@ -25,6 +25,8 @@ GROWTH_MAX = {
 #: What a measure may grow by beyond that factor. Commit records are usually at 0, and one commit has up to seven.
 _ALLOWANCES = {"commit records": 7}
 _PROBE_INTERVAL_S = 0.25
+#: Python's blocks are read only in one of this many probes, because that takes a request.
+_PROBES_PER_REQUEST = 8
 
 
 class Fill(NamedTuple):
@@ -40,6 +42,11 @@ class Sample(NamedTuple):
     fills: dict[str, Fill]
 
 
+class Memory(NamedTuple):
+    private_bytes: int
+    python_blocks: float
+
+
 class Trend(NamedTuple):
     name: str
     third: float
@@ -48,27 +55,30 @@ class Trend(NamedTuple):
 
 
 def watch_least_memory(node, *, seconds):
-    """Wait for this time, and return the node's least memory without mapped files, in bytes.
+    """Wait for this time, and return the node's least memory without mapped files, and its least Python blocks.
 
-    Running queries and the allocators' delays add tens of MiB for moments. A leak raises the least value too.
+    Running queries and the allocators' delays add tens of MiB for moments, and up to a third of the blocks. A leak
+    raises the least values too.
     """
-    process, deadline, seen = node.list_processes()[0], time.monotonic() + seconds, []
+    process, deadline, seen, blocks = node.list_processes()[0], time.monotonic() + seconds, [], []
     while not seen or time.monotonic() < deadline:
         time.sleep(_PROBE_INTERVAL_S)
         memory = process.memory_info()
+        if len(seen) % _PROBES_PER_REQUEST == 0:
+            blocks.append(read_metrics(node)["python_blocks"])
         seen.append(memory.rss - memory.shared)
-    return min(seen)
+    return Memory(min(seen), min(blocks))
 
 
-def measure(node, *, least_memory_bytes, latencies_ms, commit_records):
+def measure(node, *, least_memory, latencies_ms, commit_records):
     """Return a sample of the node."""
     process, metrics = node.list_processes()[0], read_metrics(node)
     ((copies,),) = node.sql("SELECT count(*) FROM sys.shards WHERE node['name'] = ?", [node.name])["rows"]
     ((commit_table_bytes,),) = node.sql("SELECT max(size) FROM sys.shards WHERE table_name = 'commit_records'")["rows"]
     measures = {
-        "private memory (MiB)": least_memory_bytes / 2**20,
+        "private memory (MiB)": least_memory.private_bytes / 2**20,
         "mapped files (MiB)": process.memory_info().shared / 2**20,
-        "Python blocks (k)": metrics["python_blocks"] / 1000,
+        "Python blocks (k)": least_memory.python_blocks / 1000,
         "Arrow's pool (MiB)": metrics["arrow_pool_bytes"] / 2**20,
         "shard copies": copies,
         "threads": process.num_threads(),
