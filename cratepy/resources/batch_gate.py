@@ -23,8 +23,8 @@ MERGE_CHECKS_MAX: Final = 100
 class BatchGate:
     """Reserves the batches that one statement writes side by side. Leaving its ``with`` block releases the rest.
 
-    A statement always gets one batch, and further ones while the account has room. So it never waits for another
-    statement, and one that is stuck on a missing shard holds up no other. On a nearly full node, it waits for merges.
+    A statement always gets one batch, and further ones while the account and the node have room. So it never waits for
+    another statement, and one that is stuck on a missing shard holds up no other. It may wait for merges, though.
     """
 
     def __init__(self, batches_max: int) -> None:
@@ -48,8 +48,9 @@ class BatchGate:
             await trio.to_thread.run_sync(make_room)
         await wait_for_merges(self._started_bytes)
         self._started_bytes += size_bytes
+        batches_max = self._batches_max if _has_room_to_write() else 1
         while self._sizes:
-            if len(self._sizes) < self._batches_max and self._account.try_reserve(BATCH_COPIES * size_bytes):
+            if len(self._sizes) < batches_max and self._account.try_reserve(BATCH_COPIES * size_bytes):
                 break
             self._released = trio.Event()
             await self._released.wait()
@@ -72,12 +73,12 @@ async def wait_for_merges(written_bytes: int) -> None:
     """
     if written_bytes < run_bytes():
         return
-    merges = LEDGER.accounts[Use.MERGES]
     for _ in range(MERGE_CHECKS_MAX):
-        if not merges.reserved_bytes:
-            return
-        missing_bytes = LEDGER.measure_use() + _RUNS_PER_WRITE * run_bytes() - LEDGER.limit_bytes
-        if not LEDGER.limit_bytes or not 0 < missing_bytes <= merges.reserved_bytes:
-            return  # There is room, or the end of the merges would not make enough.
+        if LEDGER.accounts[Use.MERGES].reserved_bytes < run_bytes() or _has_room_to_write():
+            return  # The end of a small merge would not make room.
         await trio.to_thread.run_sync(make_room)
         await trio.sleep(_CHECK_INTERVAL_S)
+
+
+def _has_room_to_write() -> bool:
+    return LEDGER.measure_pressure(_RUNS_PER_WRITE * run_bytes()) <= 1

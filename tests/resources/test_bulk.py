@@ -42,8 +42,8 @@ def test_a_load_evicts_cached_columns_on_a_nearly_full_node(monkeypatch, used_mi
 
 @pytest.mark.parametrize(
     ("used_mib", "merge_s", "batches", "waited_s"),
-    [(450, 5, 9, 5), (450, 60, 9, 20), (450, 60, 8, 0), (450, 0, 9, 0), (400, 60, 9, 0), (500, 60, 9, 0)],
-    ids=["until the merge ends", "not for ever", "small load", "no merge", "enough room", "full for other reasons"],
+    [(450, 5, 9, 5), (450, 60, 9, 20), (450, 60, 8, 0), (450, 0, 9, 0), (400, 60, 9, 0), (520, 60, 9, 20)],
+    ids=["until the merge ends", "not for ever", "small load", "no merge", "enough room", "beyond the limit"],
 )
 def test_a_large_load_waits_for_a_merge_on_a_nearly_full_node(monkeypatch, used_mib, merge_s, batches, waited_s):
     merges, clock = Account(64 * MIB), trio.testing.MockClock()
@@ -65,6 +65,19 @@ def test_a_large_load_waits_for_a_merge_on_a_nearly_full_node(monkeypatch, used_
     monkeypatch.setattr(trio, "sleep", sleep)
     trio.run(load)
     assert clock.current_time() == pytest.approx(waited_s, abs=0.3)
+
+
+def test_a_nearly_full_node_admits_one_batch_of_a_statement_at_a_time(monkeypatch):
+    monkeypatch.setattr(LEDGER, "measure_use", lambda: 450 * MIB)
+
+    async def main():
+        with BatchGate(8) as gate:
+            await gate.acquire(100)
+            with trio.move_on_after(0.2) as waiting:
+                await gate.acquire(100)
+            assert waiting.cancelled_caught
+
+    trio.run(main)
 
 
 def test_a_statement_waits_only_for_its_own_batches(monkeypatch):
