@@ -253,6 +253,7 @@ class _Merge:
         for block in blocks:
             count += 1
             yield block
+            del block
         self._plan.runs.append(RunMeta(count, self._key, is_sorted=is_sorted, is_full=is_full))
 
     def _gather(self, parts: Sequence[RunPart]) -> tuple[GatheredRows, int]:

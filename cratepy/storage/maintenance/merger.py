@@ -611,7 +611,9 @@ class ShardMerger:
         def paced(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
             for batch in batches:
                 yield batch
-                pause(batch.nbytes)
+                size_bytes = batch.nbytes
+                del batch
+                pause(size_bytes)
                 check()
 
         def check_node() -> None:

@@ -139,6 +139,7 @@ def _making_room(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         if isinstance(batch, pa.RecordBatch) and batch.get_total_buffer_size() >= limits.LARGE_BATCH_BYTES:
             make_room()
         yield batch
+        del batch
 
 
 def remove_segment(files: FileSystem, directory: Path, number: int) -> None:

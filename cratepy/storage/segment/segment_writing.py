@@ -141,8 +141,10 @@ def write_segment(
                 arranged, block_fields = arrange_objects(batch, schema, layout, is_merged=is_merged)
                 chunks = _write_block(column_file, arranged, pa.schema([*schema, *block_fields]), layout, codec)
                 own_schema = block_fields.serialize().to_pybytes() if len(block_fields) else b""
+                del arranged
             blocks.append(BlockMeta(batch.num_rows, chunks, own_schema))
             rows += batch.num_rows
+            del batch  # A merge needs its memory for the next block, so every loop that passes it on drops it too.
         column_file.flush()
     finally:
         column_file.close()

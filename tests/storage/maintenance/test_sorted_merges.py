@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import random
+import weakref
 from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
@@ -369,3 +370,21 @@ def test_ids_are_made_again_unless_they_came_from_the_recipe_of_the_table(
             patch.delattr(derived_ids, "_gives_ids")
         shard.build_segment()
     assert [row_id for found in shard.scan(["_id"]) for row_id in found.column(0).to_pylist()] == ids.texts
+
+
+def test_a_merge_frees_each_block_before_it_makes_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    shard = open_shard(tmp_path, definition=series_table())
+    for first in range(0, 100, 25):
+        load(shard, scrapes(4, 25, first=first))
+    made, alive, take = [], [], gathered_rows.GatheredRows.take
+
+    def watch(gathered, positions):
+        alive.append(sum(reference() is not None for reference in made))
+        block = take(gathered, positions)
+        made.append(weakref.ref(block))
+        return block
+
+    monkeypatch.setattr(gathered_rows.GatheredRows, "take", watch)
+    shard.optimize(max_num_segments=1)
+    assert len(alive) > 3
+    assert not any(alive)
