@@ -51,13 +51,18 @@ async def release_memory_periodically(tasks: TaskSupervisor, engine: Engine) -> 
     await tasks.run_every(Task.MEMORY_RELEASE, limits.TRIM_INTERVAL_S, release)
 
 
-async def sweep_periodically(cluster: ClusterService) -> None:
+async def sweep_periodically(cluster: ClusterService, engine: Engine) -> None:
     """Drop unused cache entries and return free memory at a fixed interval, since a busy node may never be idle.
 
-    The engine keeps its free memory, which the next statement needs. Runs until cancelled.
+    Small queries let the engine's threads gather memory too slowly to count as a change. Runs until cancelled.
     """
+    swept_fragments = 0
 
     async def sweep() -> None:
+        nonlocal swept_fragments
+        if engine.started_fragments != swept_fragments:
+            swept_fragments = engine.started_fragments
+            await trio.to_thread.run_sync(engine.release_unused)
         await trio.to_thread.run_sync(_sweep, cluster.state.tables)
 
     await cluster.tasks.run_every(Task.MEMORY_SWEEP, SWEEP_INTERVAL_S, sweep)

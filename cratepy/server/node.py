@@ -468,7 +468,7 @@ class _Node:
         nursery.start_soon(self._metrics.watch_event_loop)
         nursery.start_soon(self._execution.load_history.run, tasks)
         nursery.start_soon(release_memory_periodically, tasks, self._statements.engine)
-        nursery.start_soon(sweep_periodically, self._cluster)
+        nursery.start_soon(sweep_periodically, self._cluster, self._statements.engine)
         nursery.start_soon(tasks.complete, Task.ENGINE_PRELOAD, self._preload_engine)
         nursery.start_soon(tasks.complete, Task.PROMQL_PRELOAD, self._preload_promql)
         nursery.start_soon(RetentionSchedule(self._cluster, services, self._statements.views).run)

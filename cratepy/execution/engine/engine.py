@@ -198,7 +198,7 @@ class Engine:
         self.promql_lane = add_lane("large promql", Lane(1))
         self._start_loop = start_loop
         self._loop: StreamLoop | None = None
-        self._has_run = False
+        self.started_fragments = 0
         self._lock = threading.Lock()
 
     @property
@@ -224,7 +224,7 @@ class Engine:
 
     def release_unused(self) -> None:
         """Make the engine's allocator return free memory to the operating system, if the engine has been used."""
-        if self._has_run:
+        if self.started_fragments:
             release_engine_memory()
 
     def _loop_thread(self) -> StreamLoop:
@@ -486,7 +486,8 @@ class Engine:
             keeps_order=in_order is not None,
         )
         status.batch_rows = kind.batch_rows
-        session, self._has_run = self._sessions.take(kind), True
+        session = self._sessions.take(kind)
+        self.started_fragments += 1
         for kernel in (*ctx.kernels, hash_function()) if ctx.has_hashes else ctx.kernels:
             session.register_udf(kernel)
         for function in ctx.window_functions:
