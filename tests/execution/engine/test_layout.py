@@ -15,10 +15,10 @@ def test_a_grouping_by_long_lists_gets_shorter_batches_than_one_that_only_reads_
     number, vector = columns = (OutputColumn(1, "n", INTEGER), OutputColumn(2, "v", array_of(REAL)))
     batch = pa.record_batch({"c1": [1], "c2": pa.array([[0.5] * 50_000], pa.list_(pa.float32()))})
 
-    def choose_rows(key):
+    def choose_rows(key, rows=200):
         return choose_session_config(
             Aggregation(ExchangeInput(0, columns), identity_items((key,)), ()),
-            [FragmentInput(columns, [[batch]], is_streamed=True)],
+            [FragmentInput(columns, [[batch] * rows], is_streamed=True)],
             ExecutionMode.PARALLEL,
             threads=2,
             batch_rows_max=BATCH_ROWS,
@@ -27,3 +27,4 @@ def test_a_grouping_by_long_lists_gets_shorter_batches_than_one_that_only_reads_
         ).batch_rows
 
     assert 4 * choose_rows(vector) <= choose_rows(number)
+    assert choose_rows(vector, rows=1) == choose_rows(number, rows=1)  # So few rows fit in any case.
