@@ -75,7 +75,7 @@ async def wait_for_merges(written_bytes: int) -> None:
         return
     for _ in range(MERGE_CHECKS_MAX):
         if LEDGER.accounts[Use.MERGES].reserved_bytes < run_bytes() or _has_room_to_write():
-            return  # The end of a small merge would not make room.
+            return  # Small merges are ignored, because their end would not make room.
         await trio.to_thread.run_sync(make_room)
         await trio.sleep(_CHECK_INTERVAL_S)
 

@@ -88,6 +88,7 @@ class BatchSizer:
 
     def __init__(self, rows_max: int, *, starts_short: bool = False) -> None:
         self._rows_max = self._ceiling = max(1, rows_max)
+        #: The sum of all recorded sizes. It overestimates the work done, because a batch may be recorded twice.
         self.recorded_bytes = 0
         self.rows = max(1, LEDGER.share(_MEMORY_PER_UNSEEN_ROW_BYTES, rows_max) if starts_short else rows_max)
 

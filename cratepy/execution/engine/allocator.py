@@ -39,7 +39,10 @@ def release_engine_memory() -> None:
 
 
 def _hold_thread(values: pa.Array) -> pa.Array:
-    """Return the values after a pause. Arrow's allocator keeps memory for this thread too, from scans and kernels."""
+    """Keep this engine thread busy for a moment, and return the values unchanged.
+
+    Scans and kernels use Arrow's allocator on the same thread, so this releases that allocator's free memory too.
+    """
     pa.default_memory_pool().release_unused()
     time.sleep(_HOLD_S)
     return values

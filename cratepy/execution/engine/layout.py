@@ -11,7 +11,7 @@ attempt has two. A merge join of strings needs a pool of about 64 MiB.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import pyarrow as pa
@@ -65,11 +65,11 @@ _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
 _VALUE_BYTES: Final = 16
 #: The engine counts keys that are lists once, but holds them this many times while it returns or spills their groups.
 _LIST_KEY_COPIES: Final = 3
-#: An input that is smaller than the pool divided by this is harmless even in one batch.
-_SMALL_INPUT_FRACTION: Final = 32
 #: The pool holds this many batches of such keys. A merge of their spill files reserves 32 at once, and the allocator
 #: keeps up to a hundred freed ones for each thread, outside the pool.
 _LIST_KEY_BATCHES: Final = 512
+#: An input that is smaller than the pool divided by this is harmless even in one batch.
+_SMALL_INPUT_FRACTION: Final = 32
 
 
 def choose_session_config(
@@ -182,11 +182,15 @@ def _find_large_wide_rows(inputs: Sequence[EngineInput], memory_bytes: int) -> i
     widest = 0
     for given in inputs:
         if isinstance(given, FragmentInput):
-            held = next((batch_bytes(batch) // batch.num_rows for batch in chain_batches(given.partitions)), 0)
-            row_bytes = max(held, _streamed_row_bytes(given))
+            row_bytes = max(_sample_row_bytes(chain_batches(given.partitions)), _streamed_row_bytes(given))
             if row_bytes >= WIDE_ROW_BYTES and row_bytes * given.row_count >= memory_bytes // _SMALL_INPUT_FRACTION:
                 widest = max(widest, row_bytes)
     return widest
+
+
+def _sample_row_bytes(batches: Iterable[pa.RecordBatch]) -> int:
+    """Return the average size of a row in the first batch, or 0 if there is no batch."""
+    return next((batch_bytes(batch) // batch.num_rows for batch in batches), 0)
 
 
 def _groups_by_lists(operator: Relation) -> bool:
@@ -217,7 +221,7 @@ def _row_bytes(given: FragmentInput, ignored: frozenset[int]) -> int:
     if rows <= limits.EAGER_SCAN_ROWS_MAX:
         held = max(map(widest_row_bytes, batches), default=0)
     else:
-        held = next((batch_bytes(batch) // batch.num_rows for batch in batches), 0)
+        held = _sample_row_bytes(batches)
     return max(held, unread_bytes(given) // max(rows, 1))
 
 
