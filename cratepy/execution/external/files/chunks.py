@@ -172,7 +172,8 @@ def _parquet_chunks(
                 done += sum(rows.values())
                 continue
             count = choose_batch_rows(parquet, list(rows), columns, rows_max=options.bulk_rows, dictionaries=coded)
-            for batch in parquet.iter_batches(count, list(rows), columns):
+            # Each of Arrow's own threads would keep about 20 MiB of freed memory, which only that thread can release.
+            for batch in parquet.iter_batches(count, list(rows), columns, use_threads=False):
                 first, done = done, done + batch.num_rows
                 named = batch.rename_columns(names) if has_repeated_names else batch
                 yield Chunk(named, first + 1, file.size_bytes * done // total)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import datetime as dt
 import decimal
+import subprocess
+import sys
 import uuid
 from pathlib import Path
 
@@ -92,3 +94,25 @@ def test_a_column_list_excludes_the_other_columns_of_a_file(tmp_path: Path) -> N
             assert cluster.rows(("c1", "c2")) == [(1, None), (2, None), (3, None)]
 
     trio.run(main)
+
+
+#: Arrow starts its threads on first use, so this needs a process of its own.
+COUNTS_THREADS_AROUND_PARQUET = """
+import sys
+import psutil
+from cratepy.execution.external.files.chunks import read_chunks
+from cratepy.execution.external.files.options import parse_copy_options
+from cratepy.execution.external.files.sources import SourceFile
+
+path, before = sys.argv[1], psutil.Process().num_threads()
+file = SourceFile(uri=path, open=lambda: open(path, "rb"), path=path, format="parquet")
+rows = sum(chunk.data.num_rows for chunk in read_chunks(file, parse_copy_options({}, "parquet")))
+print(rows, psutil.Process().num_threads() - before)
+"""
+
+
+def test_parquet_is_decoded_without_arrows_threads_which_would_keep_freed_memory(tmp_path):
+    path = tmp_path / "rows.parquet"
+    pq.write_table(pa.table({"id": range(5_000), "body": ["x" * 20_000] * 5_000}), path)
+    printed = subprocess.check_output([sys.executable, "-c", COUNTS_THREADS_AROUND_PARQUET, path], text=True)
+    assert printed.split() == ["5000", "0"]

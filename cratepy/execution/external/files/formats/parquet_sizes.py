@@ -45,7 +45,7 @@ def choose_batch_rows(
             may_be_large = chunk.total_uncompressed_size * chunk.num_values > batch_bytes
             if dictionaries is not None and is_coded_text and may_be_large:
                 check_result("a column of a Parquet file", 0, work_bytes=chunk.total_uncompressed_size)
-                for first_row in dictionaries.iter_batches(1, [number], [path]):
+                for first_row in dictionaries.iter_batches(1, [number], [path], use_threads=False):
                     size += chunk.num_values * max(map(_longest_entry, first_row.columns), default=0)
                     break
         widest = max(widest, size // max(group.num_rows, 1))
