@@ -24,14 +24,13 @@ class BatchGate:
     """Reserves the batches that one statement writes side by side. Leaving its ``with`` block releases the rest.
 
     A statement always gets one batch, and further ones while the account and the node have room. So it never waits for
-    another statement, and one that is stuck on a missing shard holds up no other. It may wait for merges, though.
+    another statement, and one that is stuck on a missing shard holds up no other.
     """
 
     def __init__(self, batches_max: int) -> None:
         self._account = LEDGER.accounts[Use.BULK_WRITES]
         self._batches_max = batches_max
         self._sizes: list[int] = []
-        self._started_bytes = 0
         self._released = trio.Event()
 
     def __enter__(self) -> BatchGate:
@@ -46,8 +45,6 @@ class BatchGate:
         await trio.lowlevel.checkpoint()
         if LEDGER.measure_pressure() > EVICTION_PRESSURE:  # The primaries make room too, but may be on other nodes.
             await trio.to_thread.run_sync(make_room)
-        await wait_for_merges(self._started_bytes)
-        self._started_bytes += size_bytes
         batches_max = self._batches_max if _has_room_to_write() else 1
         while self._sizes:
             if len(self._sizes) < batches_max and self._account.try_reserve(BATCH_COPIES * size_bytes):
@@ -66,12 +63,13 @@ class BatchGate:
         self._released.set()
 
 
-async def wait_for_merges(written_bytes: int) -> None:
+async def wait_for_merges(written_bytes: int, *, is_in_transaction: bool) -> None:
     """Wait while merges hold memory that the next batch of a statement may need, if it has already written much.
 
     A merge cannot be refused once it has begun, and neither can the writing of a full buffer. So the two take turns.
+    A transaction never waits, because it holds locks, and its rows fill no write buffer yet.
     """
-    if written_bytes < run_bytes():
+    if is_in_transaction or written_bytes < run_bytes():
         return
     for _ in range(MERGE_CHECKS_MAX):
         if LEDGER.accounts[Use.MERGES].reserved_bytes < run_bytes() or _has_room_to_write():

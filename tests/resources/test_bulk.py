@@ -6,7 +6,7 @@ import trio.testing
 
 from cratepy.limits import MIB
 from cratepy.resources import bulk
-from cratepy.resources.batch_gate import BatchGate
+from cratepy.resources.batch_gate import BatchGate, wait_for_merges
 from cratepy.resources.memory import LEDGER, Account, Use
 from cratepy.storage.chunks.column_cache import ColumnCache
 
@@ -41,11 +41,20 @@ def test_a_load_evicts_cached_columns_on_a_nearly_full_node(monkeypatch, used_mi
 
 
 @pytest.mark.parametrize(
-    ("used_mib", "merge_s", "batches", "waited_s"),
-    [(450, 5, 9, 5), (450, 60, 9, 20), (450, 60, 8, 0), (450, 0, 9, 0), (400, 60, 9, 0), (520, 60, 9, 20)],
-    ids=["until the merge ends", "not for ever", "small load", "no merge", "enough room", "beyond the limit"],
+    ("used_mib", "merge_s", "batches", "is_in_transaction", "waited_s"),
+    [
+        pytest.param(450, 5, 9, False, 5, id="until the merge ends"),
+        pytest.param(450, 60, 9, False, 20, id="not for ever"),
+        pytest.param(450, 60, 8, False, 0, id="small load"),
+        pytest.param(450, 0, 9, False, 0, id="no merge"),
+        pytest.param(400, 60, 9, False, 0, id="enough room"),
+        pytest.param(520, 60, 9, False, 20, id="beyond the limit"),
+        pytest.param(450, 60, 9, True, 0, id="transaction"),
+    ],
 )
-def test_a_large_load_waits_for_a_merge_on_a_nearly_full_node(monkeypatch, used_mib, merge_s, batches, waited_s):
+def test_a_large_load_waits_for_a_merge_on_a_nearly_full_node(
+    monkeypatch, used_mib, merge_s, batches, is_in_transaction, waited_s
+):
     merges, clock = Account(64 * MIB), trio.testing.MockClock()
     monkeypatch.setitem(LEDGER.accounts, Use.MERGES, merges)
     monkeypatch.setattr(LEDGER, "measure_use", lambda: used_mib * MIB)
@@ -57,10 +66,8 @@ def test_a_large_load_waits_for_a_merge_on_a_nearly_full_node(monkeypatch, used_
         merges.reserved_bytes = 64 * MIB if clock.current_time() < merge_s else 0
 
     async def load():
-        with BatchGate(1) as gate:
-            for _ in range(batches):
-                await gate.acquire(bulk.batch_bytes())
-                gate.release(bulk.batch_bytes())
+        for written in range(batches):
+            await wait_for_merges(written * bulk.batch_bytes(), is_in_transaction=is_in_transaction)
 
     monkeypatch.setattr(trio, "sleep", sleep)
     trio.run(load)

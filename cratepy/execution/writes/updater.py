@@ -279,8 +279,7 @@ class Updater:
         rounds = self._services.reserver.count_lost_rounds(candidates.definition.uuid)
         with outcome.keep_partial_result(len(candidates.ids)), rounds as lost:
             while pending:
-                if not context.transaction_id:  # A transaction holds locks, and its rows fill no write buffer yet.
-                    await wait_for_merges(sizer.recorded_bytes)
+                await wait_for_merges(sizer.recorded_bytes, is_in_transaction=bool(context.transaction_id))
                 if stops_at_error and outcome.errors:
                     first_error = min(outcome.errors)
                     pending = [position for position in pending if position < first_error]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pyarrow as pa
@@ -442,6 +443,20 @@ def test_small_batches_of_a_query_are_written_together(tmp_path: Path, monkeypat
             assert sorted(sizes) == [1, 2, 6, 64]
 
     trio.run(main)
+
+
+def test_each_batch_of_a_query_may_wait_for_merges_by_the_size_of_those_before_it(tmp_path, monkeypatch):
+    wait, text = AsyncMock(), "x" * (limits.WRITE_SMALL_BATCH_BYTES + 1)
+    monkeypatch.setattr("cratepy.execution.writes.inserts.wait_for_merges", wait)
+
+    async def main():
+        async with open_cluster(tmp_path) as cluster:
+            cluster.first.queries.columns = QUERY.columns
+            cluster.first.queries.batches = [batch((key, text)) for key in range(3)]
+            assert (await cluster.first.writes.insert(query_plan(cluster), context())).rowcount == 3
+
+    trio.run(main)
+    assert [waited.args[0] // len(text) for waited in wait.await_args_list] == [0, 1, 2]
 
 
 def test_an_insert_from_a_query_stops_at_its_first_bad_row(tmp_path: Path) -> None:

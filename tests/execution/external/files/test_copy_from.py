@@ -7,6 +7,7 @@ import json
 from datetime import UTC
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pyarrow as pa
@@ -235,6 +236,19 @@ def test_compressed_files_globs_and_lists_are_read(tmp_path: Path) -> None:
             assert len(cluster.rows()) == 5
 
     trio.run(main)
+
+
+def test_small_files_count_together_towards_the_wait_for_merges_and_none_waits_at_its_end(tmp_path, monkeypatch):
+    wait, line = AsyncMock(), '{"id":%d}\n'
+    monkeypatch.setattr("cratepy.execution.external.files.file_import.wait_for_merges", wait)
+
+    async def main():
+        async with open_cluster(tmp_path, table(COLUMNS)) as cluster:
+            paths = [write(tmp_path, f"{number}.json", line % number) for number in range(3)]
+            assert (await copy(cluster, paths)).rowcount == 3
+
+    trio.run(main)
+    assert [waited.args[0] for waited in wait.await_args_list] == [number * len(line % 0) for number in range(3)]
 
 
 def test_an_unreadable_source_is_an_error(tmp_path: Path) -> None:
