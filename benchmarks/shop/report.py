@@ -113,8 +113,8 @@ def _with_ten_times_the_rows(servers: Servers) -> Iterator[Claim]:
 
 def _beside_the_release(servers: Servers) -> Iterator[Claim]:
     aims = {Phase.REPORTS: 1.05}
-    earlier = servers.measure_cratepy(servers.shop, aims, commit=EARLIER)
-    yield from _compare("release", servers.indexed, earlier, EARLIER, aims)
+    ours, earlier = (servers.measure_cratepy(servers.shop, aims, commit=commit) for commit in (None, EARLIER))
+    yield from _compare("release", ours, earlier, EARLIER, aims)
 
 
 def _on_three_nodes_beside_the_release(servers: Servers) -> Iterator[Claim]:
