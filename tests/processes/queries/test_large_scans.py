@@ -3,6 +3,7 @@
 import os
 import re
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import duckdb
@@ -295,21 +296,25 @@ def test_a_query_spills_under_a_small_memory_limit(session, duck, sql):
 
 
 def test_an_aggregation_cancelled_while_spilling_leaves_no_files_and_blocks_no_later_query(node, session):
-    def spill_files():
-        return [
-            link for fd in Path(f"/proc/{node.process.pid}/fd").iterdir() if "/0/tmp/" in (link := os.path.realpath(fd))
-        ]
+    def has_spill_file():
+        for descriptor in Path(f"/proc/{node.process.pid}/fd").iterdir():
+            with suppress(FileNotFoundError):  # The node has closed it since the directory was listed.
+                if "/0/tmp/" in str(descriptor.readlink()):
+                    return True
+        return False
 
+    # An earlier statement can close its file just after its answer. Seeing that file, we would cancel too early.
+    assert any(not has_spill_file() for _ in polls(30))
     session.execute("SET closed_access_paths = 'in_memory'")
     # The kernel of initcap leaves a sigma to the row function. With one copy, the query could end before the cancel.
     copies = " UNION ALL ".join(f"SELECT s || {copy} AS s, id FROM facts" for copy in range(30))
     slow = f"SELECT count(*) FROM (SELECT initcap(s || id || 'Σ'), id FROM ({copies}) c GROUP BY 1, 2) g"
     with ThreadPoolExecutor(1) as thread:
         running = thread.submit(session.execute, slow)
-        assert any(spill_files() for _ in polls(30))
+        assert any(has_spill_file() for _ in polls(30))
         session.cancel()
         assert isinstance(running.exception(), psycopg.errors.QueryCanceled)
-    assert any(not spill_files() for _ in polls(30))
+    assert any(not has_spill_file() for _ in polls(30))
     assert session.execute(MANY_GROUPS).fetchall() == [(ROWS - ROWS // 97, 1)]
 
 
