@@ -296,10 +296,12 @@ def test_a_query_spills_under_a_small_memory_limit(session, duck, sql):
 
 
 def test_an_aggregation_cancelled_while_spilling_leaves_no_files_and_blocks_no_later_query(node, session):
+    spill_path = node.data / "nodes" / "0" / "tmp"
+
     def has_spill_file():
         for descriptor in Path(f"/proc/{node.process.pid}/fd").iterdir():
             with suppress(FileNotFoundError):  # The node has closed it since the directory was listed.
-                if "/0/tmp/" in str(descriptor.readlink()):
+                if descriptor.readlink().is_relative_to(spill_path.resolve()):
                     return True
         return False
 
@@ -315,6 +317,7 @@ def test_an_aggregation_cancelled_while_spilling_leaves_no_files_and_blocks_no_l
         session.cancel()
         assert isinstance(running.exception(), psycopg.errors.QueryCanceled)
     assert any(not has_spill_file() for _ in polls(30))
+    assert any(not any(files for _, _, files in os.walk(spill_path)) for _ in polls(30))
     assert session.execute(MANY_GROUPS).fetchall() == [(ROWS - ROWS // 97, 1)]
 
 
