@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from cratepy.resources.bulk import BATCH_COPIES, run_bytes
+from cratepy.resources.bulk import BATCH_COPIES, batch_bytes, run_bytes
 from cratepy.resources.memory import EVICTION_PRESSURE, LEDGER, Use, make_room
 
 #: A large batch can fill a write buffer, which then takes up to this many runs while it becomes a segment.
@@ -63,19 +63,32 @@ class BatchGate:
         self._released.set()
 
 
-async def wait_for_merges(written_bytes: int, *, is_in_transaction: bool) -> None:
-    """Wait while merges hold memory that the next batch of a statement may need, if it has already written much.
+class MergeWait:
+    """Makes one large statement wait while merges hold memory that its next batch may need.
 
     A merge cannot be refused once it has begun, and neither can the writing of a full buffer. So the two take turns.
-    A transaction never waits, because it holds locks, and its rows fill no write buffer yet.
+    A statement writes a run before its first wait. After a wait in vain it writes a batch before the next, or else a
+    COPY of many tiny files would spend the whole wait on each.
     """
-    if is_in_transaction or written_bytes < run_bytes():
-        return
-    for _ in range(MERGE_CHECKS_MAX):
-        if LEDGER.accounts[Use.MERGES].reserved_bytes < run_bytes() or _has_room_to_write():
-            return  # Small merges are ignored, because their end would not make room.
-        await trio.to_thread.run_sync(make_room)
-        await trio.sleep(_CHECK_INTERVAL_S)
+
+    def __init__(self) -> None:
+        self._written_bytes = 0
+        self._next_wait_bytes = 0
+
+    def record(self, size_bytes: int) -> None:
+        """Count rows of this size as written by the statement."""
+        self._written_bytes += size_bytes
+
+    async def wait(self, *, is_in_transaction: bool) -> None:
+        """Wait before a batch. A transaction never does, since it holds locks and its rows fill no write buffer yet."""
+        if is_in_transaction or self._written_bytes < max(run_bytes(), self._next_wait_bytes):
+            return
+        for _ in range(MERGE_CHECKS_MAX):
+            if LEDGER.accounts[Use.MERGES].reserved_bytes < run_bytes() or _has_room_to_write():
+                return  # Small merges are ignored, because their end would not make room.
+            await trio.to_thread.run_sync(make_room)
+            await trio.sleep(_CHECK_INTERVAL_S)
+        self._next_wait_bytes = self._written_bytes + batch_bytes()
 
 
 def _has_room_to_write() -> bool:

@@ -88,14 +88,11 @@ class BatchSizer:
 
     def __init__(self, rows_max: int, *, starts_short: bool = False) -> None:
         self._rows_max = self._ceiling = max(1, rows_max)
-        #: The sum of all recorded sizes. It overestimates the work done, because a batch may be recorded twice.
-        self.recorded_bytes = 0
         self.rows = max(1, LEDGER.share(_MEMORY_PER_UNSEEN_ROW_BYTES, rows_max) if starts_short else rows_max)
 
     def record(self, *, rows: int, size_bytes: int) -> None:
         """Choose the next number, given that ``rows`` rows took ``size_bytes``."""
         if rows:
-            self.recorded_bytes += size_bytes
             self.rows = min(self._ceiling, count_batch_rows(rows=rows, size_bytes=size_bytes))
             self._ceiling = min(2 * self._ceiling, self._rows_max)
 

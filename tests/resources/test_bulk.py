@@ -6,7 +6,7 @@ import trio.testing
 
 from cratepy.limits import MIB
 from cratepy.resources import bulk
-from cratepy.resources.batch_gate import BatchGate, wait_for_merges
+from cratepy.resources.batch_gate import BatchGate, MergeWait
 from cratepy.resources.memory import LEDGER, Account, Use
 from cratepy.storage.chunks.column_cache import ColumnCache
 
@@ -45,6 +45,7 @@ def test_a_load_evicts_cached_columns_on_a_nearly_full_node(monkeypatch, used_mi
     [
         pytest.param(450, 5, 9, False, 5, id="until the merge ends"),
         pytest.param(450, 60, 9, False, 20, id="not for ever"),
+        pytest.param(450, 90, 11, False, 60, id="once for each batch"),
         pytest.param(450, 60, 8, False, 0, id="small load"),
         pytest.param(450, 0, 9, False, 0, id="no merge"),
         pytest.param(400, 60, 9, False, 0, id="enough room"),
@@ -66,8 +67,10 @@ def test_a_large_load_waits_for_a_merge_on_a_nearly_full_node(
         merges.reserved_bytes = 64 * MIB if clock.current_time() < merge_s else 0
 
     async def load():
-        for written in range(batches):
-            await wait_for_merges(written * bulk.batch_bytes(), is_in_transaction=is_in_transaction)
+        merge_wait = MergeWait()
+        for _ in range(batches):
+            await merge_wait.wait(is_in_transaction=is_in_transaction)
+            merge_wait.record(bulk.batch_bytes())
 
     monkeypatch.setattr(trio, "sleep", sleep)
     trio.run(load)

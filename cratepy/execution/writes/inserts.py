@@ -60,7 +60,7 @@ from cratepy.model.plan.expressions import Cast, Expression, Literal
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, run_path_async
-from cratepy.resources.batch_gate import BatchGate, wait_for_merges
+from cratepy.resources.batch_gate import BatchGate
 from cratepy.runtime.future import Future
 from cratepy.storage.rows.ids import ids_at
 
@@ -213,7 +213,6 @@ class InsertExecutor:
         """Insert the rows that a query returns, until there is an error. Any node can do this."""
         in_order = plan.conflict is not None or bool(plan.returning)
         gate = BatchGate(1 if in_order else limits.WRITE_BATCHES_IN_FLIGHT_MAX)
-        started_bytes = 0
 
         async def write(batch: pa.RecordBatch, size_bytes: int) -> None:
             try:
@@ -225,10 +224,11 @@ class InsertExecutor:
             async with trio.open_nursery() as nursery, aclosing(regroup_for_writing(rows)) as combined:
                 async for batch in combined:
                     await gate.acquire(size_bytes := batch_bytes(batch))
-                    if progress.errors:
+                    if not progress.errors:
+                        await progress.merge_wait.wait(is_in_transaction=bool(context.transaction_id))
+                    if progress.errors:  # An earlier batch can also fail during the wait.
                         break
-                    await wait_for_merges(started_bytes, is_in_transaction=bool(context.transaction_id))
-                    started_bytes += size_bytes
+                    progress.merge_wait.record(size_bytes)
                     nursery.start_soon(write, batch, size_bytes)
 
     async def _write_batch(

@@ -39,6 +39,7 @@ from cratepy.execution.writes.rows.column_changes import restart_if_widened
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.services import WriteServices
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, QueryPlan, StatementContext
+from cratepy.resources.batch_gate import MergeWait
 from cratepy.shards.transactions.handler import get_transaction
 from cratepy.support.records import dataclass
 
@@ -85,6 +86,7 @@ class WriteProgress:
     followed: FollowedRows | None = None
     #: Set for an upsert that must fail if it meets the same row twice, as in PostgreSQL.
     met: MetRows | None = None
+    merge_wait: MergeWait = field(default_factory=MergeWait)
 
     @property
     def may_have_written(self) -> bool:

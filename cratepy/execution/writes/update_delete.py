@@ -304,6 +304,7 @@ class UpdateDeleteExecutor:
             context,
             wants_rows=bool(plan.returning),
             sizer=sizer,
+            merge_wait=progress.merge_wait,
             scope="all",
             moves=progress.moves,
         )

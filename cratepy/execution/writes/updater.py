@@ -61,7 +61,7 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.plan.transactions import LockMode
 from cratepy.model.plan.walk import referenced_columns
 from cratepy.resources import bulk
-from cratepy.resources.batch_gate import wait_for_merges
+from cratepy.resources.batch_gate import MergeWait
 from cratepy.resources.memory import LEDGER, Use
 from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.tasks import run_in_thread
@@ -243,6 +243,7 @@ class Updater:
         wants_rows: bool = False,
         stops_at_error: bool = False,
         sizer: bulk.BatchSizer | None = None,
+        merge_wait: MergeWait | None = None,
         scope: FailureScope = "row",
         moves: PendingMoves | None = None,
     ) -> UpdateOutcome:
@@ -253,9 +254,9 @@ class Updater:
         ``excluded`` columns of an upsert, and ``assigned`` the precomputed values of the assignments; their arrays have
         one entry per candidate. ``refused`` has the errors of rows that must not be changed. With ``stops_at_error``,
         no row after the first failure is changed. Each round takes as many rows as ``sizer`` says, and tells it their
-        size. ``scope`` says which rows fail along with one that violates a unique index. Rows that move are
-        inserted at the end, unless the caller passes ``moves`` and finishes those itself. If this raises, no row was
-        changed outside a transaction.
+        size. A statement that calls this many times passes the same ``merge_wait``. ``scope`` says which rows fail
+        along with one that violates a unique index. Rows that move are inserted at the end, unless the caller passes
+        ``moves`` and finishes those itself. If this raises, no row was changed outside a transaction.
         """
         own_moves = PendingMoves() if changes.moves_rows and moves is None else None
         outcome = UpdateOutcome(errors=dict(refused or {}))
@@ -264,9 +265,11 @@ class Updater:
         compute = partial(self._compute_new_rows, candidates, changes, context, others, assigned, stops_at_error)
         compute = partial(compute, bytes_max=bulk.round_bytes_max())
         sizer = sizer or bulk.BatchSizer(len(pending))
+        merge_wait = merge_wait or MergeWait()
 
         async def decide(found: ReadRows) -> Decision:
             sizer.record(rows=len(found.positions), size_bytes=found.size_bytes)
+            merge_wait.record(found.size_bytes)
             if candidates.seen is None:
                 return await compute(found)
             matching = await compute_inline_or_in_thread(context, self.recheck, candidates, found, context)
@@ -279,7 +282,7 @@ class Updater:
         rounds = self._services.reserver.count_lost_rounds(candidates.definition.uuid)
         with outcome.keep_partial_result(len(candidates.ids)), rounds as lost:
             while pending:
-                await wait_for_merges(sizer.recorded_bytes, is_in_transaction=bool(context.transaction_id))
+                await merge_wait.wait(is_in_transaction=bool(context.transaction_id))
                 if stops_at_error and outcome.errors:
                     first_error = min(outcome.errors)
                     pending = [position for position in pending if position < first_error]
@@ -326,6 +329,7 @@ class Updater:
                 size_bytes = batch.get_total_buffer_size()
                 if size_bytes > found.size_bytes:
                     sizer.record(rows=batch.num_rows, size_bytes=size_bytes)
+                    merge_wait.record(size_bytes - found.size_bytes)
                 with LEDGER.accounts[Use.BULK_WRITES].hold_nowait(bulk.BATCH_COPIES * size_bytes):
                     rule = make_update_rule(changes, found.layout, scope)
                     reasons = await self._write(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
 
 import msgspec
 import pyarrow as pa
@@ -54,6 +53,7 @@ from tests.execution.writes.fakes import (
     table,
     values_plan,
 )
+from tests.lasting_merge import start_lasting_merge
 from tests.named_limits import limits
 
 A = Column(2, "a", TEXT)
@@ -445,18 +445,18 @@ def test_small_batches_of_a_query_are_written_together(tmp_path: Path, monkeypat
     trio.run(main)
 
 
-def test_each_batch_of_a_query_may_wait_for_merges_by_the_size_of_those_before_it(tmp_path, monkeypatch):
-    wait, text = AsyncMock(), "x" * (limits.WRITE_SMALL_BATCH_BYTES + 1)
-    monkeypatch.setattr("cratepy.execution.writes.inserts.wait_for_merges", wait)
+def test_an_insert_from_a_query_waits_for_merges_once_it_has_written_a_run(tmp_path, monkeypatch):
+    text = "x" * (limits.WRITE_SMALL_BATCH_BYTES + 1)
+    waited = start_lasting_merge(monkeypatch, run_bytes=2 * len(text), batch_bytes=2 * len(text))
 
     async def main():
         async with open_cluster(tmp_path) as cluster:
             cluster.first.queries.columns = QUERY.columns
-            cluster.first.queries.batches = [batch((key, text)) for key in range(3)]
-            assert (await cluster.first.writes.insert(query_plan(cluster), context())).rowcount == 3
+            cluster.first.queries.batches = [batch((key, text)) for key in range(6)]
+            assert (await cluster.first.writes.insert(query_plan(cluster), context())).rowcount == 6
 
     trio.run(main)
-    assert [waited.args[0] // len(text) for waited in wait.await_args_list] == [0, 1, 2]
+    assert waited.call_count == 2  # Before the third and the fifth batch.
 
 
 def test_an_insert_from_a_query_stops_at_its_first_bad_row(tmp_path: Path) -> None:

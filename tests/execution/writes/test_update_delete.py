@@ -33,6 +33,7 @@ from tests.execution.writes.fakes import (
     table,
     values_plan,
 )
+from tests.lasting_merge import start_lasting_merge
 from tests.named_limits import limits
 
 N = Column(3, "n", BIGINT)
@@ -273,6 +274,24 @@ def test_an_update_of_huge_rows_holds_few_of_them_in_memory(tmp_path: Path, monk
             assert cluster.first.engine.calls >= 100 // 7, "about six rows at a time"
 
     trio.run(main)
+
+
+def test_the_short_rounds_of_an_update_count_together_towards_each_wait_for_merges(tmp_path, monkeypatch):
+    waited = start_lasting_merge(monkeypatch, run_bytes=45_000, batch_bytes=95_000)
+    monkeypatch.setattr(limits, "WRITE_BATCH_ROWS", 2)
+    definition = table(shards=1)
+
+    async def main():
+        async with open_cluster(tmp_path, definition) as cluster:
+            await cluster.first.writes.insert(
+                values_plan([(i, "x" * 10_000, i) for i in range(20)], definition), context()
+            )
+            await trio.to_thread.run_sync(found, cluster, *map(str, range(20)))
+            plan = update(by_search(-1), ("n", call("op_+", BIGINT, N, literal(1, BIGINT))))
+            assert (await cluster.first.writes.update(plan, context())).rowcount == 20
+
+    trio.run(main)
+    assert waited.call_count == 2  # After 6 rows, and after 16.
 
 
 def test_an_update_stops_reading_where_long_rows_follow_short_ones(

@@ -79,7 +79,7 @@ from cratepy.model.catalog.schema import Keys, TableDefinition
 from cratepy.model.catalog.source_keys import match_keys, propose_name
 from cratepy.model.plan.plans import CopyFromPlan, StatementContext
 from cratepy.protocols.log_reader.context import is_log_table
-from cratepy.resources.batch_gate import BatchGate, wait_for_merges
+from cratepy.resources.batch_gate import BatchGate, MergeWait
 from cratepy.types.data_types import TEXT, UNDEFINED, DataType, is_undetermined
 
 _T = TypeVar("_T")
@@ -125,8 +125,8 @@ class FileImport:
         self._csv = CsvParseState()
         #: The column values derived from the current file's path, which are added to each of its rows.
         self._path_values: dict[str, str | None] = {}
-        #: The size of the chunks of all files so far. Many small files fill the write buffers as a large one does.
-        self._started_bytes = 0
+        #: This counts the chunks of all files, because many small files fill the write buffers as a large one does.
+        self._merge_wait = MergeWait()
         self._use_layout(layout)
 
     def _latest_definition(self) -> TableDefinition:
@@ -240,8 +240,10 @@ class FileImport:
                     break
                 if chunk is None:
                     break
-                await wait_for_merges(self._started_bytes, is_in_transaction=bool(self._context.transaction_id))
-                self._started_bytes += len(chunk.data) if isinstance(chunk.data, bytes) else chunk.data.nbytes
+                await self._merge_wait.wait(is_in_transaction=bool(self._context.transaction_id))
+                if failures:
+                    break  # An earlier chunk has failed in the meantime.
+                self._merge_wait.record(len(chunk.data) if isinstance(chunk.data, bytes) else chunk.data.nbytes)
                 self._add_notices(file, chunk.header.notices if chunk.header else ())
                 self._progress.bytes_done = start_bytes + chunk.bytes_done
                 place = order.append()

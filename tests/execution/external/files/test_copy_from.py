@@ -7,7 +7,6 @@ import json
 from datetime import UTC
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
 
 import msgspec
 import pyarrow as pa
@@ -33,6 +32,7 @@ from tests.execution.writes.fakes import (
     open_cluster,
     table,
 )
+from tests.lasting_merge import start_lasting_merge
 from tests.named_limits import limits
 
 # The table and the files of the captured statements, sequence "copy".
@@ -238,17 +238,18 @@ def test_compressed_files_globs_and_lists_are_read(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_small_files_count_together_towards_the_wait_for_merges_and_none_waits_at_its_end(tmp_path, monkeypatch):
-    wait, line = AsyncMock(), '{"id":%d}\n'
-    monkeypatch.setattr("cratepy.execution.external.files.file_import.wait_for_merges", wait)
+@pytest.mark.parametrize(("files", "waits"), [(2, 0), (3, 1), (6, 1), (7, 2)])
+def test_small_files_count_together_towards_each_wait_for_merges(tmp_path, monkeypatch, files, waits):
+    line = '{"id":%d}\n'
+    waited = start_lasting_merge(monkeypatch, run_bytes=2 * len(line % 0), batch_bytes=4 * len(line % 0))
 
     async def main():
         async with open_cluster(tmp_path, table(COLUMNS)) as cluster:
-            paths = [write(tmp_path, f"{number}.json", line % number) for number in range(3)]
-            assert (await copy(cluster, paths)).rowcount == 3
+            paths = [write(tmp_path, f"{number}.json", line % number) for number in range(files)]
+            assert (await copy(cluster, paths)).rowcount == files
 
     trio.run(main)
-    assert [waited.args[0] for waited in wait.await_args_list] == [number * len(line % 0) for number in range(3)]
+    assert waited.call_count == waits
 
 
 def test_an_unreadable_source_is_an_error(tmp_path: Path) -> None:
