@@ -67,8 +67,8 @@ class MergeWait:
     """Makes one large statement wait while merges hold memory that its next batch may need.
 
     A merge cannot be refused once it has begun, and neither can the writing of a full buffer. So the two take turns.
-    A statement writes a run before its first wait. After a wait in vain it writes a batch before the next, or else a
-    COPY of many tiny files would spend the whole wait on each.
+    A statement writes a run before its first wait. After a wait in vain it writes half a batch before the next, or else
+    a COPY of many tiny files would spend the whole wait on each. It is half because batches are rarely quite full.
     """
 
     def __init__(self) -> None:
@@ -88,7 +88,7 @@ class MergeWait:
                 return  # Small merges are ignored, because their end would not make room.
             await trio.to_thread.run_sync(make_room)
             await trio.sleep(_CHECK_INTERVAL_S)
-        self._next_wait_bytes = self._written_bytes + batch_bytes()
+        self._next_wait_bytes = self._written_bytes + batch_bytes() // 2
 
 
 def _has_room_to_write() -> bool:

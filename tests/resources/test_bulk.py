@@ -9,6 +9,7 @@ from cratepy.resources import bulk
 from cratepy.resources.batch_gate import BatchGate, MergeWait
 from cratepy.resources.memory import LEDGER, Account, Use
 from cratepy.storage.chunks.column_cache import ColumnCache
+from tests.lasting_merge import start_lasting_merge
 
 
 @pytest.fixture(autouse=True)
@@ -75,6 +76,19 @@ def test_a_large_load_waits_for_a_merge_on_a_nearly_full_node(
     monkeypatch.setattr(trio, "sleep", sleep)
     trio.run(load)
     assert clock.current_time() == pytest.approx(waited_s, abs=0.3)
+
+
+def test_each_nearly_full_batch_waits_for_a_lasting_merge(monkeypatch):
+    waited, merge_wait = start_lasting_merge(monkeypatch, run_bytes=800, batch_bytes=100), MergeWait()
+
+    async def load():
+        merge_wait.record(800)
+        for _ in range(4):
+            await merge_wait.wait(is_in_transaction=False)
+            merge_wait.record(98)
+
+    trio.run(load)
+    assert waited.call_count == 4
 
 
 def test_a_nearly_full_node_admits_one_batch_of_a_statement_at_a_time(monkeypatch):

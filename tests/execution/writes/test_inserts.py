@@ -447,7 +447,7 @@ def test_small_batches_of_a_query_are_written_together(tmp_path: Path, monkeypat
 
 def test_an_insert_from_a_query_waits_for_merges_once_it_has_written_a_run(tmp_path, monkeypatch):
     text = "x" * (limits.WRITE_SMALL_BATCH_BYTES + 1)
-    waited = start_lasting_merge(monkeypatch, run_bytes=2 * len(text), batch_bytes=2 * len(text))
+    waited = start_lasting_merge(monkeypatch, run_bytes=2 * len(text), batch_bytes=4 * len(text))
 
     async def main():
         async with open_cluster(tmp_path) as cluster:

@@ -277,7 +277,7 @@ def test_an_update_of_huge_rows_holds_few_of_them_in_memory(tmp_path: Path, monk
 
 
 def test_the_short_rounds_of_an_update_count_together_towards_each_wait_for_merges(tmp_path, monkeypatch):
-    waited = start_lasting_merge(monkeypatch, run_bytes=45_000, batch_bytes=95_000)
+    waited = start_lasting_merge(monkeypatch, run_bytes=45_000, batch_bytes=190_000)
     monkeypatch.setattr(limits, "WRITE_BATCH_ROWS", 2)
     definition = table(shards=1)
 

@@ -241,7 +241,7 @@ def test_compressed_files_globs_and_lists_are_read(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("files", "waits"), [(2, 0), (3, 1), (6, 1), (7, 2)])
 def test_small_files_count_together_towards_each_wait_for_merges(tmp_path, monkeypatch, files, waits):
     line = '{"id":%d}\n'
-    waited = start_lasting_merge(monkeypatch, run_bytes=2 * len(line % 0), batch_bytes=4 * len(line % 0))
+    waited = start_lasting_merge(monkeypatch, run_bytes=2 * len(line % 0), batch_bytes=8 * len(line % 0))
 
     async def main():
         async with open_cluster(tmp_path, table(COLUMNS)) as cluster:
