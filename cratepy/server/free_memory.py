@@ -15,7 +15,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.execution.engine.engine import Engine
 from cratepy.resources import machine
 from cratepy.resources.caches import sweep_dropped_tables, sweep_plan_details
-from cratepy.resources.memory import LEDGER, release_free_memory
+from cratepy.resources.memory import CRITICAL_PRESSURE, EVICTION_ROUNDS_MAX, LEDGER, make_room, release_free_memory
 from cratepy.runtime.background import Task, TaskSupervisor
 
 #: How often a node sweeps its caches and returns free memory, whatever its load.
@@ -33,12 +33,14 @@ _PURGE_DELAY_S: Final = 0.15
 async def release_memory_periodically(tasks: TaskSupervisor, engine: Engine) -> None:
     """Release unused memory whenever the node's memory usage has changed, and once more when the node becomes idle.
 
-    Runs until cancelled.
+    A node that is about to exceed its limit also evicts cached columns. Runs until cancelled.
     """
     settled, is_due, worked_s = 0, False, 0.0
 
     async def release() -> None:
         nonlocal settled, is_due, worked_s
+        if LEDGER.measure_pressure() > CRITICAL_PRESSURE:
+            await trio.to_thread.run_sync(_evict_columns)
         memory, before_s, worked_s = machine.private_memory_bytes(), worked_s, machine.processor_seconds()[1]
         has_changed = abs(memory - settled) > LEDGER.share(_CHANGE_FRACTION, limits.TRIM_CHANGE_BYTES)
         if has_changed or (is_due and worked_s - before_s < limits.TRIM_INTERVAL_S * _IDLE_SHARE):
@@ -66,6 +68,12 @@ async def sweep_periodically(cluster: ClusterService, engine: Engine) -> None:
         await trio.to_thread.run_sync(_sweep, cluster.state.tables)
 
     await cluster.tasks.run_every(Task.MEMORY_SWEEP, SWEEP_INTERVAL_S, sweep)
+
+
+def _evict_columns() -> None:
+    """Make room for work that cannot do so itself, such as the engine while it merges the spilled runs of a sort."""
+    for _ in range(EVICTION_ROUNDS_MAX):
+        make_room()
 
 
 def _sweep(table_uuids: Container[str]) -> None:
