@@ -14,8 +14,14 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.execution.engine.engine import Engine
 from cratepy.resources import machine
-from cratepy.resources.caches import sweep_dropped_tables, sweep_plan_details
-from cratepy.resources.memory import CRITICAL_PRESSURE, EVICTION_ROUNDS_MAX, LEDGER, make_room, release_free_memory
+from cratepy.resources.caches import evict_cached_columns, sweep_dropped_tables, sweep_plan_details
+from cratepy.resources.memory import (
+    CRITICAL_PRESSURE,
+    EVICTION_PRESSURE,
+    EVICTION_ROUNDS_MAX,
+    LEDGER,
+    release_free_memory,
+)
 from cratepy.runtime.background import Task, TaskSupervisor
 
 #: How often a node sweeps its caches and returns free memory, whatever its load.
@@ -71,9 +77,14 @@ async def sweep_periodically(cluster: ClusterService, engine: Engine) -> None:
 
 
 def _evict_columns() -> None:
-    """Make room for work that cannot do so itself, such as the engine while it merges the spilled runs of a sort."""
+    """Make room for work that cannot do so itself, such as the engine while it merges the spilled runs of a sort.
+
+    It goes well below the critical pressure, because that work has to last until the next check.
+    """
     for _ in range(EVICTION_ROUNDS_MAX):
-        make_room()
+        if LEDGER.measure_pressure() <= EVICTION_PRESSURE or not evict_cached_columns(wanted_bytes=1):
+            return
+        release_free_memory()
 
 
 def _sweep(table_uuids: Container[str]) -> None:
