@@ -77,7 +77,7 @@ async def sweep_periodically(cluster: ClusterService, engine: Engine) -> None:
 
 
 def _evict_columns() -> None:
-    """Make room for work that cannot do so itself, such as the engine while it merges the spilled runs of a sort.
+    """Make room for work that cannot do so itself, such as the engine while it reads its spill files back.
 
     It goes well below the critical pressure, because that work has to last until the next check.
     """
