@@ -67,8 +67,10 @@ class MergeWait:
     """Makes one large statement wait while merges hold memory that its next batch may need.
 
     A merge cannot be refused once it has begun, and neither can the writing of a full buffer. So the two take turns.
-    A statement writes a run before its first wait. After a wait in vain it writes half a batch before the next, or else
-    a COPY of many tiny files would spend the whole wait on each. It is half because batches are rarely quite full.
+
+    A statement waits only once it has written ``run_bytes()``. If a wait times out, it writes half a batch before the
+    next one, or else a COPY of many tiny files would wait again for each file. It is only half, so that a batch that is
+    not quite full still waits.
     """
 
     def __init__(self) -> None:
