@@ -65,9 +65,9 @@ _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
 _VALUE_BYTES: Final = 16
 #: The engine counts keys that are lists once, but holds them this many times while it returns or spills their groups.
 _LIST_KEY_COPIES: Final = 3
-#: The pool holds this many batches of such keys. A merge of their spill files reserves 32 at once, and the allocator
+#: The pool holds this many batches of large keys. A merge of their spill files reserves 32 at once, and the allocator
 #: keeps up to a hundred freed ones for each thread, outside the pool.
-_LIST_KEY_BATCHES: Final = 512
+_LARGE_KEY_BATCHES: Final = 512
 #: An input that is smaller than the pool divided by this is harmless even in one batch.
 _SMALL_INPUT_FRACTION: Final = 32
 
@@ -96,10 +96,11 @@ def choose_session_config(
         LONG_BATCH_ROWS if is_parallel and has_enough_memory else NARROW_BATCH_ROWS.get(mode, BATCH_ROWS),
     )
     batch_rows = limit_batch_rows(batch_rows, max(map(_streamed_row_bytes, inputs), default=0))
-    if any(map(_groups_by_lists, nodes)) and (row_bytes := _find_large_wide_rows(inputs, memory_bytes)):
-        if not has_own_pool:
+    key_types = [key.type for node in nodes for key in _list_distinct_keys(node)]
+    if any(map(has_variable_size, key_types)) and (row_bytes := _find_large_wide_rows(inputs, memory_bytes)):
+        if not has_own_pool and any(key.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR) for key in key_types):
             memory_bytes, has_own_pool = memory_bytes // _LIST_KEY_COPIES, True
-        batch_rows = min(batch_rows, max(1, memory_bytes // (_LIST_KEY_BATCHES * row_bytes)))
+        batch_rows = min(batch_rows, max(1, memory_bytes // (_LARGE_KEY_BATCHES * row_bytes)))
     if not is_parallel:
         batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[ExecutionMode.NARROW], memory_bytes // _POOL_BYTES_PER_ROW))
     scan_partitions = threads * (_JOIN_PARTITIONS if has_join(relation) else 1) if is_divided else 1
@@ -193,8 +194,8 @@ def _sample_row_bytes(batches: Iterable[pa.RecordBatch]) -> int:
     return next((batch_bytes(batch) // batch.num_rows for batch in batches), 0)
 
 
-def _groups_by_lists(operator: Relation) -> bool:
-    """Return True for an aggregation or a set operation that keeps the distinct values of an array or a vector."""
+def _list_distinct_keys(operator: Relation) -> list[Expression | OutputColumn]:
+    """Return the expressions and columns whose distinct values an aggregation or a set operation keeps."""
     keys: list[Expression | OutputColumn] = []
     if isinstance(operator, SetOperation) and operator.kind != "union_all":
         keys += operator.columns
@@ -203,7 +204,7 @@ def _groups_by_lists(operator: Relation) -> bool:
         for item in operator.aggregates:
             if isinstance(item.expression, Aggregate) and item.expression.is_distinct:
                 keys += item.expression.arguments
-    return any(key.type.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR) for key in keys)
+    return keys
 
 
 def _row_bytes(given: FragmentInput, ignored: frozenset[int]) -> int:

@@ -1,6 +1,7 @@
 """Tests the length of the batches that a fragment gets."""
 
 import pyarrow as pa
+import pytest
 
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.layout import BATCH_ROWS, choose_session_config
@@ -8,12 +9,20 @@ from cratepy.execution.engine.sessions import ExecutionMode
 from cratepy.limits import GIB
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, OutputColumn
 from cratepy.model.plan.walk import identity_items
-from cratepy.types.data_types import INTEGER, REAL, array_of
+from cratepy.types.data_types import INTEGER, REAL, TEXT, array_of
 
 
-def test_a_grouping_by_long_lists_gets_shorter_batches_than_one_that_only_reads_them():
-    number, vector = columns = (OutputColumn(1, "n", INTEGER), OutputColumn(2, "v", array_of(REAL)))
-    batch = pa.record_batch({"c1": [1], "c2": pa.array([[0.5] * 50_000], pa.list_(pa.float32()))})
+@pytest.mark.parametrize(
+    ("data_type", "values"),
+    [
+        (array_of(REAL), pa.array([[0.5] * 50_000], pa.list_(pa.float32()))),
+        (TEXT, pa.array(["x" * 200_000], pa.string_view())),
+    ],
+    ids=["lists", "texts"],
+)
+def test_a_grouping_by_large_values_gets_shorter_batches_than_one_that_only_reads_them(data_type, values):
+    number, large = columns = (OutputColumn(1, "n", INTEGER), OutputColumn(2, "v", data_type))
+    batch = pa.record_batch({"c1": [1], "c2": values})
 
     def choose_rows(key, rows=200):
         return choose_session_config(
@@ -26,5 +35,5 @@ def test_a_grouping_by_long_lists_gets_shorter_batches_than_one_that_only_reads_
             has_own_pool=False,
         ).batch_rows
 
-    assert 4 * choose_rows(vector) <= choose_rows(number)
-    assert choose_rows(vector, rows=1) == choose_rows(number, rows=1)  # So few rows fit in any case.
+    assert 4 * choose_rows(large) <= choose_rows(number)
+    assert choose_rows(large, rows=1) == choose_rows(number, rows=1)  # So few rows fit in any case.
