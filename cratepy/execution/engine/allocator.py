@@ -9,6 +9,7 @@ only remedy is a query that makes every thread allocate.
 from __future__ import annotations
 
 import time
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import Final
 
 import numpy as np
@@ -21,6 +22,27 @@ _COLUMNS: Final = 110
 _ROWS: Final = 256
 #: Each partition holds its thread for this long, so that the next partition has to wake another.
 _HOLD_S: Final = 0.005
+#: How long a thread of the engine waits for the others to release their memory. They may all be busy.
+ENGINE_RELEASE_WAIT_S: Final = 1.0
+
+
+class MemoryReleaser:
+    """Releases the engine's memory for its own threads, which cannot run a query. They share a release under way."""
+
+    def __init__(self) -> None:
+        self._thread = ThreadPoolExecutor(1, "memory-releaser")
+        self._latest: Future[None] | None = None
+
+    def release(self) -> None:
+        """Block until the other threads of the engine have released their memory, or for the longest wait."""
+        latest = self._latest
+        if latest is None or latest.done():
+            latest = self._latest = self._thread.submit(release_engine_memory)
+        wait([latest], ENGINE_RELEASE_WAIT_S)
+
+
+#: The engine's threads belong to the process.
+RELEASER: Final = MemoryReleaser()
 
 
 def release_engine_memory() -> None:

@@ -1,15 +1,24 @@
 """Tests that the engine gives up the memory that its allocator keeps for sleeping threads."""
 
+import contextlib
 import json
 import subprocess
 import sys
+from types import SimpleNamespace
 
+import pyarrow as pa
+import pytest
 import trio
 
+from cratepy import limits
+from cratepy.errors import CircuitBreaking
+from cratepy.execution.engine import allocator
 from cratepy.execution.engine import engine as engine_module
+from cratepy.execution.engine.allocator import release_engine_memory
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.engine.inputs import rows_input
+from cratepy.execution.engine.inputs import FragmentInput, rows_input
 from cratepy.model.plan.relations import ExchangeInput, OutputColumn
+from cratepy.resources.memory import LEDGER
 from cratepy.types.data_types import INTEGER
 from tests.execution.engine.tables import CONTEXT
 
@@ -51,3 +60,30 @@ def test_an_engine_releases_memory_once_it_has_run_a_fragment_even_without_a_str
     trio.run(engine.run_small, ExchangeInput(0, columns), [rows_input(columns, [(1,)])], CONTEXT)
     engine.release_unused()
     assert releases
+
+
+@pytest.mark.parametrize(
+    ("used_mib", "kept_mib", "release_count", "is_refused"),
+    [(100, 100, 0, False), (400, 600, 1, False), (1_000, 0, 1, True)],
+)
+def test_a_wide_scan_is_refused_only_after_the_threads_have_released_their_memory(
+    tmp_path, monkeypatch, used_mib, kept_mib, release_count, is_refused
+):
+    releases = []
+    monkeypatch.setattr(allocator, "ENGINE_RELEASE_WAIT_S", 60)
+    monkeypatch.setattr(allocator, "release_engine_memory", lambda: releases.append(release_engine_memory()))
+    monkeypatch.setattr(LEDGER, "limit_bytes", limits.GIB)
+    monkeypatch.setattr(LEDGER, "measure_use", lambda: (used_mib + (0 if releases else kept_mib)) * limits.MIB)
+    block = SimpleNamespace(
+        row_count=1,
+        memory_bytes=lambda: limits.LARGE_BATCH_BYTES,
+        wide_bytes=lambda: limits.LARGE_BATCH_BYTES,
+        read=lambda: pa.record_batch({"c1": pa.array([7], pa.int32())}),
+    )
+    columns = (OutputColumn(1, "n", INTEGER),)
+    given = FragmentInput(columns, [], [block], is_streamed=True)
+    engine = Engine(memory_bytes=1 << 26, spill_path=tmp_path, partitions=2)
+    with pytest.raises(CircuitBreaking, match="the rows of a scan") if is_refused else contextlib.nullcontext():
+        (batch,) = trio.run(engine.run_small, ExchangeInput(0, columns), [given], CONTEXT)
+        assert batch.to_pydict() == {"c1": [7]}
+    assert len(releases) == release_count
