@@ -111,3 +111,24 @@ def test_a_plan_whose_rows_exceed_a_reply_seldom_runs_twice(sent: Sent, monkeypa
         assert await count_requests(3) == (3, 0)
 
     run_scenario(script)
+
+
+def test_a_plan_whose_replies_come_too_late_seldom_waits_for_them(sent: Sent, monkeypatch: pytest.MonkeyPatch) -> None:
+    send = Wire.send
+
+    def drop_fragments(wire: Wire, kind: Kind, number: int, body: Any = b"", **options: Any) -> None:
+        if kind is Kind.REQUEST and decode_request(body)[0] == messages.FRAGMENT:
+            sent[messages.FRAGMENT] += 1
+        else:
+            send(wire, kind, number, body, **options)
+
+    async def script(world: World) -> None:
+        handler = await _create(world, shards=3, replicas=0)
+        sent.clear()
+        with monkeypatch.context() as patch:
+            patch.setattr(Wire, "send", drop_fragments)
+            for _ in range(6):
+                assert await fetch(handler, "SELECT max(n * id) FROM t") == [(_ROWS**2,)]
+        assert (sent[messages.FRAGMENT] // 2, sent[messages.START] // 2) == (3, 6)
+
+    run_scenario(script)

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 WHOLE_EVALUATION_TIMEOUT_S: Final = 300.0
 
 _NO_REPLY: Final = Declined("a node has too many rows, or cannot be asked")
-_RECENTLY_LARGE: Final = Declined("recent executions had too many rows")
+_RECENTLY_LARGE: Final = Declined("recent executions had too many rows, or took too long")
 _NO_OPERATORS: Final = Values(rows=(), columns=())
 
 
@@ -171,7 +171,10 @@ class ShortQueries:
                 query.plan.context.warnings.update(dict.fromkeys(collected.warnings))
                 batches += pa.ipc.open_stream(collected.rows) if collected.rows else ()
             return batches
-        except (PeerUnavailable, RequestTimeout, StaleRouting):
+        except RequestTimeout:
+            backoff.record_failure()
+            return None
+        except (PeerUnavailable, StaleRouting):
             return None
         finally:
             for node_id, reply in replies.items():
