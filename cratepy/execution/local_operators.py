@@ -4,9 +4,10 @@ A few rows are computed in Python, in microseconds, and plain groups and sorts o
 use a single engine call, and unbounded work uses an engine stream. A stream costs half a millisecond more than a call,
 but a call (DataFusion's ``collect``) cannot be cancelled midway, so it is used only when the number of rows has a small
 upper bound. The bound is derived from the operators: joins multiply their inputs, and operators that generate rows
-(table functions, recursion) are unbounded.
+(table functions, recursion) are unbounded. For example, a join of 100 rows with 50 has the bound 5,000.
 
-For example, a join of 100 rows with 50 has the bound 5,000. Start at ``run_operators``.
+Few rows can still be large: grouping 40,000 documents of 20 KB can spill for a minute. Inputs that the engine cannot
+hold in memory therefore use a stream too. Start at ``run_operators``.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.batches import batch_of_rows, reserve_for_rows
-from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
+from cratepy.execution.engine.inputs import FragmentInput, unread_bytes, with_remaining_scans
 from cratepy.execution.engine.wide_results import choose_result_rows
 from cratepy.execution.interpreter_turns import INTERPRETER
 from cratepy.execution.rows.array_executor import FindProgram, can_run_on_arrays, compile_arrays, try_run_on_arrays
@@ -60,6 +61,7 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
 )
 from cratepy.model.settings.access_paths import AccessPath, Declined, is_forced, may_try, run_path, take_path
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
@@ -72,6 +74,7 @@ UNNESTED_INLINE_VALUES: Final = 8_192
 _TINY_ROWS_MAX: Final = 4
 
 TOO_MANY_ROWS: Final = Declined("a phase may touch too many rows for one call")
+_TOO_MANY_BYTES: Final = Declined("the rows of a phase are too large for one call")
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,16 +152,37 @@ async def finish_in_engine(
     relation: Relation, result: OperatorResult, context: StatementContext, *, engine: Engine, may_stream: bool = True
 ) -> OperatorResult:
     """Complete a result that has only inputs with one engine call, unless that is too long and it ``may_stream``."""
-    if result.is_complete:
-        return result
-    # Scans are reduced only on the way to a stream. If access paths are forced, unread scans must go that way.
-    is_unread = any(given.unread for given in result.inputs) and is_forced(context)
-    input_rows = [given.row_count for given in result.inputs]
-    if may_stream and (is_unread or not fits_single_engine_call(relation, input_rows, context)):
-        return result
-    if may_stream and choose_result_rows(relation, result.inputs, context) is not None:
+    if result.is_complete or (may_stream and await _needs_stream(relation, result.inputs, context, engine)):
         return result
     return OperatorResult(batches=await engine.run_small(relation, result.inputs, context))
+
+
+async def _needs_stream(
+    relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext, engine: Engine
+) -> bool:
+    """Return True if the operators read or return too much for one engine call."""
+    # Scans are reduced only on the way to a stream. If access paths are forced, unread scans must go that way.
+    if is_forced(context) and any(given.unread for given in inputs):
+        return True
+    if not may_try(AccessPath.IN_MEMORY, context):
+        return True
+    reason = ""
+    if not touches_few_rows(relation, [given.row_count for given in inputs]):
+        reason = TOO_MANY_ROWS.reason
+    elif await _exceeds_bytes(inputs, engine.held_bytes_max(context)):
+        reason = _TOO_MANY_BYTES.reason
+    if not take_path(AccessPath.SHORT_FRAGMENTS, context, unless=reason):
+        return True
+    return choose_result_rows(relation, inputs, context) is not None
+
+
+async def _exceeds_bytes(inputs: Sequence[FragmentInput], bytes_max: int) -> bool:
+    """Return True if an input has been spilled to a file, or the unread rows take more than ``bytes_max``."""
+    if any(given.is_streamed and given.partitions for given in inputs):
+        return True
+    unread = [given for given in inputs if given.unread]
+    # Measuring looks at every column of every block, which is too much for the event loop.
+    return bool(unread) and await run_in_thread(lambda: sum(map(unread_bytes, unread))) > bytes_max
 
 
 def _read_and_run(
@@ -195,14 +219,12 @@ def _to_engine_inputs(inputs: Sequence[Input]) -> list[FragmentInput]:
     return [given.to_fragment_input() if isinstance(given, RowInput) else given for given in inputs]
 
 
-def fits_single_engine_call(relation: Relation, input_rows: Sequence[int], context: StatementContext) -> bool:
+def touches_few_rows(relation: Relation, input_rows: Sequence[int]) -> bool:
     """Return True if the relation touches few enough rows to be run in one engine call, which cannot be cancelled.
 
     ``input_rows`` has the row count of each input leaf, in the engine's order.
     """
-    is_short = row_count_upper_bound(relation, iter(input_rows)) <= limits.SMALL_FRAGMENT_ROWS_MAX
-    reason = "" if is_short else TOO_MANY_ROWS.reason
-    return may_try(AccessPath.IN_MEMORY, context) and take_path(AccessPath.SHORT_FRAGMENTS, context, unless=reason)
+    return row_count_upper_bound(relation, iter(input_rows)) <= limits.SMALL_FRAGMENT_ROWS_MAX
 
 
 def row_count_upper_bound(relation: Relation, inputs: Iterator[int]) -> float:

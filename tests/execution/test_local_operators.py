@@ -11,16 +11,18 @@ import pyarrow as pa
 import pytest
 import trio
 
+from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.local_operators import (
     OperatorResult,
     finish_in_engine,
-    fits_single_engine_call,
     row_count_upper_bound,
+    touches_few_rows,
 )
 from cratepy.execution.rows.executor import try_run_in_python
 from cratepy.model.plan.expressions import Call, Literal, Parameter
 from cratepy.model.plan.relations import (
+    ExchangeInput,
     Item,
     Join,
     MaterializedScan,
@@ -57,16 +59,29 @@ def test_each_operator_has_an_upper_bound_on_its_rows(relation: Relation, inputs
 
 
 def test_many_rows_or_a_large_join_do_not_fit_a_single_engine_call() -> None:
-    assert fits_single_engine_call(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX], statement("n1"))
-    assert not fits_single_engine_call(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX + 1], statement("n1"))
-    assert not fits_single_engine_call(Join("inner", scan(), scan(), None), [1_000, 1_000], statement("n1"))
+    assert touches_few_rows(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX])
+    assert not touches_few_rows(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX + 1])
+    assert not touches_few_rows(Join("inner", scan(), scan(), None), [1_000, 1_000])
 
 
-def test_a_few_wide_rows_from_outside_the_shards_are_left_to_a_stream() -> None:
+@pytest.fixture
+def engine(tmp_path):
+    return Engine(memory_bytes=limits.GIB, spill_path=tmp_path, partitions=2)
+
+
+@pytest.mark.parametrize("is_spilled", [False, True])
+def test_a_few_rows_that_have_been_spilled_are_left_to_a_stream(engine, is_spilled) -> None:
+    given = FragmentInput((COLUMN,), [[pa.record_batch({f"c{COLUMN.id}": [1, 2]})]], is_streamed=is_spilled)
+    relation, result = ExchangeInput(0, (COLUMN,)), OperatorResult(inputs=[given])
+    finish = partial(finish_in_engine, relation, result, statement("n1"), engine=engine)
+    assert trio.run(finish).count_rows() == (None if is_spilled else 2)
+
+
+def test_a_few_wide_rows_from_outside_the_shards_are_left_to_a_stream(engine) -> None:
     batch = pa.record_batch({"c1": pa.array(["x" * limits.MIB], pa.string_view())})
     relation = MaterializedScan(table="w", number=0, columns=(ScanColumn(1, "body", TEXT, "body"),))
     given = FragmentInput(output_columns(relation), [[batch] * 100])
-    finish = partial(finish_in_engine, relation, OperatorResult(inputs=[given]), statement("n1"), engine=None)
+    finish = partial(finish_in_engine, relation, OperatorResult(inputs=[given]), statement("n1"), engine=engine)
     assert not trio.run(finish).is_complete
 
 

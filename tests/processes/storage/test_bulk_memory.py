@@ -3,6 +3,8 @@
 The long form has twice as much data as memory in each shape. ``pytest --long -s`` prints the peaks.
 """
 
+import itertools
+
 import psycopg
 import pytest
 
@@ -79,6 +81,22 @@ def test_a_small_node_counts_more_distinct_vectors_than_fit_into_its_pool(tmp_pa
             with peak_memory_mib(node) as peak:
                 assert node.sql(statement)["rows"] == [[size_mib * 128]]
                 assert peak() < SMALL_LIMIT_MIB
+        cluster.discard()
+
+
+def test_a_few_large_rows_are_grouped_in_a_stream_whichever_node_is_asked(tmp_path):
+    """A single call of the engine could not be cancelled, and would go on beside the streams after a timeout."""
+    with make_cluster(tmp_path, "replicate", SMALL_LIMIT_MIB) as cluster:
+        table = BulkTable(cluster, SHAPES["texts"], size_mib=50)
+        table.load()
+        table.merge()
+        for node, (column, is_large) in itertools.product(cluster.nodes, [("id", False), ("body", True)]):
+            query = f"SELECT count(DISTINCT {column}) AS on_port_{node.psql_port} FROM t"
+            with peak_memory_mib(node) as peak:
+                assert node.sql(query)["rows"] == [[1_048]]
+                assert peak() < SMALL_LIMIT_MIB
+            ((declined,),) = node.sql("SELECT declined_paths FROM sys.jobs_log WHERE stmt = ?", args=[query])["rows"]
+            assert ("short_fragments: the rows of a phase are too large for one call" in declined) == is_large
         cluster.discard()
 
 
