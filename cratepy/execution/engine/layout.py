@@ -31,6 +31,7 @@ from cratepy.model.plan.relations import (
     OutputColumn,
     Project,
     ProjectSet,
+    RecursiveQuery,
     Relation,
     SetOperation,
     WindowCalculation,
@@ -98,9 +99,11 @@ def choose_session_config(
     batch_rows = limit_batch_rows(batch_rows, max(map(_streamed_row_bytes, inputs), default=0))
     key_types = [key.type for node in nodes for key in _list_distinct_keys(node)]
     if any(map(has_variable_size, key_types)) and (row_bytes := _find_large_wide_rows(inputs, memory_bytes)):
-        if not has_own_pool and any(key.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR) for key in key_types):
+        has_list_keys = any(key.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR) for key in key_types)
+        if has_list_keys and not has_own_pool:
             memory_bytes, has_own_pool = memory_bytes // _LIST_KEY_COPIES, True
-        batch_rows = min(batch_rows, max(1, memory_bytes // (_LARGE_KEY_BATCHES * row_bytes)))
+        if has_list_keys or _are_most_rows_wide(nodes, inputs):
+            batch_rows = min(batch_rows, max(1, memory_bytes // (_LARGE_KEY_BATCHES * row_bytes)))
     if not is_parallel:
         batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[ExecutionMode.NARROW], memory_bytes // _POOL_BYTES_PER_ROW))
     scan_partitions = threads * (_JOIN_PARTITIONS if has_join(relation) else 1) if is_divided else 1
@@ -176,17 +179,34 @@ def _streamed_row_bytes(given: EngineInput) -> int:
 
 
 def _find_large_wide_rows(inputs: Sequence[EngineInput], memory_bytes: int) -> int:
-    """Return the largest row size among the inputs that are both large and wide, or 0 if there is none.
-
-    The size of rows in memory is estimated from their first batch.
-    """
+    """Return the largest row size among the inputs that are both large and wide, or 0 if there is none."""
     widest = 0
     for given in inputs:
-        if isinstance(given, FragmentInput):
-            row_bytes = max(_sample_row_bytes(chain_batches(given.partitions)), _streamed_row_bytes(given))
-            if row_bytes >= WIDE_ROW_BYTES and row_bytes * given.row_count >= memory_bytes // _SMALL_INPUT_FRACTION:
-                widest = max(widest, row_bytes)
+        row_bytes = _average_row_bytes(given)
+        if row_bytes >= WIDE_ROW_BYTES and row_bytes * given.row_count >= memory_bytes // _SMALL_INPUT_FRACTION:
+            widest = max(widest, row_bytes)
     return widest
+
+
+def _are_most_rows_wide(nodes: Sequence[Relation], inputs: Sequence[EngineInput]) -> bool:
+    """Return True if at least half of the rows that the operators get come from inputs with wide rows.
+
+    All operators share one batch length. If a few documents are joined to a million short rows, or split into words,
+    batches that suit the documents would make the rest a hundred times slower.
+    """
+    if any(_may_multiply_rows(node) or isinstance(node, RecursiveQuery) for node in nodes):
+        return False
+    wide_rows = sum(given.row_count for given in inputs if _average_row_bytes(given) >= WIDE_ROW_BYTES)
+    return 2 * wide_rows >= sum(given.row_count for given in inputs)
+
+
+def _average_row_bytes(given: EngineInput) -> int:
+    """Estimate the size of an input's rows. Batches are measured only if the first is wide, so others may give 0."""
+    if not isinstance(given, FragmentInput):
+        return 0
+    batches = chain_batches(given.partitions)
+    held_bytes = sum(map(batch_bytes, batches)) if _sample_row_bytes(batches) >= WIDE_ROW_BYTES else 0
+    return max(held_bytes // max(given.row_count, 1), _streamed_row_bytes(given))
 
 
 def _sample_row_bytes(batches: Iterable[pa.RecordBatch]) -> int:
