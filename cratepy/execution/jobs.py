@@ -211,7 +211,7 @@ class Operation:
         #: Bytes sent to other nodes.
         self.bytes_sent = 0
         self.bytes_spilled = 0
-        #: True if the phase had too many rows to finish in one go, so that it runs again as a stream.
+        #: True if the phase was too large to finish in one go, so that it runs again as a stream.
         self.needs_stream = False
 
     def record_result(self, row_count: int | None) -> None:

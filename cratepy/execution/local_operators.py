@@ -73,7 +73,7 @@ UNNESTED_INLINE_VALUES: Final = 8_192
 #: Up to this many rows are faster in Python than in arrays.
 _TINY_ROWS_MAX: Final = 4
 
-TOO_MANY_ROWS: Final = Declined("a phase may touch too many rows for one call")
+_TOO_MANY_ROWS: Final = Declined("a phase may touch too many rows for one call")
 _TOO_MANY_BYTES: Final = Declined("the rows of a phase are too large for one call")
 
 
@@ -168,7 +168,7 @@ async def _needs_stream(
         return True
     reason = ""
     if not touches_few_rows(relation, [given.row_count for given in inputs]):
-        reason = TOO_MANY_ROWS.reason
+        reason = _TOO_MANY_ROWS.reason
     elif await _exceeds_bytes(inputs, engine.held_bytes_max(context)):
         reason = _TOO_MANY_BYTES.reason
     if not take_path(AccessPath.SHORT_FRAGMENTS, context, unless=reason):

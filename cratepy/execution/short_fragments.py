@@ -77,7 +77,7 @@ class ShortFragments:
         return self._spent > INLINE_TURN_WORK_NS
 
     async def run(self, relation: Relation, read: ReadInputs, context: StatementContext) -> OperatorResult:
-        """Return the complete result of a fragment, or only its inputs if they have too many rows for one call."""
+        """Return the complete result of a fragment, or only its inputs if they are too large for one call."""
         rest, result = await self._run_without_engine(relation, read, context)
         if not result.is_complete and has_series(rest):
             return await SeriesFragment(context, engine=self._engine, workers=self._workers).finish(rest, result.inputs)

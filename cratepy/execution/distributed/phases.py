@@ -245,7 +245,7 @@ class PhaseExecution:
         self._lock_reports: Sequence[LockReport] = ()
 
     async def run_short(self, received: Sequence[FragmentInput] = ()) -> OperatorResult:
-        """Return the phase's complete result, or only its inputs if they have too many rows for one call.
+        """Return the phase's complete result, or only its inputs if they are too large for one call.
 
         The phase reads either local tables or the ``received`` rows. A short one is read and computed in one go.
         """

@@ -31,7 +31,7 @@ from cratepy.execution.distributed.remote_nodes import build_start_request
 from cratepy.execution.distributed.top_k_peers import exchanges_top_k_keys
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.jobs import Job
-from cratepy.execution.local_operators import TOO_MANY_ROWS, OperatorResult
+from cratepy.execution.local_operators import OperatorResult
 from cratepy.execution.scan.programs import leaves
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import Gather, Phase
@@ -48,8 +48,9 @@ if TYPE_CHECKING:
 #: How long another node may take for a whole PromQL query of a large table. The query then starts again with streams.
 WHOLE_EVALUATION_TIMEOUT_S: Final = 300.0
 
-_NO_REPLY: Final = Declined("a node has too many rows, or cannot be asked")
-_RECENTLY_LARGE: Final = Declined("recent executions had too many rows, or took too long")
+_TOO_LARGE: Final = Declined("a phase is too large for one call")
+_NO_REPLY: Final = Declined("the part of a node is too large, or the node cannot be asked")
+_RECENTLY_LARGE: Final = Declined("recent executions were too large, or took too long")
 _NO_OPERATORS: Final = Values(rows=(), columns=())
 
 
@@ -112,7 +113,7 @@ class ShortQueries:
         if senders:
             tally.rewind(rows_read)
         query.ready_inputs = list(result.inputs)
-        return TOO_MANY_ROWS
+        return _TOO_LARGE
 
     def _find_whole_evaluation(self, query: QueryContext) -> Phase | None:
         """Return a phase that has the query's result, if one other node can run it. A profile shows both stages."""
@@ -135,7 +136,7 @@ class ShortQueries:
     async def _run_phase(
         self, phase: Phase, query: QueryContext, received: Sequence[FragmentInput] = ()
     ) -> OperatorResult:
-        """Run one phase on this node. The result is not complete if it has too many rows for one call."""
+        """Run one phase on this node. The result is not complete if it is too large for one call."""
         if (
             result := self._inline.run_phase(
                 phase, query.shards, query.plan.context, received, materialized=query.materialized

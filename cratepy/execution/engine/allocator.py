@@ -8,8 +8,9 @@ only remedy is a query that makes every thread allocate.
 
 from __future__ import annotations
 
+import contextlib
 import time
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Final
 
 import numpy as np
@@ -38,7 +39,8 @@ class MemoryReleaser:
         latest = self._latest
         if latest is None or latest.done():
             latest = self._latest = self._thread.submit(release_engine_memory)
-        wait([latest], ENGINE_RELEASE_WAIT_S)
+        with contextlib.suppress(TimeoutError):
+            latest.result(ENGINE_RELEASE_WAIT_S)
 
 
 #: The engine's threads belong to the process.
