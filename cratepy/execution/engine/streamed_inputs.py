@@ -113,6 +113,8 @@ def _read_for_result(parts: Sequence[LazyRows], status: FragmentStatus, batch_ro
     """
     read_bytes = 0
     for part in parts:
+        if part.wide_bytes() >= limits.LARGE_BATCH_BYTES:
+            make_room()  # Only strings are read in slices. Other columns, such as objects, fill the cache.
         batches, rows = part.read_slices(batch_rows), 0
         is_oversized = _is_oversized(part)
         while is_oversized or read_bytes <= limits.WIDE_RESULT_BYTES + WIDE_RESULT_SELECTIVITY * (
