@@ -20,18 +20,17 @@ from cratepy import limits
 from cratepy.execution.batches import batch_bytes, widest_row_bytes
 from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS, WIDE_ROW_BYTES, limit_batch_rows
 from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
+from cratepy.execution.engine.large_keys import groups_large_columns, list_distinct_keys
 from cratepy.execution.engine.search.searched_shapes import find_unrepeated_shapes
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
 from cratepy.execution.lazy_batches import chain_batches
-from cratepy.model.plan.expressions import Aggregate, Call, Expression, Literal
+from cratepy.model.plan.expressions import Call, Literal
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     Join,
-    OutputColumn,
     Project,
     ProjectSet,
-    RecursiveQuery,
     Relation,
     SetOperation,
     WindowCalculation,
@@ -97,12 +96,12 @@ def choose_session_config(
         LONG_BATCH_ROWS if is_parallel and has_enough_memory else NARROW_BATCH_ROWS.get(mode, BATCH_ROWS),
     )
     batch_rows = limit_batch_rows(batch_rows, max(map(_streamed_row_bytes, inputs), default=0))
-    key_types = [key.type for node in nodes for key in _list_distinct_keys(node)]
+    key_types = [key.type for node in nodes for key in list_distinct_keys(node)]
     if any(map(has_variable_size, key_types)) and (row_bytes := _find_large_wide_rows(inputs, memory_bytes)):
         has_list_keys = any(key.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR) for key in key_types)
         if has_list_keys and not has_own_pool:
             memory_bytes, has_own_pool = memory_bytes // _LIST_KEY_COPIES, True
-        if has_list_keys or _are_most_rows_wide(nodes, inputs):
+        if has_list_keys or groups_large_columns(nodes, inputs):
             batch_rows = min(batch_rows, max(1, memory_bytes // (_LARGE_KEY_BATCHES * row_bytes)))
     if not is_parallel:
         batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[ExecutionMode.NARROW], memory_bytes // _POOL_BYTES_PER_ROW))
@@ -188,20 +187,8 @@ def _find_large_wide_rows(inputs: Sequence[EngineInput], memory_bytes: int) -> i
     return widest
 
 
-def _are_most_rows_wide(nodes: Sequence[Relation], inputs: Sequence[EngineInput]) -> bool:
-    """Return True if at least half of the rows that the operators get come from inputs with wide rows.
-
-    All operators share one batch length. If a few documents are joined to a million short rows, or split into words,
-    batches that suit the documents would make the rest a hundred times slower.
-    """
-    if any(_may_multiply_rows(node) or isinstance(node, RecursiveQuery) for node in nodes):
-        return False
-    wide_rows = sum(given.row_count for given in inputs if _average_row_bytes(given) >= WIDE_ROW_BYTES)
-    return 2 * wide_rows >= sum(given.row_count for given in inputs)
-
-
 def _average_row_bytes(given: EngineInput) -> int:
-    """Estimate the size of an input's rows. Batches are measured only if the first is wide, so others may give 0."""
+    """Estimate the average size of an input's rows. An input whose first batch is narrow may give 0."""
     if not isinstance(given, FragmentInput):
         return 0
     batches = chain_batches(given.partitions)
@@ -212,19 +199,6 @@ def _average_row_bytes(given: EngineInput) -> int:
 def _sample_row_bytes(batches: Iterable[pa.RecordBatch]) -> int:
     """Return the average size of a row in the first batch, or 0 if there is no batch."""
     return next((batch_bytes(batch) // batch.num_rows for batch in batches), 0)
-
-
-def _list_distinct_keys(operator: Relation) -> list[Expression | OutputColumn]:
-    """Return the expressions and columns whose distinct values an aggregation or a set operation keeps."""
-    keys: list[Expression | OutputColumn] = []
-    if isinstance(operator, SetOperation) and operator.kind != "union_all":
-        keys += operator.columns
-    elif isinstance(operator, Aggregation):
-        keys += [item.expression for item in operator.keys]
-        for item in operator.aggregates:
-            if isinstance(item.expression, Aggregate) and item.expression.is_distinct:
-                keys += item.expression.arguments
-    return keys
 
 
 def _row_bytes(given: FragmentInput, ignored: frozenset[int]) -> int:

@@ -107,10 +107,10 @@ def _estimate(relation: Relation, inputs: Iterator[EngineInput], context: Statem
             return _Size(rows=sum(size.rows for size in sizes), widths=widths)
     given = next(inputs)
     ids = (column.id for column in output_columns(relation))
-    return _Size(rows=given.row_count, widths=dict(zip(ids, _measure_columns(given), strict=False)))
+    return _Size(rows=given.row_count, widths=dict(zip(ids, measure_columns(given), strict=False)))
 
 
-def _measure_columns(given: EngineInput) -> list[int]:
+def measure_columns(given: EngineInput) -> list[int]:
     """Return the average bytes of a value in each column of an input, from a few of its parts."""
     samples: list[tuple[int, Sequence[int]]] = []
     if not isinstance(given, Series) and any(has_variable_size(column.type) for column in given.columns):

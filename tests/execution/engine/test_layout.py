@@ -7,8 +7,19 @@ from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.layout import BATCH_ROWS, choose_session_config
 from cratepy.execution.engine.sessions import ExecutionMode
 from cratepy.limits import GIB
-from cratepy.model.plan.relations import Aggregation, ExchangeInput, Join, OutputColumn, ProjectSet, SetOperation
-from cratepy.model.plan.walk import identity_items
+from cratepy.model.plan.expressions import Call
+from cratepy.model.plan.relations import (
+    Aggregation,
+    ExchangeInput,
+    Item,
+    Join,
+    OutputColumn,
+    Project,
+    ProjectSet,
+    SetOperation,
+    WindowCalculation,
+)
+from cratepy.model.plan.walk import identity_items, reference
 from cratepy.types.data_types import INTEGER, REAL, TEXT, array_of
 
 
@@ -39,27 +50,50 @@ def test_a_grouping_by_large_values_gets_shorter_batches_than_one_that_only_read
     assert choose_rows(large, rows=1) == choose_rows(number, rows=1)  # So few rows fit in any case.
 
 
-def test_a_few_documents_do_not_shorten_the_batches_of_many_short_rows():
-    columns = (OutputColumn(1, "body", TEXT),)
-    document = pa.record_batch({"c1": pa.array(["x" * 200_000], pa.string_view())})
-    words = pa.record_batch({"c1": pa.array(["x"] * 100_000, pa.string_view())})
-    leaf = ExchangeInput(0, columns)
+BODY, HOST = COLUMNS = (OutputColumn(1, "body", TEXT), OutputColumn(2, "host", TEXT))
+FIRST, SECOND = ExchangeInput(0, COLUMNS), ExchangeInput(1, COLUMNS)
+UNION = SetOperation(kind="union_all", children=(FIRST, SECOND), columns=COLUMNS)
 
-    def choose_rows(relation, *inputs):
-        return choose_session_config(
-            Aggregation(relation, identity_items(columns), ()),
-            [FragmentInput(columns, [batches]) for batches in inputs],
-            ExecutionMode.PARALLEL,
-            threads=2,
-            batch_rows_max=BATCH_ROWS,
-            memory_bytes=GIB,
-            has_own_pool=False,
-        ).batch_rows
 
-    documents = [document] * 200
-    union = SetOperation(kind="union_all", children=(leaf, leaf), columns=columns)
-    assert choose_rows(leaf, documents) == choose_rows(union, documents, documents) == 10
-    assert choose_rows(union, documents, [words]) == BATCH_ROWS
-    assert choose_rows(leaf, [*documents, words]) == BATCH_ROWS
-    assert choose_rows(Join("cross", leaf, leaf, None), documents, documents) == BATCH_ROWS
-    assert choose_rows(ProjectSet(leaf, ()), documents) == BATCH_ROWS
+def make_rows(body, count):
+    return pa.record_batch({"c1": pa.array([body] * count, pa.string_view()), "c2": ["a"] * count})
+
+
+DOCUMENTS, WORDS = [make_rows("x" * 200_000, 1)] * 200, [make_rows("x", 100_000)]
+
+
+def group(relation, key=BODY):
+    return Aggregation(relation, identity_items((key,)), ())
+
+
+def group_by(expression):
+    return group(Project(FIRST, (Item(3, "key", expression),)), OutputColumn(3, "key", TEXT))
+
+
+CASES = {
+    "a large column": (group(FIRST), [DOCUMENTS], True),
+    "a renamed one": (group_by(reference(BODY)), [DOCUMENTS], True),
+    "its comparison key": (group_by(Call("_comparison_key", (reference(BODY),), TEXT)), [DOCUMENTS], True),
+    "a union": (SetOperation(kind="union", children=(FIRST, SECOND), columns=COLUMNS), [DOCUMENTS] * 2, True),
+    "its hash": (group_by(Call("md5", (reference(BODY),), TEXT)), [DOCUMENTS], False),
+    "a short column beside it": (group(FIRST, HOST), [DOCUMENTS], False),
+    "many short rows in another input": (group(UNION), [DOCUMENTS, WORDS], False),
+    "many short rows in the same input": (group(FIRST), [DOCUMENTS + WORDS], False),
+    "a join": (group(Join("cross", FIRST, SECOND, None)), [DOCUMENTS] * 2, False),
+    "a set-returning call": (group(ProjectSet(FIRST, ())), [DOCUMENTS], False),
+    "a window": (group(WindowCalculation(FIRST, ())), [DOCUMENTS], False),
+}
+
+
+@pytest.mark.parametrize(("relation", "inputs", "is_shortened"), CASES.values(), ids=CASES)
+def test_texts_get_short_batches_only_if_they_are_large_keys_and_little_else_is_done(relation, inputs, is_shortened):
+    options = choose_session_config(
+        relation,
+        [FragmentInput(COLUMNS, [batches]) for batches in inputs],
+        ExecutionMode.PARALLEL,
+        threads=2,
+        batch_rows_max=BATCH_ROWS,
+        memory_bytes=GIB,
+        has_own_pool=False,
+    )
+    assert options.batch_rows == (10 if is_shortened else BATCH_ROWS)
