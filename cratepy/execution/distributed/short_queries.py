@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 WHOLE_EVALUATION_TIMEOUT_S: Final = 300.0
 
 _TOO_LARGE: Final = Declined("a phase is too large for one call")
-_NO_REPLY: Final = Declined("the part of a node is too large, or the node cannot be asked")
+_NO_REPLY: Final = Declined("a node has too much data, or cannot be asked")
 _RECENTLY_LARGE: Final = Declined("recent executions were too large, or took too long")
 _NO_OPERATORS: Final = Values(rows=(), columns=())
 
