@@ -189,6 +189,14 @@ def _replace_leaves(operator: Relation, inputs: Iterator[FragmentInput]) -> Rela
     return with_children(operator, [_replace_leaves(child, inputs) for child in children(operator)])
 
 
+def streamed_row_bytes(given: EngineInput) -> int:
+    """Estimate the average size of the rows that are still on disk, in segments or spilled. Narrow ones may give 0."""
+    if not isinstance(given, FragmentInput) or not (given.unread or given.is_streamed):
+        return 0
+    spilled = sum(batch.get_total_buffer_size() for partition in given.partitions for batch in partition)
+    return (spilled + sum(part.wide_bytes() for part in given.unread)) // max(given.row_count, 1)
+
+
 def unread_bytes(given: EngineInput) -> int:
     """Estimate the memory of the input's unread rows once they are read, by extrapolating from its largest block.
 

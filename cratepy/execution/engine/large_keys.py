@@ -1,8 +1,8 @@
 """Recognizes the groupings, DISTINCTs and set operations whose keys are so large that they need short batches.
 
 All operators of a fragment share one batch length, and short batches make other work slower. A fragment therefore gets
-them for texts and objects only if it does little but group them: ``SELECT DISTINCT body``, but not ``SELECT host,
-max(length(body)) … GROUP BY host``.
+them for texts and objects only if its groups may spill: for ``SELECT DISTINCT body`` over a large table, but not for
+``SELECT host, max(length(body)) … GROUP BY host``.
 """
 
 from __future__ import annotations
@@ -10,18 +10,16 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from cratepy.execution.engine.batch_sizes import WIDE_ROW_BYTES
-from cratepy.execution.engine.inputs import EngineInput
+from cratepy.execution.engine.inputs import EngineInput, streamed_row_bytes
 from cratepy.execution.engine.wide_results import measure_columns
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression
 from cratepy.model.plan.relations import (
     Aggregation,
     ExchangeInput,
     Filter,
-    Limit,
     Project,
     Relation,
     SetOperation,
-    Sort,
     output_columns,
 )
 from cratepy.model.plan.walk import reference
@@ -40,22 +38,28 @@ def list_distinct_keys(operator: Relation) -> list[Expression]:
     return keys
 
 
-def groups_large_columns(nodes: Sequence[Relation], inputs: Sequence[EngineInput]) -> bool:
-    """Return True if a key is a large column of an input, and at least half of the rows have such a column.
+def groups_large_columns(nodes: Sequence[Relation], inputs: Sequence[EngineInput], memory_bytes: int) -> bool:
+    """Return True if a key is a large column, and each input has wide rows that would fill much of the pool.
 
-    ``nodes`` are the operators of a bound fragment, parents first. With a join, a window, a set-returning call or a
-    recursion among them, the answer is False: those can make many short rows from a few large ones, or need more
-    memory if their batches are short.
+    ``nodes`` are the operators of a bound fragment, parents first. They may only filter, compute and group rows. A
+    join or a set-returning call can make many short rows from a few large ones, and a sort or a window needs more
+    memory if its batches are short.
     """
-    plain = ExchangeInput | Filter | Project | Aggregation | SetOperation | Sort | Limit
-    if not all(isinstance(node, plain) for node in nodes):
+    if not all(isinstance(node, ExchangeInput | Filter | Project | Aggregation | SetOperation) for node in nodes):
         return False
-    widths = [measure_columns(given) for given in inputs]
-    wide_rows = sum(given.row_count for given, own in zip(inputs, widths, strict=True) if sum(own) >= WIDE_ROW_BYTES)
-    if 2 * wide_rows < sum(given.row_count for given in inputs):
+    if not all(_is_large_stream(given, memory_bytes) for given in inputs):
         return False
-    sizes = _trace_column_bytes(nodes, widths)
+    sizes = _trace_column_bytes(nodes, [measure_columns(given) for given in inputs])
     return any(_find_bytes(key, sizes) >= WIDE_ROW_BYTES for node in nodes for key in list_distinct_keys(node))
+
+
+def _is_large_stream(given: EngineInput, memory_bytes: int) -> bool:
+    """Return True if an input has wide rows on disk that take at least half of the pool.
+
+    The engine would cut rows in memory into slices, and its pool counts the whole batch for each of them.
+    """
+    row_bytes = streamed_row_bytes(given)
+    return row_bytes >= WIDE_ROW_BYTES and 2 * row_bytes * given.row_count >= memory_bytes
 
 
 def _trace_column_bytes(nodes: Sequence[Relation], widths: Sequence[Sequence[int]]) -> dict[int, int]:

@@ -19,7 +19,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.batches import batch_bytes, widest_row_bytes
 from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS, WIDE_ROW_BYTES, limit_batch_rows
-from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
+from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, streamed_row_bytes, unread_bytes
 from cratepy.execution.engine.large_keys import groups_large_columns, list_distinct_keys
 from cratepy.execution.engine.search.searched_shapes import find_unrepeated_shapes
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
@@ -95,13 +95,13 @@ def choose_session_config(
         batch_rows_max,
         LONG_BATCH_ROWS if is_parallel and has_enough_memory else NARROW_BATCH_ROWS.get(mode, BATCH_ROWS),
     )
-    batch_rows = limit_batch_rows(batch_rows, max(map(_streamed_row_bytes, inputs), default=0))
+    batch_rows = limit_batch_rows(batch_rows, max(map(streamed_row_bytes, inputs), default=0))
     key_types = [key.type for node in nodes for key in list_distinct_keys(node)]
     if any(map(has_variable_size, key_types)) and (row_bytes := _find_large_wide_rows(inputs, memory_bytes)):
         has_list_keys = any(key.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR) for key in key_types)
         if has_list_keys and not has_own_pool:
             memory_bytes, has_own_pool = memory_bytes // _LIST_KEY_COPIES, True
-        if has_list_keys or groups_large_columns(nodes, inputs):
+        if has_list_keys or groups_large_columns(nodes, inputs, memory_bytes):
             batch_rows = min(batch_rows, max(1, memory_bytes // (_LARGE_KEY_BATCHES * row_bytes)))
     if not is_parallel:
         batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[ExecutionMode.NARROW], memory_bytes // _POOL_BYTES_PER_ROW))
@@ -169,31 +169,18 @@ def limit_slow_batch_rows(call: Call) -> int:
     return limit_batch_rows(SLOW_FUNCTION_BATCH_ROWS[call.function], row_bytes)
 
 
-def _streamed_row_bytes(given: EngineInput) -> int:
-    """Estimate the average size of the rows that are still on disk, in segments or spilled. Narrow ones may give 0."""
-    if not isinstance(given, FragmentInput) or not (given.unread or given.is_streamed):
-        return 0
-    spilled = sum(batch.get_total_buffer_size() for partition in given.partitions for batch in partition)
-    return (spilled + sum(part.wide_bytes() for part in given.unread)) // max(given.row_count, 1)
-
-
 def _find_large_wide_rows(inputs: Sequence[EngineInput], memory_bytes: int) -> int:
-    """Return the largest row size among the inputs that are both large and wide, or 0 if there is none."""
+    """Return the largest row size among the inputs that are both large and wide, or 0 if there is none.
+
+    The size of rows in memory is estimated from their first batch.
+    """
     widest = 0
     for given in inputs:
-        row_bytes = _average_row_bytes(given)
-        if row_bytes >= WIDE_ROW_BYTES and row_bytes * given.row_count >= memory_bytes // _SMALL_INPUT_FRACTION:
-            widest = max(widest, row_bytes)
+        if isinstance(given, FragmentInput):
+            row_bytes = max(_sample_row_bytes(chain_batches(given.partitions)), streamed_row_bytes(given))
+            if row_bytes >= WIDE_ROW_BYTES and row_bytes * given.row_count >= memory_bytes // _SMALL_INPUT_FRACTION:
+                widest = max(widest, row_bytes)
     return widest
-
-
-def _average_row_bytes(given: EngineInput) -> int:
-    """Estimate the average size of an input's rows. An input whose first batch is narrow may give 0."""
-    if not isinstance(given, FragmentInput):
-        return 0
-    batches = chain_batches(given.partitions)
-    held_bytes = sum(map(batch_bytes, batches)) if _sample_row_bytes(batches) >= WIDE_ROW_BYTES else 0
-    return max(held_bytes // max(given.row_count, 1), _streamed_row_bytes(given))
 
 
 def _sample_row_bytes(batches: Iterable[pa.RecordBatch]) -> int:

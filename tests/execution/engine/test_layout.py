@@ -6,7 +6,7 @@ import pytest
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.layout import BATCH_ROWS, choose_session_config
 from cratepy.execution.engine.sessions import ExecutionMode
-from cratepy.limits import GIB
+from cratepy.limits import GIB, MIB
 from cratepy.model.plan.expressions import Call
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -17,23 +17,16 @@ from cratepy.model.plan.relations import (
     Project,
     ProjectSet,
     SetOperation,
+    Sort,
     WindowCalculation,
 )
 from cratepy.model.plan.walk import identity_items, reference
 from cratepy.types.data_types import INTEGER, REAL, TEXT, array_of
 
 
-@pytest.mark.parametrize(
-    ("data_type", "values"),
-    [
-        (array_of(REAL), pa.array([[0.5] * 50_000], pa.list_(pa.float32()))),
-        (TEXT, pa.array(["x" * 200_000], pa.string_view())),
-    ],
-    ids=["lists", "texts"],
-)
-def test_a_grouping_by_large_values_gets_shorter_batches_than_one_that_only_reads_them(data_type, values):
-    number, large = columns = (OutputColumn(1, "n", INTEGER), OutputColumn(2, "v", data_type))
-    batch = pa.record_batch({"c1": [1], "c2": values})
+def test_a_grouping_by_long_lists_gets_shorter_batches_than_one_that_only_reads_them():
+    number, vector = columns = (OutputColumn(1, "n", INTEGER), OutputColumn(2, "v", array_of(REAL)))
+    batch = pa.record_batch({"c1": [1], "c2": pa.array([[0.5] * 50_000], pa.list_(pa.float32()))})
 
     def choose_rows(key, rows=200):
         return choose_session_config(
@@ -46,8 +39,8 @@ def test_a_grouping_by_large_values_gets_shorter_batches_than_one_that_only_read
             has_own_pool=False,
         ).batch_rows
 
-    assert 4 * choose_rows(large) <= choose_rows(number)
-    assert choose_rows(large, rows=1) == choose_rows(number, rows=1)  # So few rows fit in any case.
+    assert 4 * choose_rows(vector) <= choose_rows(number)
+    assert choose_rows(vector, rows=1) == choose_rows(number, rows=1)  # So few rows fit in any case.
 
 
 BODY, HOST = COLUMNS = (OutputColumn(1, "body", TEXT), OutputColumn(2, "host", TEXT))
@@ -60,6 +53,7 @@ def make_rows(body, count):
 
 
 DOCUMENTS, WORDS = [make_rows("x" * 200_000, 1)] * 200, [make_rows("x", 100_000)]
+IN_MEMORY = list(DOCUMENTS)
 
 
 def group(relation, key=BODY):
@@ -79,6 +73,9 @@ CASES = {
     "a short column beside it": (group(FIRST, HOST), [DOCUMENTS], False),
     "many short rows in another input": (group(UNION), [DOCUMENTS, WORDS], False),
     "many short rows in the same input": (group(FIRST), [DOCUMENTS + WORDS], False),
+    "rows that fit": (group(FIRST), [DOCUMENTS[:100]], False),
+    "rows in memory": (group(UNION), [DOCUMENTS, IN_MEMORY], False),
+    "a sort": (Sort(group(FIRST), ()), [DOCUMENTS], False),
     "a join": (group(Join("cross", FIRST, SECOND, None)), [DOCUMENTS] * 2, False),
     "a set-returning call": (group(ProjectSet(FIRST, ())), [DOCUMENTS], False),
     "a window": (group(WindowCalculation(FIRST, ())), [DOCUMENTS], False),
@@ -86,14 +83,14 @@ CASES = {
 
 
 @pytest.mark.parametrize(("relation", "inputs", "is_shortened"), CASES.values(), ids=CASES)
-def test_texts_get_short_batches_only_if_they_are_large_keys_and_little_else_is_done(relation, inputs, is_shortened):
+def test_texts_get_short_batches_only_as_large_keys_that_may_spill(relation, inputs, is_shortened):
     options = choose_session_config(
         relation,
-        [FragmentInput(COLUMNS, [batches]) for batches in inputs],
+        [FragmentInput(COLUMNS, [batches], is_streamed=batches is not IN_MEMORY) for batches in inputs],
         ExecutionMode.PARALLEL,
         threads=2,
         batch_rows_max=BATCH_ROWS,
-        memory_bytes=GIB,
+        memory_bytes=64 * MIB,
         has_own_pool=False,
     )
-    assert options.batch_rows == (10 if is_shortened else BATCH_ROWS)
+    assert (options.batch_rows == 1) == is_shortened
