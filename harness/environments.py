@@ -1,7 +1,7 @@
 """Makes virtual environments with a plain ``pip install .``: one for the working tree, and one for each earlier commit.
 
-They are kept in ``build/installs``. This module needs only the standard library, so ``python -m harness.environments``
-can install the working tree while the environment for development is still being made.
+They are kept in ``build/installs``. That needs only the standard library, so ``python -m harness.environments`` can
+install the working tree while the environment for development is still being made.
 """
 
 from __future__ import annotations
@@ -9,10 +9,12 @@ from __future__ import annotations
 import fcntl
 import functools
 import hashlib
+import importlib.metadata
 import shutil
 import subprocess
 import sys
 import tempfile
+import tomllib
 from pathlib import Path
 from typing import Final
 
@@ -44,6 +46,38 @@ def install(commit: str | None, extra: str | None = None) -> Path:
         _copy_sources(commit, source)
         _update(environment, source, extra)
     return environment / "bin" / "python"
+
+
+def install_other_versions(commit: str) -> list[Path]:
+    """Install the libraries of which a commit needs another version than this environment has. Return their files.
+
+    For example, release 0.6.0 cannot start with a later sqlglot. This is much quicker than a whole environment.
+    """
+    from packaging.requirements import Requirement  # Only the environment for development has it.
+
+    installed = {package.name.lower(): package.version for package in importlib.metadata.distributions()}
+    files: list[Path] = []
+    for text in tomllib.loads(_run("git", "show", f"{commit}:pyproject.toml"))["project"]["dependencies"]:
+        needed = Requirement(text)
+        version = installed.get(needed.name.lower())
+        if version is not None and version not in needed.specifier:
+            files += _install_library(text, with_dependencies=bool(needed.extras)).iterdir()
+    return [path for path in files if path.name not in ("bin", "__pycache__")]
+
+
+def _install_library(requirement: str, *, with_dependencies: bool) -> Path:
+    """Return a directory that has this library, and install it there first if necessary."""
+    directory = INSTALLS / f"library-{hashlib.sha256(f'{sys.version} {requirement}'.encode()).hexdigest()[:12]}"
+    INSTALLS.mkdir(parents=True, exist_ok=True)
+    with directory.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not directory.exists():
+            with tempfile.TemporaryDirectory(dir=INSTALLS) as temporary:
+                target = Path(temporary) / "library"
+                options = ("--disable-pip-version-check", *(() if with_dependencies else ("--no-deps",)))
+                _run(sys.executable, "-m", "pip", "install", *options, "--target", target, requirement)
+                target.rename(directory)
+    return directory
 
 
 def _copy_sources(commit: str | None, directory: Path) -> None:

@@ -23,16 +23,22 @@ from cratepy.library import launcher
 from cratepy.library.launcher import free_ports as free_ports
 from cratepy.library.launcher import polls as polls
 from cratepy.library.launcher import tail as tail
+from harness.environments import install_other_versions
 from harness.fork_server import ForkedProcess, ForkServers
 
 START_TIMEOUT_S: Final = limits.LIBRARY_START_S
 
 
 def checked_out(commit: str, directory: Path) -> tuple[str, ...]:
-    """Unpack the source of a commit, and return the ``prefix`` with which a node runs that version."""
+    """Unpack the source of a commit, and return the ``prefix`` with which a node runs that version.
+
+    The libraries of which the commit needs another version than this environment has are linked beside the source.
+    """
     directory.mkdir()
     archive = subprocess.check_output(["git", "archive", commit, "cratepy"], cwd=Path(__file__).parents[1])
     subprocess.run(["tar", "x"], input=archive, cwd=directory, check=True)
+    for library in install_other_versions(commit):
+        (directory / library.name).symlink_to(library)
     return "env", "-C", str(directory)
 
 
