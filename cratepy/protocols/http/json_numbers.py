@@ -37,7 +37,7 @@ def loads(data: bytes) -> Any:
         return orjson.loads(data)
     try:
         return _floats_in_objects(_EXACT.decode(data), depth=0)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError:
         # Invalid JSON, or a number with thousands of digits. Let orjson raise, because clients know its messages.
         return orjson.loads(data)
 

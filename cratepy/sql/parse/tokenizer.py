@@ -88,10 +88,11 @@ _make_core: Final = functools.partial(
     tokens_preceding_hint=set(),
     has_bit_strings=True,
     has_hex_strings=False,
+    hex_string_whitespace=None,
     numeric_literals={},
     var_single_tokens={"$", "@"},
     string_escapes_allowed_in_raw_strings=True,
-    heredoc_tag_is_identifier=True,
+    heredoc_tag_pattern=None,
     heredoc_string_alternative=TokenType.UNKNOWN,
     keyword_trie=new_trie(key.upper() for key in (*_OPERATORS, *_COMMENTS, *_QUOTES, *_PREFIXED)),
     numbers_can_be_underscore_separated=True,
@@ -104,6 +105,7 @@ _make_core: Final = functools.partial(
     numeric_escapes_are_bytes=False,
     byte_strings_are_bytes=False,
     lone_surrogate_replacement="",
+    unquoted_path_terminators=set(),
 )
 
 

@@ -33,7 +33,7 @@ class SavedEntries:
             if not self._files.exists(self._path):
                 return []
             entries: list[AuditEntry] = make_msgpack_decoder(list[AuditEntry]).decode(self._files.read(self._path))
-        except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
+        except (OSError, msgspec.DecodeError) as error:
             logger.warning("the entries of the audit log in %s are lost: %s", self._path, error)
             return None
         return entries

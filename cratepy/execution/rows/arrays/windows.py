@@ -174,8 +174,8 @@ def _compile_frames(window: Window) -> _FindFrames:
             raise NeedsEngine
         starts = runs.starts if before is None else _find_bounds(layout, frame.unit, before, is_end=False)
         ends = runs.ends if after is None else _find_bounds(layout, frame.unit, after, is_end=True)
-        starts = np.minimum(np.maximum(starts, runs.starts), runs.ends)
-        return starts, np.minimum(np.maximum(ends, starts), runs.ends)
+        starts = np.clip(starts, runs.starts, runs.ends)
+        return starts, np.clip(ends, starts, runs.ends)
 
     return find_frames
 

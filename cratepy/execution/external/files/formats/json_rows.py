@@ -27,6 +27,7 @@ from cratepy.execution.external.files.encodings import (
     decode_leniently,
     invalid_character_error,
     is_utf8,
+    is_utf8,
 )
 from cratepy.execution.external.files.formats.json_splitting import JsonRows, JsonSplitter
 from cratepy.execution.external.files.formats.long_numbers import EXACT_JSON, has_long_fractions
@@ -198,7 +199,7 @@ def _parse_objects(
     """
     try:
         rows = state.decoder.decode_lines(data)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except (msgspec.DecodeError, RecursionError):
         return _parse_line_by_line(data, wanted, layout, chunk, state, unknown=unknown)
     if len(rows) != lines:
         # There are blank lines, so rows do not correspond to lines.
@@ -307,13 +308,14 @@ def decode_json_lines(
         try:
             found = _decode_line(text, decoder)
         except msgspec.DecodeError as error:
-            yield line, BadCopyFileFormat(chunk.faults.get(index) or f"JSON parser error: {error}")
+            if index in chunk.faults or is_utf8(text):
+                yield line, BadCopyFileFormat(chunk.faults.get(index) or f"JSON parser error: {error}")
+            else:
+                if encoding_error is None:
+                    encoding_error = invalid_character_error(decode_leniently(data[start:]), line, chunk.encoding)
+                yield line, encoding_error
         except RecursionError:
             yield line, BadCopyFileFormat("JSON parser error: the values are nested too deeply")
-        except UnicodeDecodeError:
-            if encoding_error is None:
-                encoding_error = invalid_character_error(decode_leniently(data[start:]), line, chunk.encoding)
-            yield line, encoding_error
         else:
             for record in found:
                 is_object = isinstance(record, dict | CrateError)
@@ -329,7 +331,7 @@ def _decode_line(line: bytes, decoder: msgspec.json.Decoder[Any]) -> list[Any]:
         return [_decode(line, decoder)]
     except msgspec.DecodeError:
         rows = JsonSplitter().split(line + b"\n", 1, is_last=True) if line.startswith(b"{") else JsonRows()
-        if len(rows.texts) < 2:
+        if len(rows.texts) < 2 or not is_utf8(line):
             raise
     values = []
     for text in rows.texts:
