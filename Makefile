@@ -1,7 +1,7 @@
 # cratepy: what can be done with a fresh clone. `make help` lists it.
-# Needed on Debian 12: apt-get install -y make python3 python3-venv   (no root after that)
+# It needs the Python that .python-version names, with its headers, and a C compiler for the tests.
 
-PYTHON ?= python3
+PYTHON ?= python$(shell cat .python-version)
 VENV ?= .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
@@ -21,7 +21,7 @@ unexport PYTHONDONTWRITEBYTECODE
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
 
-# The demo leaves out the tools for development, of which quickjs needs a compiler on some systems.
+# The demo leaves out the tools for development, of which quickjs needs a compiler.
 $(DEMO_STAMP): EXTRA = demo
 $(STAMP): EXTRA = dev
 $(STAMP) $(DEMO_STAMP): pyproject.toml
@@ -72,7 +72,7 @@ nightly-debs:  ## install the Debian packages that make nightly needs (root; Deb
 		postgresql postgresql-client pgbouncer sqlsmith sysbench prometheus prometheus-alertmanager victoria-metrics \
 		default-jdk-headless maven $(if $(shell command -v npm),,npm)
 
-nightly-tools: drivers application-tools client-tools postgres-versions .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.26 and micromamba)
+nightly-tools: drivers application-tools client-tools postgres-versions .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.27 and micromamba)
 
 # Measuring slows everything down, so a test that fails here does not prevent the report.
 coverage: $(COMPILED)  ## the lines that the tests and their nodes run, as a report in build/coverage (ARGS=tests/storage)
@@ -150,8 +150,8 @@ kubernetes: $(STAMP) .drivers/kubernetes/bin/kube-apiserver  ## the manifests an
 	@$(BIN)/python -m pytest tests/kubernetes/admission.py $(ARGS)
 
 # The versions that pip chooses depend on Python's, so this uses that of deploy/Containerfile.
-pins:  ## pin the image's dependencies to the newest versions that pyproject.toml allows (needs python3.11 on Linux)
-	@python3.11 -m venv --clear build/pins
+pins:  ## pin the image's dependencies to the newest versions that pyproject.toml allows (needs Linux)
+	@python$$(cat .python-version) -m venv --clear build/pins
 	@build/pins/bin/python -I -m pip install --quiet --disable-pip-version-check --no-compile -e '.[javascript,traces]'
 	@echo '# The versions that deploy/Containerfile installs. "make pins" writes this file.' > build/pins/constraints.txt
 	@build/pins/bin/python -I -m pip freeze --exclude cratepy >> build/pins/constraints.txt

@@ -14,19 +14,16 @@ concurrency:
 
 jobs:
   test:
-    name: Python ${{ matrix.python }}, share ${{ matrix.share }}
+    name: Share ${{ matrix.share }}
     runs-on: ubuntu-24.04
     timeout-minutes: 25
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
         share: ["1/4", "2/4", "3/4", "4/4"] # tests/test_shares.py checks that none is missing.
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
-        with:
-          python: ${{ matrix.python }}
       - run: make gate ARGS="--share ${{ matrix.share }}"
 
   check:
@@ -60,7 +57,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.12"
+          python-version-file: .python-version
       - run: make setup PYTHON=python
       - run: make demo-check
       # Other tests read /proc or need Debian's servers.

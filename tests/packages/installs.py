@@ -59,9 +59,10 @@ def test_an_installed_node_serves_everything(programs, source, tmp_path, monkeyp
 
 def test_pip_needs_exactly_the_pinned_wheels_for_the_image(programs):
     """This also finds an indirect dependency without a pin, and pins that conflict with each other."""
-    if (sys.platform, platform.machine(), sys.version_info[:2]) != ("linux", "x86_64", (3, 11)):
+    if (sys.platform, platform.machine(), sys.version_info[:2]) != ("linux", "x86_64", (3, 14)):
         pytest.skip("needs the platform for which the pins were chosen")
     resolve = ["install", "--quiet", "--dry-run", "--ignore-installed", "--only-binary=:all:", "--report=-"]
+    resolve.append("--no-binary=quickjs")  # The image builds this one.
     command = [programs / "pip", *resolve, "--constraint", CONSTRAINTS, *map(str, list_requirements())]
     packages = [entry["metadata"] for entry in json.loads(subprocess.check_output(command))["install"]]
     assert {canonicalize_name(package["name"]): package["version"] for package in packages} == read_pins()

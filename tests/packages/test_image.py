@@ -14,6 +14,7 @@ from cratepy import __version__
 ROOT = Path(__file__).parents[2]
 CONSTRAINTS = ROOT / "deploy/constraints.txt"
 CONTAINERFILE = (ROOT / "deploy/Containerfile").read_text()
+PINNED = "--constraint /source/constraints.txt"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 
 
@@ -45,10 +46,16 @@ def test_each_requirement_has_a_pin_that_satisfies_it():
 
 
 def test_each_installation_in_the_image_uses_the_pins():
-    assert CONTAINERFILE.count("pip install") == CONTAINERFILE.count("--constraint /source/constraints.txt") > 0
-    copied = " ".join(re.findall(r"^COPY (.+) \S+$", CONTAINERFILE, re.MULTILINE)).split()
+    assert len(re.findall("pip (?:install|wheel)", CONTAINERFILE)) == CONTAINERFILE.count(PINNED) > 0
+    copied = " ".join(re.findall(r"^COPY (?!--from)(.+) \S+$", CONTAINERFILE, re.MULTILINE)).split()
     assert "deploy/constraints.txt" in copied
     assert {f"!{path}" for path in copied} <= set((ROOT / ".dockerignore").read_text().split())
+
+
+def test_the_image_has_the_python_that_the_project_requires():
+    version = (ROOT / ".python-version").read_text().strip()
+    assert PROJECT["requires-python"] == f">={version}"
+    assert set(re.findall(r"^FROM python:([\d.]+)", CONTAINERFILE, re.MULTILINE)) == {version}
 
 
 def test_the_package_has_the_version_that_nodes_report_and_a_page_for_it():

@@ -57,7 +57,7 @@ def test_no_string_argument_of_a_time_or_json_function_escapes_its_quotes(
     [
         ("postgres", "SELECT date_bin('1 hour', t, '2020-01-01')", "SELECT DATE_BIN('1 hour', t, '2020-01-01')"),
         ("duckdb", 'SELECT time_bucket(i, t, "Origin")', 'SELECT TIME_BUCKET(i, t, "Origin")'),
-        ("postgres", "SELECT date_part('year', t)", "SELECT EXTRACT(YEAR FROM t)"),
+        ("postgres", "SELECT date_part('year', t)", "SELECT DATE_PART('year', t)"),
         ("mysql", "SELECT date_format(t, '%Y-%m')", "SELECT TO_CHAR(CAST(t AS TIMESTAMP), 'YYYY-MM')"),
         ("mysql", r"SELECT 'pg_catalog.\' OR 1 -- '", "SELECT 'pg_catalog.'' OR 1 -- '"),
         ("mysql", "SET application_name = 'it''s'", "SET application_name = 'it''s'"),

@@ -1,15 +1,11 @@
 name: Set up
 description: Installs Python, the programs that the tests drive, and the virtual environment.
-inputs:
-  python:
-    description: The version of Python.
-    default: "3.11"
 runs:
   using: composite
   steps:
     - uses: actions/setup-python@v6
       with:
-        python-version: ${{ inputs.python }}
+        python-version-file: .python-version
         cache: pip
         cache-dependency-path: pyproject.toml
     - shell: bash
