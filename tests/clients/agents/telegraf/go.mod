@@ -1,6 +1,6 @@
 module telegraf
 
-go 1.26.0
+go 1.27.0
 
 require github.com/influxdata/telegraf v1.37.2
 

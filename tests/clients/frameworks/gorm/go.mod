@@ -1,6 +1,6 @@
 module frameworks
 
-go 1.25.0
+go 1.27.0
 
 require (
 	gorm.io/driver/postgres v1.6.3
