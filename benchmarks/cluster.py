@@ -64,7 +64,7 @@ def _time_until_acknowledged(nodes: Sequence[Node], statement: str, *, timeout_s
         for node in nodes:
             try:
                 node.sql(statement, timeout_s=5)
-            except (OSError, SqlError, ValueError):
+            except OSError, SqlError, ValueError:
                 continue
             return time.monotonic() - started
         time.sleep(0.005)

@@ -150,7 +150,7 @@ class _Clients:
         while not self._is_over.is_set():
             try:
                 self._node.sql("UPDATE t SET n = n + 1 WHERE id = 1", timeout_s=_WRITER_TIMEOUT_S)
-            except (SqlError, OSError):
+            except SqlError, OSError:
                 continue
             self.successes.append(time.monotonic())
 

@@ -71,7 +71,7 @@ class Agents(threading.Thread):
         for attempts_left in reversed(range(_ROUNDS_MAX * len(nodes))):
             try:
                 self.post(nodes[next(self._turns) % len(nodes)].url + request.path, request.body, headers)
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 if not attempts_left or self._is_ending.wait(0 if attempts_left % len(nodes) else _RETRY_S):
                     raise
                 self.retries += 1

@@ -107,7 +107,7 @@ class Node(launcher.Node):
         """Return True if the node has joined the cluster and answers queries."""
         try:
             self.sql("SELECT 1", timeout_s=2.0)
-        except (OSError, SqlError, ValueError):
+        except OSError, SqlError, ValueError:
             return False
         return True
 

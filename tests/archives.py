@@ -7,7 +7,6 @@ from pathlib import Path
 
 
 def unpack(archive: Path, directory: Path) -> None:
-    """Extract a tar archive into the directory, with the safe filter on a Python that has one (3.11.4 and later)."""
+    """Extract a tar archive into the directory."""
     with tarfile.open(archive) as files:
-        files.extraction_filter = getattr(tarfile, "data_filter", None)
-        files.extractall(directory)
+        files.extractall(directory, filter="data")

@@ -149,7 +149,7 @@ def pki(tmp_path_factory: pytest.TempPathFactory) -> Path:
         subprocess.run(["openssl", *arguments], cwd=path, check=True, capture_output=True)
 
     new = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
-    usage = ("-addext", "keyUsage=critical,keyCertSign")  # Python 3.13 and later refuse an authority without it.
+    usage = ("-addext", "keyUsage=critical,keyCertSign")  # Python refuses an authority without it.
     openssl("req", "-x509", *new, *usage, "-days", "2", "-keyout", "ca.key", "-out", "ca.pem", "-subj", "/CN=authority")
     (path / "names").write_text("subjectAltName=IP:127.0.0.1")
     for name in ("server", "newer", "ann"):

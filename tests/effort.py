@@ -1,17 +1,12 @@
 """Chooses between the short form of a test, which the gate runs, and its long form, and provides its seeds."""
 
-from typing import TypeVar
-
-T = TypeVar("T")
-Seed = TypeVar("Seed", int, str)
-
 #: True under ``pytest --long``. It is set before the tests are imported.
 is_long = False
 #: The value of ``pytest --seed``. The nightly run passes a new one every time.
 first_seed = 0
 
 
-def choose(*, short: T, long: T) -> T:
+def choose[T](*, short: T, long: T) -> T:
     """Return the number of seeds, examples or steps for the form that is being run."""
     return long if is_long else short
 
@@ -21,7 +16,7 @@ def seeds(*, short: int, long: int) -> range:
     return range(first_seed, first_seed + choose(short=short, long=long))
 
 
-def seed(usual: Seed) -> Seed:
+def seed[Seed: (int, str)](usual: Seed) -> Seed:
     """Return the seed of a single generator, which is the usual one unless ``--seed`` is given."""
     if isinstance(usual, str):
         return f"{usual}/{first_seed}" if first_seed else usual

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from benchmarks.common import Claim
 from benchmarks.machine_data import dashboards, ingest, soak
@@ -21,7 +21,6 @@ from harness.processes import Node
 
 #: The aims of this benchmark are ratios to release 0.1.0.
 COMMIT = os.environ.get("BENCH_COMMIT", "d204bc2")
-_Run = TypeVar("_Run")
 
 FULL_HOURS: Final = 28
 #: The part ``history`` stores this many times the hours.
@@ -67,7 +66,7 @@ def run(options: Options | None = None) -> list[Claim]:
         return claims
 
 
-def _median(runs: Sequence[_Run], figure: Callable[[_Run], float]) -> _Run:
+def _median[Run](runs: Sequence[Run], figure: Callable[[Run], float]) -> Run:
     return sorted(runs, key=figure)[len(runs) // 2]
 
 

@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from benchmarks.common import Claim
 from benchmarks.machine_data import dashboards
@@ -30,7 +30,6 @@ _INFLUXDB: Final = "InfluxDB"
 OTHER_SERVERS: Final = (EARLIER, DuckDB.name, _INFLUXDB)
 #: How many times the cost of the cheapest spelling the dearest one may have.
 SPELLING_AIM: Final = 2
-_Key = TypeVar("_Key")
 
 
 class _Bench:
@@ -75,7 +74,7 @@ class _Bench:
         is_on = self.options.is_profiled
         return profile(self.start(OURS).list_processes()[0].pid) if is_on else contextlib.nullcontext()
 
-    def take_turns(self, loads: Mapping[_Key, Callable[[], Cost]], rounds: int | None = None) -> dict[_Key, Cost]:
+    def take_turns[Key](self, loads: Mapping[Key, Callable[[], Cost]], rounds: int | None = None) -> dict[Key, Cost]:
         """Run the loads in turn several times, and return the run of each that has the median processor time."""
         with self.profiling():
             turns = [[load() for load in loads.values()] for _ in range(rounds or self.rounds)]

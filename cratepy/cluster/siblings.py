@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import trio
@@ -21,23 +21,22 @@ logger = logging.getLogger(__name__)
 
 #: How long a process waits for the metrics of another process of its machine, or for the outcome of a cancel request.
 SIBLING_ANSWER_S: Final = 3.0
-_Reply = TypeVar("_Reply")
 
 
-async def ask_siblings(
-    cluster: ClusterService, action: str, request: msgspec.Struct, reply_type: type[_Reply]
-) -> list[_Reply]:
+async def ask_siblings[Reply](
+    cluster: ClusterService, action: str, request: msgspec.Struct, reply_type: type[Reply]
+) -> list[Reply]:
     """Send a request to the other processes of this machine, and return the replies that arrive in time."""
     me = cluster.state.nodes.get(cluster.node_id)
     nodes = () if me is None else find_machine_nodes(cluster.state, get_machine_id(me))
     return await ask_other_nodes(cluster, nodes, action, request, reply_type)
 
 
-async def ask_other_nodes(
-    cluster: ClusterService, nodes: Iterable[NodeInfo], action: str, request: msgspec.Struct, reply_type: type[_Reply]
-) -> list[_Reply]:
+async def ask_other_nodes[Reply](
+    cluster: ClusterService, nodes: Iterable[NodeInfo], action: str, request: msgspec.Struct, reply_type: type[Reply]
+) -> list[Reply]:
     """Do the same for any nodes that know the action, except this one."""
-    replies: list[_Reply] = []
+    replies: list[Reply] = []
 
     async def ask(node: NodeInfo) -> None:
         try:

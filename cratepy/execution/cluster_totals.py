@@ -84,7 +84,7 @@ class ClusterTotals:
                 replies.append(
                     await transport.request(node.id, action, request, reply_type=NodeTotals, timeout_s=TOTALS_ANSWER_S)
                 )
-            except (CrateError, PeerUnavailable, RequestTimeout):
+            except CrateError, PeerUnavailable, RequestTimeout:
                 context.warnings[f"{warning}, which did not answer"] = None
 
         async with trio.open_nursery() as nursery:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import NoneType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -39,7 +39,7 @@ from cratepy.types.values import INTEGER_RANGES
 
 #: Converts a non-null SQL value to the value that a column stores. It raises a Python, Arrow or CrateError exception if
 #: the value needs the columnar path.
-ValueConverter: TypeAlias = Callable[[Any], Any]
+type ValueConverter = Callable[[Any], Any]
 
 #: The element kinds of arrays that the single-row path supports.
 _ELEMENTS: Final = INTEGER_KINDS | FLOAT_KINDS | TIMESTAMP_KINDS | {

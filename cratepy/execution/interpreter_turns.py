@@ -8,14 +8,10 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Final, TypeVar, TypeVarTuple
+from typing import Final
 
 #: How long a small scan waits for one that another thread is running, before it runs beside it.
 INTERPRETER_TURN_S: Final = 0.02
-
-
-_Result = TypeVar("_Result")
-_Arguments = TypeVarTuple("_Arguments")
 
 
 class Turns:
@@ -29,7 +25,7 @@ class Turns:
         #: Identifies the call whose turn it is.
         self._holder: object | None = None
 
-    def run(self, function: Callable[[*_Arguments], _Result], *arguments: *_Arguments) -> _Result:
+    def run[*Arguments, Result](self, function: Callable[[*Arguments], Result], *arguments: *Arguments) -> Result:
         """Wait for a turn on the current thread, and call the function."""
         turn = object()
         with self._changed:

@@ -61,7 +61,7 @@ class LockReports:
                         node.id, _READ, Ids([]), reply_type=LockReport, timeout_s=LOCK_REPORT_ANSWER_S
                     )
                 )
-            except (CrateError, PeerUnavailable, RequestTimeout):
+            except CrateError, PeerUnavailable, RequestTimeout:
                 warning = f"the transactions and locks of node {node.name} are missing: it did not answer"
                 context.warnings[warning] = None
 

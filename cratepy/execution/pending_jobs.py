@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
-from typing import Any, TypeAlias
+from typing import Any
 
 import pyarrow as pa
 
@@ -17,7 +17,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.jobs import Job, JobRegistry
 
 #: The number of rows written, or the rows of a query.
-Answer: TypeAlias = int | list[tuple[Any, ...]] | pa.RecordBatch
+type Answer = int | list[tuple[Any, ...]] | pa.RecordBatch
 #: Returns how many rows of a query's result the caller can encode without waiting.
 CountInlineRows = Callable[[], float]
 #: The completion callback.

@@ -7,7 +7,7 @@ repeats no work. After that, only a query that has not returned rows is repeated
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
 #: Attempts of an UPDATE of a primary key. A table runs one at a time, which costs each waiting one an attempt.
 KEY_UPDATE_ATTEMPTS_MAX: Final = 200
 
-_T = TypeVar("_T")
 #: The plans that may run again however far they have got.
 _REPEATABLE_PLANS: Final = (QueryPlan, RefreshPlan, OptimizePlan, ResizePlan, KeyUpdatePlan)
 
@@ -63,13 +62,13 @@ class RoutingRetrier:
         #: Supplied by the server, the only layer that may import both the compiler and the executor.
         self.recompile = recompile
 
-    async def run_with_retries(
+    async def run_with_retries[T](
         self,
         job: Job,
         compiled: CompiledStatement,
         context: StatementContext,
-        attempt: Callable[[CompiledStatement], Awaitable[_T]],
-    ) -> _T:
+        attempt: Callable[[CompiledStatement], Awaitable[T]],
+    ) -> T:
         """Call ``attempt`` and return its result, recompiling and retrying whenever it raises StaleRouting.
 
         Raises ShardUnavailable after too many attempts.
@@ -101,9 +100,9 @@ class RoutingRetrier:
                     compiled = await self.recompile(compiled, context, (), None)
         raise ShardUnavailable(f"routing kept changing; gave up after {attempts} attempts")
 
-    async def run_query_with_retries(
-        self, job: Job, query: QueryPlan, attempt: Callable[[QueryPlan], Awaitable[_T]]
-    ) -> _T:
+    async def run_query_with_retries[T](
+        self, job: Job, query: QueryPlan, attempt: Callable[[QueryPlan], Awaitable[T]]
+    ) -> T:
         """Call ``attempt`` with a query of a running statement, and return its result.
 
         If the statement may have written rows by then, the query alone is planned again and repeated after

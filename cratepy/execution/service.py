@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
 from itertools import chain, repeat
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import pyarrow as pa
 import trio
@@ -129,7 +129,6 @@ if TYPE_CHECKING:
 #: COPY statements that run in the background with no waiting client.
 BACKGROUND_COPIES_MAX: Final = 16
 
-_T = TypeVar("_T")
 log = logging.getLogger(__name__)
 
 
@@ -378,14 +377,14 @@ class ExecutionService:
         run = partial(self._execute_job, timeout_s=timeout_s)
         return await self._enforce_keys(compiled, context, run, skips_rows=_skips_rows(compiled, context))
 
-    async def _enforce_keys(
+    async def _enforce_keys[T](
         self,
         compiled: CompiledStatement,
         context: StatementContext,
-        run: Callable[[CompiledStatement, StatementContext], Awaitable[_T]],
+        run: Callable[[CompiledStatement, StatementContext], Awaitable[T]],
         *,
         skips_rows: bool = False,
-    ) -> _T:
+    ) -> T:
         """Call ``run``, and give it the transaction that its foreign keys need if the session has none."""
         if not compiled.needs_transaction:
             try:
@@ -709,13 +708,13 @@ class ExecutionService:
             infer_type=infer_column_type,
         )
 
-    async def _run_job(
+    async def _run_job[T](
         self,
         job: Job,
         compiled: CompiledStatement,
         context: StatementContext,
-        run: Callable[[CompiledStatement], Awaitable[_T]],
-    ) -> _T:
+        run: Callable[[CompiledStatement], Awaitable[T]],
+    ) -> T:
         """Call ``run`` with the plan, again while its routing is stale, and fail the job if it raises."""
         CURRENT_USER.set(context.user)
         before = self._cluster.state

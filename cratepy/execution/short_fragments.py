@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -41,7 +41,6 @@ INLINE_TURN_WORK_NS: Final = 8_000_000
 INLINE_BACKOFF_DOUBLINGS_MAX: Final = 4
 #: The turns of the event loop that a short fragment waits for, before it takes a worker thread instead.
 INLINE_TURNS_AWAITED_MAX: Final = 16
-_T = TypeVar("_T")
 #: Returns the inputs of a fragment's leaves. It may be called more than once.
 ReadInputs = Callable[[], Sequence[FragmentInput]]
 
@@ -106,7 +105,7 @@ class ShortFragments:
             if turn == self._turn:
                 self._spent, self._turn = 0, turn + 1
 
-    def run_in_one_turn(self, work: Callable[[], _T]) -> _T:
+    def run_in_one_turn[T](self, work: Callable[[], T]) -> T:
         """Run the fragments of one query with a whole turn's budget, so that earlier queries do not cut it short."""
         earlier, self._spent = self._spent, 0
         try:

@@ -130,7 +130,7 @@ def read_text(text: str, data_type: DataType) -> Any:
     if data_type.element is not None and text.startswith("{"):
         try:
             return _read_elements(parsing.parse_array(text), innermost(data_type))
-        except (ValueError, CrateError):
+        except ValueError, CrateError:
             return text
     return text
 

@@ -52,7 +52,7 @@ def read_stored_value(value: Any, data_type: DataType) -> Any:
         return elements if elements.count(None) == value.count(None) else None
     try:
         return cast_json_value(value, data_type)
-    except (CrateError, TypeError):
+    except CrateError, TypeError:
         return None
 
 

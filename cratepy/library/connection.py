@@ -252,6 +252,6 @@ def _decode_error(reply: Reply) -> SqlError:
     try:
         error = json.loads(reply.body)["error"]
         return SqlError(error["message"], error["code"], sqlstate)
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         text = reply.body[:LIBRARY_ERROR_BYTES_MAX].decode(errors="replace").strip()
         return SqlError(text or reply.reason, reply.status * 10, sqlstate)

@@ -99,7 +99,7 @@ class Node:
                 if json.loads(connection.send("/_sql", question, headers).body)["rows"] != [[members]]:
                     return False
                 connection.send(f"/health/ready?level={level}")
-            except (Error, ValueError):
+            except Error, ValueError:
                 return False
         return True
 

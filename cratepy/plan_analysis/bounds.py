@@ -296,7 +296,7 @@ def _to_comparable(values: list[Any], column_kind: TypeKind, compared_kind: Type
         if compared_kind == TypeKind.REAL:
             # The real 0.1 is stored as 0.10000000149…, so the constant is rounded in the same way.
             numbers = [_REAL.unpack(_REAL.pack(number))[0] for number in numbers]
-    except (ArithmeticError, TypeError, ValueError):
+    except ArithmeticError, TypeError, ValueError:
         return None
     if any(number != number for number in numbers):
         return None  # NaN is never a bound.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -19,11 +19,10 @@ from cratepy.types.data_types import DOUBLE, INTERVAL, TEXT, DataType, with_mill
 #: The nodes of an expression whose operands are copied for a node of an earlier version.
 UNBOUND_NODES_MAX: Final = 10_000
 
-_T = TypeVar("_T")
 _Fold = Callable[[Sequence[Expression]], list[Expression]]
 
 
-def inline_bound_operands(plan: _T) -> _T:
+def inline_bound_operands[T](plan: T) -> T:
     """Return the plan or plan node with each ``_bind`` call replaced by its body, with the operands inlined.
 
     ``_bind`` computes operands once for repeated use, and nodes of an earlier version do not support it. Raise
@@ -37,7 +36,7 @@ def inline_bound_operands(plan: _T) -> _T:
         rewritten = replace(plan, **fields)
         if isinstance(rewritten, Call) and rewritten.function == BIND:
             rewritten = _expand(rewritten)
-    result: _T = rewritten
+    result: T = rewritten
     return result
 
 

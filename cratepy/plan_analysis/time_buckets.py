@@ -122,7 +122,7 @@ class TimeBucket:
             if operator not in ("op_>", "op_>="):
                 # "bucket < 10:00" ends just before 10:00, and "bucket <= 10:00" just before 11:00.
                 high = self._find_first(value, is_above=operator != "op_<") - 1
-        except (CrateError, LookupError):
+        except CrateError, LookupError:
             return None
         return TickRange(low, high)
 

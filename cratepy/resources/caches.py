@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Container
 from contextlib import suppress
 from enum import StrEnum, auto
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from weakref import WeakSet
 
 from cratepy.support.records import dataclass
@@ -20,10 +20,6 @@ from cratepy.support.records import dataclass
 CACHE_SECOND_CHANCES_MAX: Final = 256
 #: The details of a plan are dropped when this many sweeps in a row find them unused, which takes ten minutes.
 CACHE_IDLE_SWEEPS_MAX: Final = 30
-
-_K = TypeVar("_K")
-_V = TypeVar("_V")
-_T = TypeVar("_T")
 
 
 class CacheName(StrEnum):
@@ -79,8 +75,8 @@ COUNTERS: Final = {name: CacheCounters() for name in CacheName}
 
 
 @dataclass(slots=True)
-class _Entry(Generic[_V]):
-    value: _V
+class _Entry[V]:
+    value: V
     version: object
     size: int
     is_used: bool = False
@@ -103,7 +99,7 @@ class CountedCache:
         self._counters.size_limit -= self.size_limit
 
 
-class Cache(CountedCache, Generic[_K, _V]):
+class Cache[K, V](CountedCache):
     """A cache whose entries' sizes add up to at most ``size_limit``, in the unit of its name. Any thread may use it.
 
     With ``is_by_table``, each key is the uuid of a table or partition, or a tuple that begins with one. Such an entry
@@ -114,10 +110,10 @@ class Cache(CountedCache, Generic[_K, _V]):
 
     def __init__(self, name: CacheName, size_limit: int, *, is_by_table: bool = False) -> None:
         super().__init__(name, size_limit)
-        self._entries: OrderedDict[_K, _Entry[_V]] = OrderedDict()
+        self._entries: OrderedDict[K, _Entry[V]] = OrderedDict()
         self._usual_limit = size_limit
         #: The keys of entries that keep the memory of another cache's evicted entries alive, until `drop_released`.
-        self.released: list[_K] = []
+        self.released: list[K] = []
         if is_by_table or name is CacheName.PLAN_DETAILS:
             with _SWEPT_LOCK:
                 (_BY_TABLE if is_by_table else _SWEPT).add(self)
@@ -125,7 +121,7 @@ class Cache(CountedCache, Generic[_K, _V]):
             with _SWEPT_LOCK:
                 _OF_COLUMNS.add(self)
 
-    def get(self, key: _K, version: object = None) -> _V | None:
+    def get(self, key: K, version: object = None) -> V | None:
         """Return the value of a key, or None if there is none or it was stored with another version."""
         entry = self._entries.get(key)
         if entry is None or (entry.version is not version and entry.version != version):
@@ -135,7 +131,7 @@ class Cache(CountedCache, Generic[_K, _V]):
         entry.is_used = True
         return entry.value
 
-    def get_through(self, key: _K, use: Callable[[_V], _T | None]) -> _T | None:
+    def get_through[T](self, key: K, use: Callable[[V], T | None]) -> T | None:
         """Return what ``use`` makes of the value of a key. It returns None for an outdated value, which is a miss."""
         entry = self._entries.get(key)
         if entry is None or (found := use(entry.value)) is None:
@@ -145,7 +141,7 @@ class Cache(CountedCache, Generic[_K, _V]):
         entry.is_used = True
         return found
 
-    def get_or_build(self, key: _K, build: Callable[[], tuple[_V, int]]) -> _V:
+    def get_or_build(self, key: K, build: Callable[[], tuple[V, int]]) -> V:
         """Return the value of a key, or store the value and size that ``build`` returns. Two threads may both build."""
         entry = self._entries.get(key)
         if entry is None:
@@ -156,12 +152,12 @@ class Cache(CountedCache, Generic[_K, _V]):
         entry.is_used = True
         return entry.value
 
-    def peek(self, key: _K) -> _V | None:
+    def peek(self, key: K) -> V | None:
         """Return the value of a key, or None, without counting that as a use."""
         entry = self._entries.get(key)
         return None if entry is None else entry.value
 
-    def put(self, key: _K, value: _V, version: object = None, *, size: int = 1) -> _V:
+    def put(self, key: K, value: V, version: object = None, *, size: int = 1) -> V:
         """Store a value in place of the key's earlier one, and return it. One that exceeds the limit is not kept."""
         with self._lock:
             entries, chances = self._entries, CACHE_SECOND_CHANCES_MAX
@@ -182,13 +178,13 @@ class Cache(CountedCache, Generic[_K, _V]):
             self._grow(size)
         return value
 
-    def remove(self, key: _K) -> None:
+    def remove(self, key: K) -> None:
         """Remove the entry of a key, if there is one. It does not count as evicted."""
         with self._lock:
             if (entry := self._entries.pop(key, None)) is not None:
                 self._grow(-entry.size)
 
-    def remove_where(self, is_dead: Callable[[_K], bool]) -> None:
+    def remove_where(self, is_dead: Callable[[K], bool]) -> None:
         """Remove the entries whose keys satisfy ``is_dead``. They do not count as evicted."""
         with self._lock:
             self._grow(-sum(self._entries.pop(key).size for key in list(filter(is_dead, self._entries))))
@@ -224,7 +220,7 @@ class Cache(CountedCache, Generic[_K, _V]):
             self._counters.size_limit += self._usual_limit + size - self.size_limit
             self.size_limit = self._usual_limit + size
 
-    def list_keys(self) -> list[_K]:
+    def list_keys(self) -> list[K]:
         """Return the keys, the oldest first."""
         with self._lock:
             return list(self._entries)

@@ -22,7 +22,7 @@ import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from cratepy import limits
 from cratepy.errors import Condition, StatementTooComplex
@@ -37,8 +37,6 @@ COMPILE_STEP_NS: Final = 1_000
 #: The estimated work that a lookup by key may do on the event loop. One request can make many of them.
 INLINE_LOOKUP_WORK_NS: Final = 512 * limits.KIB
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 #: The cost of what the event loop must never do, such as a refresh.
 TOO_SLOW: Final = 2**40
@@ -68,7 +66,7 @@ class WorkBudget:
         #: Any thread may set this, to end a compilation at its next step.
         self.is_cancelled = False
 
-    def run(self, work: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    def run[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Return the result of ``work``, or raise NeedsWorkerThread before it exceeds the budget.
 
         Within another budget, this one is at most what the other has left, and its work is charged to both.
@@ -90,7 +88,7 @@ class WorkBudget:
 _BUDGET: Final[ContextVar[WorkBudget | None]] = ContextVar("work_budget", default=None)
 
 
-def run_if_warm(work: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T | None:
+def run_if_warm[**P, T](work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T | None:
     """Return the result of a lookup, or None if it was interrupted because too much of what it reads is not cached."""
     try:
         return WorkBudget(INLINE_LOOKUP_WORK_NS).run(work, *args, **kwargs)
@@ -98,7 +96,7 @@ def run_if_warm(work: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> 
         return None
 
 
-def run_to_fill_cache(work: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
+def run_to_fill_cache[**P, T](work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Return the result of work that the caller caches, so that none of it counts as work of a repetition."""
     budget = _BUDGET.get()
     repeated_ns = 0 if budget is None else budget.repeated_ns

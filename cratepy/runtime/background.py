@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from dataclasses import field, replace
 from enum import Enum
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -36,8 +36,6 @@ TASK_RETRY_DOUBLINGS_MAX: Final = 7
 TASK_FAILURE_SHOWN_MS: Final = 3_600_000
 #: The number of failing subjects that a node remembers for each task, and of logged errors for all tasks.
 TASK_FAILURES_KEPT_MAX: Final = 1_000
-
-_T = TypeVar("_T")
 
 
 class Task(Enum):
@@ -299,7 +297,7 @@ class TaskSupervisor:
             self.record_success(task, subject)
         return caught[0] if caught else None
 
-    async def _run_once(self, _task: Task, work: Callable[[], Awaitable[_T]]) -> _T:
+    async def _run_once[T](self, _task: Task, work: Callable[[], Awaitable[T]]) -> T:
         """Call the work of a task. Every round and every try passes through here, so tests inject their errors here."""
         return await work()
 

@@ -8,17 +8,15 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import trio
 
-T = TypeVar("T")
-U = TypeVar("U")
 #: A callback for the end of an operation that has no result. It receives the error, or None on success.
 OnDone = Callable[[BaseException | None], None]
 
 
-class Future(Generic[T]):
+class Future[T]:
     """A value or an error that is set once. Use it only on the event loop.
 
     Cancelling a task that waits does not stop the operation, because its outcome would then be unknown.
@@ -53,7 +51,7 @@ class Future(Generic[T]):
         else:
             self._listeners += (listener,)
 
-    def then(self, convert: Callable[[T, BaseException | None], U]) -> Future[U]:
+    def then[U](self, convert: Callable[[T, BaseException | None], U]) -> Future[U]:
         """Return a future for what ``convert`` makes of this future's value and error. ``convert`` must not raise."""
         converted: Future[U] = Future()
         self.when_complete(lambda value, error: converted.complete(convert(value, error)))

@@ -10,11 +10,9 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
-
-_Result = TypeVar("_Result")
 
 
 class LoopThread:
@@ -42,7 +40,7 @@ class LoopThread:
 
         return cancel
 
-    async def run(self, coroutine: Coroutine[Any, Any, _Result]) -> _Result:
+    async def run[Result](self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         """Run the coroutine on the asyncio loop from a trio task, and return its result or raise its error.
 
         Cancelling the task cancels the coroutine, without waiting for it to end.

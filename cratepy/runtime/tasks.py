@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar, TypeVarTuple, cast
+from typing import cast
 
 import trio
 
@@ -16,18 +16,15 @@ from cratepy.errors import drop_tracebacks
 from cratepy.runtime.abandonment import IS_ABANDONED, report_abandoned
 from cratepy.runtime.loop_priority import LoopPriority
 
-_T = TypeVar("_T")
-_Args = TypeVarTuple("_Args")
 
-
-async def run_concurrently(items: Sequence[_T], work: Callable[[_T], Awaitable[None]]) -> None:
+async def run_concurrently[T](items: Sequence[T], work: Callable[[T], Awaitable[None]]) -> None:
     """Call ``work`` on all items concurrently. The first failure cancels the others and is raised."""
     if len(items) == 1:
         await work(items[0])
         return
     failures: list[Exception] = []
 
-    async def guarded(item: _T) -> None:
+    async def guarded(item: T) -> None:
         try:
             await work(item)
         except Exception as failure:
@@ -45,7 +42,7 @@ async def run_concurrently(items: Sequence[_T], work: Callable[[_T], Awaitable[N
         failures.clear()
 
 
-async def run_in_turns(items: Iterable[_T], work: Callable[[_T], Awaitable[None]], *, tasks: int) -> None:
+async def run_in_turns[T](items: Iterable[T], work: Callable[[T], Awaitable[None]], *, tasks: int) -> None:
     """Like :func:`run_concurrently`, but work on at most ``tasks`` items at a time, and start them in order."""
     waiting = iter(items)
 
@@ -56,12 +53,12 @@ async def run_in_turns(items: Iterable[_T], work: Callable[[_T], Awaitable[None]
     await run_concurrently(range(tasks), take_turns)
 
 
-async def run_in_thread(
-    function: Callable[[*_Args], _T],
-    *args: *_Args,
+async def run_in_thread[*Args, T](
+    function: Callable[[*Args], T],
+    *args: *Args,
     limiter: trio.CapacityLimiter | None = None,
     abandon_on_cancel: bool = False,
-) -> _T:
+) -> T:
     """Like ``trio.to_thread.run_sync``, which puts every error of a function into a cycle with the function's frames.
 
     Use this for a function that reads a shard, or that a statement may abandon.
@@ -69,7 +66,7 @@ async def run_in_thread(
     errors: list[Exception] = []
     is_awaited, is_running = True, False
 
-    def call() -> tuple[_T] | None:
+    def call() -> tuple[T] | None:
         nonlocal is_running
         is_running = True
         IS_ABANDONED.set(lambda: not is_awaited)
@@ -98,18 +95,18 @@ async def run_in_thread(
             _discard(errors)
 
 
-async def run_stoppable(
-    function: Callable[[*_Args], _T], *args: *_Args, limiter: trio.CapacityLimiter | None = None
-) -> _T:
+async def run_stoppable[*Args, T](
+    function: Callable[[*Args], T], *args: *Args, limiter: trio.CapacityLimiter | None = None
+) -> T:
     """Run a function on a thread, and wait for its end even after a cancellation, which tells it that it is abandoned.
 
     Use this for work that changes something, and that evaluates what users have written.
     """
     is_cancelled = False
-    results: list[_T] = []
+    results: list[T] = []
     errors: list[Exception] = []
 
-    def call() -> _T:
+    def call() -> T:
         IS_ABANDONED.set(lambda: is_cancelled)
         return function(*args)
 
@@ -141,7 +138,7 @@ async def run_stoppable(
         _discard(errors)
 
 
-async def run_with_priority(priority: LoopPriority, main: Callable[[], Awaitable[_T]]) -> _T:
+async def run_with_priority[T](priority: LoopPriority, main: Callable[[], Awaitable[T]]) -> T:
     """Run the main task of the event loop to which threads give way."""
     token, instrument = trio.lowlevel.current_trio_token(), cast("trio.abc.Instrument", priority)
 

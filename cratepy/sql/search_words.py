@@ -20,13 +20,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Hashable, Mapping
 from dataclasses import replace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.search_readings import Reading, list_terms, replace_terms
 from cratepy.sql.parse.search_syntax import Condition, Term
-
-_Answer = TypeVar("_Answer")
 
 
 class _Search(NamedTuple):
@@ -81,7 +79,7 @@ class SearchWords:
             self._variable_terms.update(range(first_term, len(self._terms)))
         return hidden
 
-    def ask(self, term: Term, question: Callable[..., _Answer], *arguments: Hashable) -> _Answer:
+    def ask[Answer](self, term: Term, question: Callable[..., Answer], *arguments: Hashable) -> Answer:
         """Return the answer to a question about a term's value. The plan then serves only values with that answer."""
         answer = question(self._terms[term.number], *arguments)
         self._answers[question, term.number, arguments] = answer

@@ -82,7 +82,7 @@ def _resync_new_copy(files: FileSystem, directory: Path, names: Sequence[str]) -
         payloads = list(reader)
         if len(payloads) != 1 or reader.has_tail or decode_record(payloads[0])[0].kind != "birth":
             return False
-    except (ShardFailed, msgspec.MsgspecError, struct.error):
+    except ShardFailed, msgspec.MsgspecError, struct.error:
         return False  # The file is torn, so it was never durable.
     file = files.append(path, at=0)
     try:

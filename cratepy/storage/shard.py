@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -102,8 +102,6 @@ from cratepy.storage.unique.duplicates import find_duplicate
 from cratepy.storage.write.writer import ShardWriter
 from cratepy.types.time_spans import Spans, cover
 
-T = TypeVar("T")
-Q = TypeVar("Q")
 #: How many times a search is tried when a merge removes its segments before it has opened them.
 _STATE_ATTEMPTS: Final = 8
 
@@ -707,7 +705,9 @@ class Shard:
         """
         return self._core.text.view_failure
 
-    def _search_indexed(self, ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T], question: Q) -> T:
+    def _search_indexed[Q, T](
+        self, ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T], question: Q
+    ) -> T:
         """Call ``ask`` on text indexes that have all refreshed rows. Raises SegmentBuildFailed and DiskFull.
 
         Refreshed rows of the write buffer become a segment first, and so do those of the next refreshes. While a full
@@ -734,13 +734,13 @@ class Shard:
             return False
         try:
             self.build_segment()
-        except (DiskFull, CopiesBehind):
+        except DiskFull, CopiesBehind:
             if not is_indexable:
                 raise
             return False
         return True
 
-    def _search_with_retry(
+    def _search_with_retry[Q, T](
         self,
         ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T],
         question: Q,

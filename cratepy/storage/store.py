@@ -172,7 +172,7 @@ class ShardStore:
                 self._sync_parent_directories(directory, is_new=opened.was_created)
                 if len(self._active) >= limits.ACTIVE_SHARDS_SOFT_MAX:
                     opened.make_idle()
-            except (OSError, CrateError):
+            except OSError, CrateError:
                 opened.close()
                 raise
         except BaseException:

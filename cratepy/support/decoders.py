@@ -14,17 +14,15 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, overload
 
 import msgspec
-
-_Value = TypeVar("_Value")
 
 _FIRST_USE: Final = threading.Lock()
 
 
 @overload
-def make_json_decoder(type: type[_Value]) -> msgspec.json.Decoder[_Value]: ...
+def make_json_decoder[Value](type: type[Value]) -> msgspec.json.Decoder[Value]: ...
 @overload
 def make_json_decoder(type: Any) -> msgspec.json.Decoder[Any]: ...
 def make_json_decoder(type: Any) -> msgspec.json.Decoder[Any]:
@@ -34,7 +32,7 @@ def make_json_decoder(type: Any) -> msgspec.json.Decoder[Any]:
 
 
 @overload
-def make_msgpack_decoder(type: type[_Value]) -> msgspec.msgpack.Decoder[_Value]: ...
+def make_msgpack_decoder[Value](type: type[Value]) -> msgspec.msgpack.Decoder[Value]: ...
 @overload
 def make_msgpack_decoder(type: Any) -> msgspec.msgpack.Decoder[Any]: ...
 def make_msgpack_decoder(type: Any) -> msgspec.msgpack.Decoder[Any]:

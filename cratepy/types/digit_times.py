@@ -62,7 +62,7 @@ def spell_digit_times(value: Any, target: DataType) -> Any:
         return value
     try:
         return _spell_inside(value, target)
-    except (CrateError, ValueError):
+    except CrateError, ValueError:
         return value
 
 

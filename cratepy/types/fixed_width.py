@@ -14,8 +14,8 @@ import pyarrow as pa
 #: For the id of each fixed-width Arrow type, the NumPy type of its values.
 _NUMPY_TYPES: Final[dict[int, np.dtype]] = {
     **{
-        pa.from_numpy_dtype(kind).id: kind
-        for kind in map(np.dtype, ("i1", "i2", "i4", "i8", "u1", "u2", "u4", "u8", "f2", "f4", "f8"))
+        pa.from_numpy_dtype(np.dtype(code)).id: np.dtype(code)
+        for code in ("i1", "i2", "i4", "i8", "u1", "u2", "u4", "u8", "f2", "f4", "f8")
     },
     pa.timestamp("ms").id: np.dtype(np.int64),
     pa.date32().id: np.dtype(np.int32),

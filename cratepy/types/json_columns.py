@@ -90,7 +90,7 @@ def read_path(texts: pa.Array, *keys: str) -> pa.Array:
     try:
         # The decoder needs no newline between two objects, so it reads Arrow's buffer in place.
         values: Iterable[Any] = _make_key_decoder(keys).decode_lines(string_bytes(objects)[0].data)
-    except (msgspec.ValidationError, RecursionError):
+    except msgspec.ValidationError, RecursionError:
         return functools.reduce(read_key, keys, texts)  # This finds the row with a huge number or depth.
     for _ in keys:
         values = _get_values(values)
@@ -173,7 +173,7 @@ def _decode_each(texts: pa.Array, decode: Callable[[bytes], Any]) -> tuple[list[
     while len(documents) < len(texts):
         try:
             documents.extend(itertools.islice(waiting, _ROWS_PER_CALL))  # An error keeps the earlier documents.
-        except (msgspec.DecodeError, RecursionError, ArithmeticError, ValueError):
+        except msgspec.DecodeError, RecursionError, ArithmeticError, ValueError:
             unsure.append(len(documents))
             documents.append(None)
     return documents, np.array(unsure, np.int64)

@@ -44,7 +44,7 @@ def quote_long_numbers(text: str, data_type: DataType) -> str:
         return text
     try:
         value = msgspec.json.decode(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
     restored = restore_from_text(value, text, data_type)
     return text if restored == value else json_text(restored)
@@ -68,7 +68,7 @@ def decode_exactly(data: bytes) -> Any:
     """Decode valid JSON with Decimals for its fractions. Return None if an exponent is too large for a Decimal."""
     try:
         return json_document(data.decode("utf-8-sig"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

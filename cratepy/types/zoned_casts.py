@@ -129,7 +129,7 @@ def resolve_local_times(value: Any, source: DataType, target: DataType, zone: Ti
     if isinstance(value, str) and holds_moments(target):
         try:
             return _resolve_in_text(value, target, zone)
-        except (CrateError, ValueError):
+        except CrateError, ValueError:
             return value
     if type(value) is int and source.kind in LOCAL_KINDS and target.kind == TypeKind.TIMESTAMPTZ:
         return zone.from_local(value, source.unit)

@@ -76,6 +76,6 @@ def _run_git(root: Path, *arguments: str) -> str | None:
     """Return git's output, or None if it fails or is not installed."""
     try:
         done = subprocess.run(["git", *arguments], cwd=root, capture_output=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return None
     return done.stdout.decode(errors="replace")

@@ -182,7 +182,7 @@ def _link_records(functions: set[str], changes: Changes) -> Iterator[Link]:
             try:
                 record = json.loads(line)
                 record_id, sql = frozenset([record["id"]]), record["sql"]
-            except (ValueError, KeyError, TypeError):
+            except ValueError, KeyError, TypeError:
                 yield Link(CORPUS_TEST, Rank.ALWAYS, f"reads a malformed line of {file.name}")
                 continue
             if line not in old_lines:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 
 import pytest
 
@@ -54,8 +53,8 @@ def test_a_stored_shape_of_many_collections_can_be_read() -> None:
 
 
 def test_a_nested_request_with_exact_numbers_is_refused() -> None:
-    """The parser accepts 1,024 levels, and Python 1,000 calls. Before Python 3.12, each level took two calls."""
-    depth = 900 if sys.version_info < (3, 12) else 1_010
+    """The parser accepts 1,024 levels, and Python 1,000 calls."""
+    depth = 1_010
     body = b'{"stmt": "SELECT ?", "args": [1.00000000000000000000000001, ' + b"[" * depth + b"]" * depth + b"]}"
     with pytest.raises(StatementTooComplex):
         parse_body(body)

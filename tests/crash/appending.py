@@ -70,7 +70,7 @@ class Appender:
         except psycopg.Error as error:
             if error.sqlstate is not None:  # A lost connection has none.
                 self.unexpected.append(str(error))
-        except (OSError, ValueError, http.client.HTTPException):
+        except OSError, ValueError, http.client.HTTPException:
             pass  # The server died before it answered.
         finally:
             self.has_written.set()

@@ -62,7 +62,7 @@ class Client:
             except SqlError as error:
                 self.unexpected.append(error.message)
                 return
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return  # The server died before it answered.
 
     def read(self, is_over: threading.Event) -> None:
@@ -75,7 +75,7 @@ class Client:
                 except SqlError as error:
                     self.unexpected.append(error.message)
                     return
-                except (OSError, ValueError):
+                except OSError, ValueError:
                     return
                 self.reads += 1
                 if rows:

@@ -234,7 +234,7 @@ class Network:
             reply = self.nodes[index].sql(
                 "SELECT count(*), (SELECT master_node FROM sys.cluster) FROM sys.nodes", timeout_s=2
             )
-        except (OSError, SqlError, ValueError):
+        except OSError, SqlError, ValueError:
             return 0
         ((count, master),) = reply["rows"]
         return int(count) if master is not None else 0
@@ -245,7 +245,7 @@ class Network:
             rows = self.nodes[index].sql(
                 "SELECT n.name FROM sys.nodes n JOIN sys.cluster c ON n.id = c.master_node", timeout_s=2
             )["rows"]
-        except (OSError, SqlError, ValueError):
+        except OSError, SqlError, ValueError:
             return None
         return str(rows[0][0]) if rows else None
 
@@ -281,7 +281,7 @@ class Network:
             self.nodes[index].sql(
                 f"CREATE TABLE IF NOT EXISTS {name} (a INTEGER) CLUSTERED INTO 1 SHARDS", timeout_s=timeout_s
             )
-        except (OSError, SqlError):
+        except OSError, SqlError:
             return False
         return True
 

@@ -98,7 +98,7 @@ def _judge_tests(part: Part, begun: Result, path: Path) -> Result:
     """Return the result according to pytest's JUnit file."""
     try:
         cases = list(ElementTree.parse(path).iter("testcase"))
-    except (OSError, ElementTree.ParseError):
+    except OSError, ElementTree.ParseError:
         return replace(begun, status=Status.FAILED)
     passed = begun.completed
     out_of_time = 0

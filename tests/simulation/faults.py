@@ -167,7 +167,7 @@ FAULTS: tuple[Fault, ...] = (
 )
 
 
-def faults_until(cluster: SimulatedCluster, end: float, *, every_s: float = 3.0) -> Generator[float, None, None]:
+def faults_until(cluster: SimulatedCluster, end: float, *, every_s: float = 3.0) -> Generator[float]:
     """Inject a random fault every few seconds until ``end``. This is a script for the event loop."""
     chance = cluster.chance.stream("faults")
     while True:
@@ -179,7 +179,7 @@ def faults_until(cluster: SimulatedCluster, end: float, *, every_s: float = 3.0)
         fault(cluster, chance)
 
 
-def clients_until(cluster: SimulatedCluster, end: float, name: str) -> Generator[float, None, None]:
+def clients_until(cluster: SimulatedCluster, end: float, name: str) -> Generator[float]:
     """Submit changes to random nodes until ``end``, waiting up to eight seconds for each reply and sometimes
     resubmitting.
     """

@@ -26,7 +26,7 @@ class EventLoop:
         self._scheduled += 1
         heapq.heappush(self._queue, (self.now + delay_s, self._scheduled, function, arguments))
 
-    def spawn(self, script: Generator[float, None, None]) -> None:
+    def spawn(self, script: Generator[float]) -> None:
         """Run a generator that yields the number of seconds to wait before it continues."""
 
         def go_on() -> None:

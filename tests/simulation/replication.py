@@ -15,7 +15,6 @@ import functools
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 import msgspec
 
@@ -44,7 +43,6 @@ from tests.cluster.states import definition, node
 UUID = "uuid-t"
 NODES = "abcd"
 replace = msgspec.structs.replace
-Item = TypeVar("Item")
 #: Cached, so that states share the same objects while the nodes are unchanged.
 _member_of = functools.cache(lambda node_id, incarnation: node(node_id, incarnation=incarnation))
 
@@ -144,7 +142,7 @@ class World:
             actions[int(chance() * count)]()
         self.steps += steps
 
-    def _choice(self, items: Sequence[Item]) -> Item:
+    def _choice[Item](self, items: Sequence[Item]) -> Item:
         return items[int(self.chance() * len(items))]
 
     def _next(self, state: ClusterState) -> ClusterState:

@@ -125,7 +125,7 @@ class Race:
                     raise Violation(f"a row is lost: {statement}")
             except DuplicateKey:
                 is_done = False
-            except (CrateError, ConnectionLost):
+            except CrateError, ConnectionLost:
                 held = None
                 continue
             self._outcomes["done" if is_done else "refused"] += 1

@@ -11,7 +11,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import psycopg
 from h2.errors import ErrorCodes
@@ -19,8 +19,6 @@ from h2.errors import ErrorCodes
 from cratepy.telemetry.decoders.otlp.grpc import PREFIX_BYTES, Code
 from harness.grpc_client import GrpcClient
 from harness.processes import Node
-
-T = TypeVar("T")
 
 #: A request that has had no reply, or only refusals, for this long is taken to be stuck, however busy the machine is.
 PATIENCE_S: Final = 300.0
@@ -95,7 +93,7 @@ class Client:
 
         self._repeat(body[:100].decode(), attempt)
 
-    def postgres(self, subject: str, work: Callable[[psycopg.Cursor[Any]], T]) -> T:
+    def postgres[T](self, subject: str, work: Callable[[psycopg.Cursor[Any]], T]) -> T:
         """Call ``work`` with a cursor of the PostgreSQL protocol until it succeeds."""
 
         def attempt() -> T:
@@ -146,7 +144,7 @@ class Client:
             raise _TryAgain(sqlstate or reply.status, data[:500])
         raise Finding(f"status {reply.status}: {data[:1000]!r}")
 
-    def _repeat(self, subject: str, attempt: Callable[[], T]) -> T:
+    def _repeat[T](self, subject: str, attempt: Callable[[], T]) -> T:
         deadline, pause_s = time.monotonic() + PATIENCE_S, _PAUSE_FIRST_S
         while not self._stop.is_set():
             try:

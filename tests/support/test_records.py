@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import dataclasses
 import pickle
-import sys
 from collections.abc import Callable
 from dataclasses import FrozenInstanceError, field
 from typing import Any, ClassVar
@@ -87,7 +86,7 @@ def test_equality_hash_and_representation(dataclass: Any) -> None:
     nan = float("nan")
     assert Thing(1, [1]) == Thing(1, [2]) != Thing(1, c="d")
     assert hash(Thing(1, [1])) == hash(Thing(1, [2], c="d"))
-    if dataclass is records.dataclass or sys.version_info < (3, 13):  # Ours stays the same on every Python.
+    if dataclass is records.dataclass:  # The standard one compares field by field.
         assert Single(nan) == Single(nan)
     assert hash(Single(1)) != hash(Single(2))
     assert Single(1).__eq__(Thing(1)) is NotImplemented

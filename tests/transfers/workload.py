@@ -92,7 +92,7 @@ class Teller:
         try:
             await self._ask("BEGIN")
             yield change
-        except (Refused, Unknown):
+        except Refused, Unknown:
             self._ledger.end(change, Outcome.ROLLED_BACK)
             if self._chance.random() < 0.3:
                 self.connection.close()

@@ -42,7 +42,7 @@ class Reply(NamedTuple):
     may_be_stale: bool = False
 
 
-Task = Generator[Request, Reply, None]
+Task = Generator[Request, Reply]
 
 
 class Workload:

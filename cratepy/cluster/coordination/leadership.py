@@ -22,7 +22,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import field
-from typing import Final, TypeAlias, assert_never
+from typing import Final, assert_never
 
 import msgspec
 
@@ -105,7 +105,7 @@ class CommandTask:
     change: Change
 
 
-Task: TypeAlias = BecomeLeader | NodeJoin | NodeLeave | CommandTask
+type Task = BecomeLeader | NodeJoin | NodeLeave | CommandTask
 
 
 @dataclass(slots=True)

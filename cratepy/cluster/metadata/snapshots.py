@@ -6,7 +6,7 @@ node that submits the command has already done that.
 
 from __future__ import annotations
 
-from typing import Final, TypeVar, assert_never
+from typing import Final, assert_never
 
 import msgspec
 
@@ -36,7 +36,6 @@ from cratepy.model.cluster.state import ClusterState
 SNAPSHOTS_REMEMBERED: Final = 10
 
 replace = msgspec.structs.replace
-SnapshotOperation = TypeVar("SnapshotOperation", RunningSnapshot, RunningRestore)
 
 
 def change_snapshots(
@@ -216,7 +215,9 @@ def _report_wait(state: ClusterState, operation_id: str, reason: str) -> Cluster
     return state
 
 
-def trim_finished(operations: dict[str, SnapshotOperation]) -> dict[str, SnapshotOperation]:
+def trim_finished[SnapshotOperation: (RunningSnapshot, RunningRestore)](
+    operations: dict[str, SnapshotOperation],
+) -> dict[str, SnapshotOperation]:
     """Return the running snapshots or restores and the most recent finished ones, dropping the rest."""
     ended = [key for key, operation in operations.items() if not operation.is_running]
     forgotten = set(ended[:-SNAPSHOTS_REMEMBERED])

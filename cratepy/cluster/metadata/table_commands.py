@@ -8,7 +8,6 @@ dropping or closing the table changes them too.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Set
-from typing import TypeVar
 
 import msgspec
 
@@ -74,7 +73,6 @@ from cratepy.model.cluster.view_dependencies import refuse_broken_views
 from cratepy.types.data_types import DataType, Field, TypeKind, array_of, innermost, is_undetermined
 
 replace = msgspec.structs.replace
-Numbered = TypeVar("Numbered", ColumnDefinition, IndexDefinition)
 
 
 def create_table(state: ClusterState, command: CreateTable, avoided: Collection[str]) -> ClusterState:
@@ -141,7 +139,9 @@ def check_shard_limit(state: ClusterState, added: int, *, are_hidden: bool = Fal
         )
 
 
-def _assign_oids(columns: tuple[Numbered, ...], next_oid: int) -> tuple[tuple[Numbered, ...], int]:
+def _assign_oids[Numbered: (ColumnDefinition, IndexDefinition)](
+    columns: tuple[Numbered, ...], next_oid: int
+) -> tuple[tuple[Numbered, ...], int]:
     """Number the columns or indexes with consecutive oids from ``next_oid``. Return them and the next free oid."""
     result = tuple(replace(column, oid=next_oid + index) for index, column in enumerate(columns))
     return result, next_oid + len(columns)

@@ -10,7 +10,7 @@ Successive states share their unchanged parts, so those are recognized by identi
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -31,7 +31,6 @@ from cratepy.model.cluster.table_changes import compare_tables
 from cratepy.model.cluster.undo_logs import UndoLog, UndoStep
 
 replace = msgspec.structs.replace
-T = TypeVar("T")
 
 
 class TableDiff(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -246,7 +245,7 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
     )
 
 
-def _overlap_length(old: tuple[T, ...], new: tuple[T, ...]) -> int:
+def _overlap_length[T](old: tuple[T, ...], new: tuple[T, ...]) -> int:
     """Return the length of the suffix of ``old`` that is also a prefix of ``new``, or 0 if they do not overlap."""
     if old is new:
         return len(old)
@@ -276,7 +275,7 @@ def _patch_tables(old: dict[str, TableState], change: StateDiff) -> dict[str, Ta
     return tables
 
 
-def _changed_entries(old: Mapping[str, T], new: Mapping[str, T]) -> dict[str, T]:
+def _changed_entries[T](old: Mapping[str, T], new: Mapping[str, T]) -> dict[str, T]:
     """Return the entries of ``new`` that are missing from ``old`` or have a different value there."""
     if old is new:
         return {}
@@ -292,12 +291,12 @@ def _sort_nodes(nodes: dict[str, NodeInfo]) -> dict[str, NodeInfo]:
     return {node_id: nodes[node_id] for node_id in sorted(nodes)}
 
 
-def _if_changed(old: T, new: T) -> T | None:
+def _if_changed[T](old: T, new: T) -> T | None:
     """Return ``new`` if it differs from ``old``, otherwise None."""
     return None if old is new or old == new else new
 
 
-def _patch_dict(old: dict[str, T], changed: dict[str, T], removed: tuple[str, ...]) -> dict[str, T]:
+def _patch_dict[T](old: dict[str, T], changed: dict[str, T], removed: tuple[str, ...]) -> dict[str, T]:
     """Return ``old`` with entries removed and changed, without modifying it."""
     if not changed and not removed:
         return old

@@ -9,7 +9,6 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Callable
-from typing import TypeAlias
 
 import trio
 
@@ -17,8 +16,8 @@ from cratepy.cluster.state.diff import StateDiff
 from cratepy.cluster.state.state_log import StateLog
 from cratepy.model.cluster.state import ClusterState
 
-Done: TypeAlias = Callable[[Exception | None], None]
-_Job: TypeAlias = tuple[int, ClusterState, StateDiff | None, Done]
+type Done = Callable[[Exception | None], None]
+type _Job = tuple[int, ClusterState, StateDiff | None, Done]
 
 
 class StateSaver:

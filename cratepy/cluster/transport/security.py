@@ -144,7 +144,7 @@ class SecureChannel:
         while True:
             try:
                 part = self._tls.read(_READ_BYTES)
-            except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
+            except ssl.SSLWantReadError, ssl.SSLZeroReturnError:
                 break
             if not part:
                 break

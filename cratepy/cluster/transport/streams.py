@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 import pyarrow as pa
 import trio
@@ -30,7 +30,7 @@ STREAM_TOMBSTONES_MAX: Final = 4_096
 #: Batches of a data stream that may be in flight before the receiver has consumed one.
 STREAM_CREDITS: Final = 4
 #: A batch, or its IPC message with the schema it was written with.
-Batch: TypeAlias = "pa.RecordBatch | tuple[pa.Schema, pa.Buffer]"
+type Batch = "pa.RecordBatch | tuple[pa.Schema, pa.Buffer]"
 
 
 class StreamSender:

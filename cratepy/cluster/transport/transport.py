@@ -254,7 +254,7 @@ class Transport:
                 if isinstance(answer, Future):
                     return await answer.wait()
                 return await answer if inspect.iscoroutine(answer) else answer
-            except (CrateError, Condition):
+            except CrateError, Condition:
                 raise
             except Exception as error:  # treat a bug in the handler as a remote node would
                 raise report_bug(name, error) from error

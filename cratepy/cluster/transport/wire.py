@@ -172,7 +172,7 @@ class Wire:
                         await self._stream.wait_writable()
                     if self._queue:  # Closing the wire empties it.
                         self._flush_once()
-                except (WireBroken, trio.ClosedResourceError, ValueError):
+                except WireBroken, trio.ClosedResourceError, ValueError:
                     # A closed socket raises any of these three, depending on which layer notices first.
                     assert self.is_broken
                     return

@@ -114,7 +114,7 @@ class AlterClusterExecutor:
                 removed += reply.tables
             except CrateError as error:
                 failure = error
-            except (PeerUnavailable, RequestTimeout):
+            except PeerUnavailable, RequestTimeout:
                 failure = NodeUnavailable(
                     f"node [{node.name}] did not answer; dangling files were deleted on the other nodes"
                 )
@@ -164,7 +164,7 @@ class AlterClusterExecutor:
             await self._cluster.transport.request(
                 node.id, STOP_ACTION, StopNode(), timeout_s=limits.JOB_MESSAGE_TIMEOUT_S
             )
-        except (PeerUnavailable, RequestTimeout):
+        except PeerUnavailable, RequestTimeout:
             logger.info("node %s did not answer the request to stop after decommissioning", node.name)
         try:
             await self._cluster.wait_for(lambda state: node_ids.isdisjoint(state.nodes), timeout_s=NODE_STOP_TIMEOUT_S)

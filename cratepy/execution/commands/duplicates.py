@@ -122,7 +122,7 @@ class DuplicateSearch:
                             await self._mark_valid(table, index)
                             continue
                     finding = "has"
-                except (CrateError, trio.TooSlowError):
+                except CrateError, trio.TooSlowError:
                     finding = "could not be checked for"
                 warnings.append(
                     f'{table.name} {finding} duplicates in "{index.name}", which a subscriber has if it stops before '
@@ -168,7 +168,7 @@ class DuplicateSearch:
             return await self._cluster.transport.request(
                 primary.node_id, FIND_DUPLICATE, request, reply_type=FoundDuplicate, timeout_s=DUPLICATE_SEARCH_S
             )
-        except (PeerUnavailable, RequestTimeout):
+        except PeerUnavailable, RequestTimeout:
             return FoundDuplicate(has_searched=False)
 
     async def _on_find_duplicate(self, _source: str, request: FindDuplicate) -> FoundDuplicate:
@@ -183,7 +183,7 @@ class DuplicateSearch:
             key = await run_in_thread(copy.find_duplicate, request.index, abandon_on_cancel=True)
             # The delete that removed a duplicate must not be lost in a failover.
             await self._durability.wait([(copy, copy.position)])
-        except (OutcomeUnknown, PrimaryResigned, ShardFailed, StaleRouting):
+        except OutcomeUnknown, PrimaryResigned, ShardFailed, StaleRouting:
             return FoundDuplicate(has_searched=False)
         return FoundDuplicate(has_searched=True, key=key)
 

@@ -510,7 +510,7 @@ class KillExecutor:
                 killed: Killed = await self._cluster.transport.request(
                     node_id, messages.KILL, request, reply_type=Killed, timeout_s=limits.JOB_MESSAGE_TIMEOUT_S
                 )
-            except (PeerUnavailable, RequestTimeout):
+            except PeerUnavailable, RequestTimeout:
                 logger.warning("KILL did not reach node %s", node_id)
             else:
                 replies.append(killed)

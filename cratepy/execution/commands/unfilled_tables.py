@@ -31,7 +31,7 @@ async def drop_unfilled_table(name: RelationName, uuid: str, cluster: ClusterSer
         while lowest_protocol_level(cluster) >= Capability.UNFILLED_TABLES:
             try:
                 await cluster.submit(DropUnfilledTable(name=name, table_uuid=uuid))
-            except (NoMaster, PublicationTimeout):
+            except NoMaster, PublicationTimeout:
                 if uuid in cluster.state.tables:
                     await trio.sleep(UNFILLED_TABLE_RETRY_S)
                     continue

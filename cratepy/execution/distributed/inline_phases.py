@@ -94,7 +94,7 @@ class InlinePhases:
             result = self._services.short_fragments.run_in_one_turn(
                 partial(self._run_steps, plan, context, {}, rows_max)
             )
-        except (CrateError, StaleRouting):
+        except CrateError, StaleRouting:
             result = None
         if result is None:
             backoff.record_failure()
@@ -208,7 +208,7 @@ class InlinePhases:
 
         try:
             outcome = self._services.short_fragments.try_inline(program, read_inputs, context)
-        except (CrateError, StaleRouting):
+        except CrateError, StaleRouting:
             # The task will report the error or retry. It should not begin with another attempt on the event loop.
             program.pace = Pace.LONG
             return None

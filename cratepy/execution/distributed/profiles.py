@@ -107,7 +107,7 @@ class Profiles:
                 reply: Profile = await cluster.transport.request(
                     node_id, PROFILE, Profile(job_id), reply_type=Profile, timeout_s=limits.JOB_MESSAGE_TIMEOUT_S
                 )
-            except (PeerUnavailable, RequestTimeout, CrateError):
+            except PeerUnavailable, RequestTimeout, CrateError:
                 reply = Profile(job_id, (f"Node {node_id} gave no figures",))
             profiles.append(reply)
         profiles.append(self._take(job_id))

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import field
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -28,8 +28,6 @@ from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
-
-_T = TypeVar("_T")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -177,7 +175,7 @@ class QueryRegistry:
         return self._failures.get(execution_id)
 
 
-def _remember(entries: dict[str, _T], execution_id: str, value: _T) -> None:
+def _remember[T](entries: dict[str, T], execution_id: str, value: T) -> None:
     """Add an entry unless the query has one, and drop the oldest when there are too many."""
     entries.setdefault(execution_id, value)
     if len(entries) > limits.JOB_TOMBSTONES_MAX:

@@ -91,7 +91,7 @@ class RemoteNodes:
                         reply_type=RunOutcome,
                         timeout_s=limits.JOB_MESSAGE_TIMEOUT_S,
                     )
-                except (PeerUnavailable, RequestTimeout, CrateError):
+                except PeerUnavailable, RequestTimeout, CrateError:
                     continue  # a broken connection fails the query anyway
                 if fate.failure is not None:
                     self._registry.fail(query.id, error_from_wire(*fate.failure))

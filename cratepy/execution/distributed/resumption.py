@@ -180,7 +180,7 @@ class ResumableQuery:
             return
         try:
             await self._delivered.add(batch)
-        except (CrateError, pa.ArrowException):
+        except CrateError, pa.ArrowException:
             self._forget_delivered()  # A full disk must not fail a query that may never need these rows.
 
     def _forget_delivered(self) -> None:

@@ -175,7 +175,7 @@ class ShortQueries:
         except RequestTimeout:
             backoff.record_failure()
             return None
-        except (PeerUnavailable, StaleRouting):
+        except PeerUnavailable, StaleRouting:
             return None
         finally:
             for node_id, reply in replies.items():

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Final, Protocol, TypeAlias, TypeVar, assert_never
+from typing import Final, Protocol, assert_never
 
 import numpy as np
 
@@ -45,8 +45,7 @@ from cratepy.resources.work_budget import spend_work
 #: The partial results of an aggregation are combined whenever there are this many.
 PROMQL_STATES_MAX: Final = 16
 
-Value: TypeAlias = Vector | Scalar | str
-_Value = TypeVar("_Value", bound=Value)
+type Value = Vector | Scalar | str
 #: The aggregations that choose series. They prefer the earlier of two equal ones, and their order has a meaning.
 _CHOOSING: Final = frozenset({"topk", "bottomk", "limitk", "limit_ratio"})
 #: Rough times in nanoseconds that an operator takes: in any case, and for each float, native histogram and label.
@@ -288,7 +287,7 @@ def to_vector(value: Value) -> Vector:
     return Vector(Labels(1, {}), row, np.ones(row.shape, np.bool_))
 
 
-def _announce_use(value: _Value) -> _Value:
+def _announce_use[ValueT: Value](value: ValueT) -> ValueT:
     """Announce the work of the operator that will take a value, and return the value."""
     if isinstance(value, Vector):
         cell_ns = _CELL_NS if value.histograms is None else _HISTOGRAM_NS

@@ -8,7 +8,7 @@ For example, ten panels that each need a fifth of the memory then run one after 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -18,8 +18,6 @@ from cratepy.shards.lifecycle.workers import Workers
 
 #: Evaluations that have asked for the node's memory divided by this take turns above ``MEDIUM_PRESSURE``.
 PROMQL_LARGE_MEMORY_FRACTION: Final = 64
-
-_T = TypeVar("_T")
 
 
 class TurnTaken(Exception):
@@ -37,7 +35,7 @@ class EvaluationTurn:
         self._is_held = self._is_running = False
         self._requested_bytes = 0
 
-    async def run(self, workers: Workers, evaluate: Callable[[EvaluationTurn], _T]) -> _T:
+    async def run[T](self, workers: Workers, evaluate: Callable[[EvaluationTurn], T]) -> T:
         """Return the result of the evaluation, which may be called twice and must tell :meth:`count` its memory."""
         self._is_running = True
         try:

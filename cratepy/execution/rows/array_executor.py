@@ -115,7 +115,7 @@ def _compile(relation: Relation) -> ArrayProgram | None:
     try:
         is_looked_up = {Apply, MaterializedScan} <= set(map(type, steps))
         produce = _compile_subqueries(relation) if is_looked_up else compile_operators(relation)
-    except (NeedsEngine, CrateError, OverflowError):
+    except NeedsEngine, CrateError, OverflowError:
         return None
     columns = output_columns(relation)
     schema, is_single = (
@@ -191,7 +191,7 @@ def try_run_on_arrays(
         assert program is not None
         try:
             found = program.run([combine_batches(given) for given in inputs], context)
-        except (NeedsEngine, CrateError):
+        except NeedsEngine, CrateError:
             return Declined("a value, or the size of a result, needs the engine")
         note_path(AccessPath.SMALL_BATCHES, context, rows=found.num_rows)
         return [found] if found.num_rows else []

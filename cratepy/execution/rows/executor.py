@@ -161,7 +161,7 @@ def _attempt(
         return Declined("an operator or function is not supported" if cost == math.inf else "there are too many rows")
     try:
         rows = WorkBudget().run(_execute, relation, iter(inputs), context)
-    except (NeedsEngine, BatchTooLarge, NeedsWorkerThread):
+    except NeedsEngine, BatchTooLarge, NeedsWorkerThread:
         return Declined("a value is too large or out of range")
     if context.is_profiled:
         note_path(AccessPath.FEW_ROWS, context, rows=len(rows))

@@ -138,7 +138,7 @@ def _measure_widest(rows: _Rows) -> int:
     """Return the bytes of the widest row. A join repeats it for free, but the reply has to hold every copy."""
     try:
         return max(map(len, map(msgspec.msgpack.encode, rows)))
-    except (OverflowError, TypeError):  # For example, an object has an integer of more than 64 bits.
+    except OverflowError, TypeError:  # For example, an object has an integer of more than 64 bits.
         return max(sum(map(value_bytes, row)) for row in rows)
 
 

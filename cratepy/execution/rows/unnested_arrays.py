@@ -74,7 +74,7 @@ class UnnestedArrays:
                     return None
                 else:
                     arrays.append(array)
-        except (CrateError, ValueError, TypeError):
+        except CrateError, ValueError, TypeError:
             return None
         return arrays
 

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from functools import cached_property
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 import pyarrow as pa
@@ -58,7 +58,6 @@ from cratepy.types.arrow import arrow_schema, arrow_type
 from cratepy.types.data_types import BOOLEAN, TEXT
 from cratepy.types.fixed_width import is_fixed_width
 
-_T = TypeVar("_T")
 #: Rough times in nanoseconds that a row takes in any part of a fragment, and in a costly one.
 _PART_NS: Final = 4
 _COSTLY_NS: Final = 150
@@ -119,11 +118,11 @@ class ScanProgram:
         self._narrowed = {0: self.whole}
         self._analyses: dict[Callable[[ScanProgram], Any], Any] = {}
 
-    def analyze(self, analysis: Callable[[ScanProgram], _T]) -> _T:
+    def analyze[T](self, analysis: Callable[[ScanProgram], T]) -> T:
         """Return what a function makes of this program. It is called only the first time."""
         if analysis not in self._analyses:
             self._analyses[analysis] = analysis(self)
-        found: _T = self._analyses[analysis]
+        found: T = self._analyses[analysis]
         return found
 
     def narrow(self, applied: int) -> NarrowedScan:

@@ -74,7 +74,7 @@ class WriteAdmission:
             return False
         try:
             _check_plan(compiled, user, state)
-        except (CrateError, StaleRouting):
+        except CrateError, StaleRouting:
             return False
         _record_in_transaction(compiled, (table_uuid,), state)
         return True

@@ -158,7 +158,7 @@ class BatchedChanges:
                 group = await compute_inline_or_in_thread(
                     context, _compute_group, change, ids, stored, parameter_rows, self._services.engine, context
                 )
-            except (CrateError, StaleRouting):
+            except CrateError, StaleRouting:
                 return NEEDS_GENERAL_PATH  # Single statements find the item that the error belongs to.
             # There is nothing to write: either no item has changed its row, or the very first was declined.
             if group.rows is None:
@@ -175,7 +175,7 @@ class BatchedChanges:
             )
             try:
                 report = await self._services.router.write(writes)
-            except (PartitionUnknown, TooManyRequests):
+            except PartitionUnknown, TooManyRequests:
                 return NEEDS_GENERAL_PATH  # Nothing was written.
         return _list_outcomes(group, ids, report)
 

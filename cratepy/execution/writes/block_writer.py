@@ -12,7 +12,6 @@ from contextlib import suppress
 from dataclasses import field, replace
 from functools import partial
 from operator import countOf
-from typing import TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -74,7 +73,7 @@ from cratepy.types.data_types import DataType
 #: Produces the target columns of a block on the thread that completes its rows, adding unreadable rows to its errors.
 #: It is called again if the schema has to change first. If it sets the block's ``series``, the values of the unread
 #: targets are ignored.
-ReadColumns: TypeAlias = Callable[[RowBlock], Sequence[TargetValues]]
+type ReadColumns = Callable[[RowBlock], Sequence[TargetValues]]
 
 
 class SchemaChangeNeeded(Exception):

@@ -139,7 +139,7 @@ def _find_object_texts(
         if becomes_jsonb:
             coded = strings.dictionary_encode()
             strings = pa.array(map(parse_jsonb, coded.dictionary.to_pylist()), pa.string()).take(coded.indices)
-    except (pa.ArrowException, ValueError, RecursionError, CrateError):
+    except pa.ArrowException, ValueError, RecursionError, CrateError:
         return None
     if pc.starts_with(strings, "{").false_count:  # The cast refuses the text "null", for example.
         return None

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import field
 from itertools import accumulate, pairwise
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import trio
 
@@ -41,13 +41,13 @@ COMBINED_ROWS_MAX: Final = 4_096
 #: How long such requests wait for the previous batch of their statement to be built.
 COMBINED_WAIT_S: Final = 0.05
 #: Writes rows that have been built, and returns an item for each row of parameters.
-FinishBulk: TypeAlias = Callable[[], Awaitable[list[BulkItem]]]
+type FinishBulk = Callable[[], Awaitable[list[BulkItem]]]
 #: Builds the rows for some rows of parameters. If it raises CrateError or StaleRouting, nothing was written.
-BuildBulk: TypeAlias = Callable[[Sequence[Sequence[Any]]], Awaitable[FinishBulk]]
+type BuildBulk = Callable[[Sequence[Sequence[Any]]], Awaitable[FinishBulk]]
 #: The id of a plan, and which parameters are undecoded. Mixing those with others would decode them on the event loop.
-_Key: TypeAlias = tuple[int, ...]
+type _Key = tuple[int, ...]
 #: The items of one request, or None if it has to run alone.
-_Answer: TypeAlias = Future[list[BulkItem] | None]
+_Answer = Future[list[BulkItem] | None]
 
 
 def can_combine(plan: InsertPlan, _layout: TableLayout) -> bool:
@@ -179,6 +179,6 @@ class InsertCombiner:
         try:
             with self._holding_back(key):
                 finish = await build(concat_parameters(parts))
-        except (CrateError, StaleRouting):
+        except CrateError, StaleRouting:
             return None
         return await finish()

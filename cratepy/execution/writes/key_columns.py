@@ -42,7 +42,7 @@ async def assign_columns(
                 check_column_name(name)
             keys = {name: key for key, name in found.columns.items()}
             definition = await early.add(types, {name: keys[name] for name in types})
-        except (ColumnValidation, InvalidColumnName, SQLParseError):
+        except ColumnValidation, InvalidColumnName, SQLParseError:
             return found  # The writer meets the same limit, and refuses only the rows that have these keys.
     raise VersionConflict(f"Other writers changed the columns of {definition.name} again and again")
 

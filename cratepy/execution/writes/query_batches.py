@@ -22,7 +22,7 @@ WRITE_SMALL_BATCH_BYTES: Final = 256 * limits.KIB
 WRITE_SMALL_BATCHES_MAX: Final = 64
 
 
-async def regroup_for_writing(result: Result) -> AsyncGenerator[pa.RecordBatch, None]:
+async def regroup_for_writing(result: Result) -> AsyncGenerator[pa.RecordBatch]:
     """Yield the rows of a result in their order, with large batches split and small ones joined."""
     held: list[pa.RecordBatch] = []
     held_bytes = 0

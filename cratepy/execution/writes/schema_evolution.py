@@ -103,7 +103,7 @@ class SchemaEvolution:
                     reply = await self._cluster.transport.request(
                         node_id, LARGE_INTEGERS, request, reply_type=LargeIntegers, timeout_s=limits.REQUEST_TIMEOUT_S
                     )
-                except (PeerUnavailable, RequestTimeout):
+                except PeerUnavailable, RequestTimeout:
                     return
             found.update(reply.sources)
 
@@ -151,7 +151,7 @@ def _stores_large_integer(copy: Shard, source: str) -> bool:
     """Ask a shard copy whether the column holds a large integer. Return False if the copy failed or moved."""
     try:
         return copy.stores_large_integer(source)
-    except (CrateError, StaleRouting):
+    except CrateError, StaleRouting:
         return False  # The copy has failed or moved away. The other copies of its shard answer.
 
 
@@ -184,10 +184,10 @@ async def submit_inferred_columns(
 
     try:
         state = await submit_for_table(cluster, command, definition.uuid)
-    except (trio.Cancelled, PublicationTimeout):
+    except trio.Cancelled, PublicationTimeout:
         report(is_confirmed=False)
         raise
-    except (ColumnValidation, SQLParseError):  # The second means that other writers have used up the limit on columns.
+    except ColumnValidation, SQLParseError:  # The second means that other writers have used up the limit on columns.
         newest = definition_of(cluster, definition.uuid, definition.name)
         if newest.version == definition.version:
             raise

@@ -158,7 +158,7 @@ class SingleRowChanges:
             if not isinstance(row, TupleRow):
                 return NEEDS_COLUMNS
             answer = WorkBudget().run(_list_returned, plan.returning, layout, row, context) if plan.returning else 1
-        except (CrateError, NeedsWorkerThread):
+        except CrateError, NeedsWorkerThread:
             return NEEDS_COLUMNS
 
         def answer_unless_refused(is_refused: bool) -> RowAnswer | None:
@@ -262,7 +262,7 @@ class SingleRowChanges:
             reply = await self._services.router.deliver_with_retries(shard_batch, deliver)
         except _OlderPrimary:
             return HAS_OLDER_NODES
-        except (RelationUnknown, PartitionUnknown):
+        except RelationUnknown, PartitionUnknown:
             return Declined("the row's shard has been replaced")
         if reply.failures:
             return ChangeOutcome(0, []) if reply.failures[0][1] == NO_MATCH else NEEDS_GENERAL_PATH
@@ -331,7 +331,7 @@ def encode_exactly(
     """Encode a value, or return None if it is large or would arrive changed, as a client's Decimal would."""
     try:
         data = msgspec.msgpack.encode(value)
-    except (OverflowError, TypeError, UnicodeEncodeError):
+    except OverflowError, TypeError, UnicodeEncodeError:
         return None
     is_exact = len(data) <= bytes_max and decoder.decode(data) == value
     return data if is_exact else None

@@ -193,7 +193,7 @@ class UpdateDeleteExecutor:
 
     def _group_found_rows(
         self, plan: UpdatePlan | DeletePlan, rows: Result, context: StatementContext, progress: WriteProgress
-    ) -> AsyncGenerator[pa.RecordBatch, None]:
+    ) -> AsyncGenerator[pa.RecordBatch]:
         """Return the rows of a search in the batches in which they are written."""
 
         async def find_shards(batch: pa.RecordBatch) -> list[int]:
@@ -555,7 +555,7 @@ class UpdateDeleteExecutor:
         return are_constants and not list_changed_keys(update_changes(plan), self._services.layout_of(plan))
 
 
-async def _receive_all(receive: Callable[[], Awaitable[pa.RecordBatch | None]]) -> AsyncGenerator[pa.RecordBatch, None]:
+async def _receive_all(receive: Callable[[], Awaitable[pa.RecordBatch | None]]) -> AsyncGenerator[pa.RecordBatch]:
     while (batch := await receive()) is not None:
         yield batch
 

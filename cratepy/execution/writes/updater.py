@@ -619,7 +619,7 @@ class Updater:
                     waits_for_definition=True,
                     bytes_max=bulk.round_bytes_max() if may_stop else None,
                 )
-            except (StaleRouting, ShardUnavailable):
+            except StaleRouting, ShardUnavailable:
                 # A shard refuses to read a column that has just been dropped.
                 newest = self._newest_layout(definition)
                 if newest.columns == layout.columns:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -110,7 +110,6 @@ INLINE_REFRESHES_MAX: Final = 16
 INLINE_CHECKED_SHARDS_MAX: Final = 256
 #: Asks a node to perform an action on shards, and returns the shards that it does not have.
 _Ask = Callable[[str, list[tuple[str, int]]], Awaitable[list[tuple[str, int]]]]
-_R = TypeVar("_R", bound=ShardsOf | OptimizeShards | UpdateIndexes)
 
 
 class WriteService:
@@ -415,8 +414,8 @@ class WriteService:
                 break
         raise ShardUnavailable(f"[{missing[0][0]}][{missing[0][1]}] could not be reached")
 
-    async def _ask(
-        self, node_id: str, action: str, handle: Callable[[str, _R], Awaitable[Counted]], request: _R, timeout_s: float
+    async def _ask[R: ShardsOf | OptimizeShards | UpdateIndexes](
+        self, node_id: str, action: str, handle: Callable[[str, R], Awaitable[Counted]], request: R, timeout_s: float
     ) -> list[tuple[str, int]]:
         """Have a node handle a request. Return the shards that it does not have, or all if it does not reply."""
         if node_id == self._cluster.node_id:
@@ -425,7 +424,7 @@ class WriteService:
             reply: Counted = await self._transport.request(
                 node_id, action, request, reply_type=Counted, timeout_s=timeout_s
             )
-        except (PeerUnavailable, RequestTimeout):
+        except PeerUnavailable, RequestTimeout:
             return list(request.shards)
         if reply.copies is None:
             return list(reply.missing)
@@ -462,7 +461,7 @@ class WriteService:
                     await run_in_thread(work, copy, limiter=limiter, abandon_on_cancel=True)
                 else:
                     await run_stoppable(work, copy, limiter=limiter)
-            except (PrimaryResigned, StaleRouting):  # The shard moved during the work.
+            except PrimaryResigned, StaleRouting:  # The shard moved during the work.
                 missing.append((copy.table_uuid, copy.shard))
             except ShardFailed:
                 if not copy.is_closing:

@@ -17,7 +17,7 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
-from typing import Final, TypeVar
+from typing import Final
 
 import regex
 
@@ -46,7 +46,6 @@ _FLAGS: Final = {
     "COMMENTS": regex.X,
 }
 _REFERENCE: Final = re.compile(r"\$(\d{1,4})")
-_T = TypeVar("_T")
 _clock: Final = SystemClock()
 
 
@@ -95,13 +94,13 @@ def without_charges() -> Iterator[None]:
         yield
 
 
-def collect_within_budget(made: Iterable[_T], length: Callable[[_T], int]) -> list[_T]:
+def collect_within_budget[T](made: Iterable[T], length: Callable[[T], int]) -> list[T]:
     """Collect items into a list, and charge their number and total ``length`` to the current analysis budget.
 
     Outside :func:`bounded_analysis` each call has its own budget. Raise AnalysisTooCostly if it runs out.
     """
     budget = _current_budget.get() or _Budget(1.0)
-    found: list[_T] = []
+    found: list[T] = []
     tokens, characters = budget.tokens, budget.characters
     for token in made if budget.reserves_for is None else _reserve_each(made, length, budget.reserves_for):
         found.append(token)
@@ -144,7 +143,7 @@ def _too_many_tokens() -> AnalysisTooCostly:
     )
 
 
-def _reserve_each(made: Iterable[_T], length: Callable[[_T], int], name: str) -> Iterator[_T]:
+def _reserve_each[T](made: Iterable[T], length: Callable[[T], int], name: str) -> Iterator[T]:
     """Pass items through, and check the node's memory whenever they add up to a large value."""
     size = 0
     for token in made:
@@ -226,7 +225,7 @@ class BoundedRegex:
             )
         return lambda found: [part if isinstance(part, str) else found.group(part) or "" for part in parts]
 
-    def _match_within_budget(self, match: Callable[[float, bool], _T], text: str) -> _T:
+    def _match_within_budget[T](self, match: Callable[[float, bool], T], text: str) -> T:
         """Return the result of ``match``, run with the remaining time of the analysis budget as its timeout.
 
         Only processor time beyond a free allowance, which grows with the length of ``text``, is charged. Raise

@@ -82,6 +82,6 @@ def is_valid(definition: AnalyzerDefinition) -> bool:
     """Return True if the definition's version has all its components and accepts their settings."""
     try:
         check_analyzer(definition)
-    except (BadRequest, UnsupportedFeature):
+    except BadRequest, UnsupportedFeature:
         return False
     return True

@@ -44,7 +44,7 @@ def integer_setting(settings: Settings, name: str, default: int, *, low: int, hi
         return default
     try:
         value = int(float(text))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise BadRequest(f"Failed to parse value [{text}] for setting [{name}]") from None
     if not low <= value <= high:
         raise BadRequest(f"{name} must be between {low} and {high}, not {text}")

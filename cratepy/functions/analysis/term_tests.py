@@ -82,7 +82,7 @@ def _make_row_function(types: tuple[DataType, ...], _result: DataType) -> Callab
 def _decode_if_valid(text: str) -> Any:
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
 
 

@@ -20,7 +20,7 @@ exchange these states.
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 
@@ -50,7 +50,7 @@ AGGREGATIONS: Final = MERGEABLE | {"quantile"}
 #: A part of a large group has at least this many rows.
 _PART_ROWS_MIN: Final = 64
 
-Parameter: TypeAlias = Scalar | str | None
+type Parameter = Scalar | str | None
 
 
 @dataclass(frozen=True, slots=True)

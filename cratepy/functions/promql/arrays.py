@@ -7,16 +7,15 @@ the *offsets* ``[0, 2, 2, 3]``, and their elements have the *owners* ``[0, 0, 2]
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
 
 from cratepy import limits
 
-Floats: TypeAlias = NDArray[np.float64]
-Indexes: TypeAlias = NDArray[np.int64]
-Mask: TypeAlias = NDArray[np.bool_]
+type Floats = NDArray[np.float64]
+type Indexes = NDArray[np.int64]
+type Mask = NDArray[np.bool_]
 
 
 def to_offsets(lengths: Indexes) -> Indexes:

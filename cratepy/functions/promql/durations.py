@@ -51,7 +51,7 @@ def compute_duration(formula: str, step_ms: int, query_range_ms: int, is_length:
         (seconds,) = stack
         # Without rounding to microseconds, 1s + 1ms would be cut to 1000.
         millis = int(round(seconds * 1000, 3))
-    except (ValueError, OverflowError, IndexError):
+    except ValueError, OverflowError, IndexError:
         raise BadRequest("duration is NaN or infinite") from None
     if abs(millis) > DURATION_MS_MAX:
         raise BadRequest("duration out of range")

@@ -12,7 +12,7 @@ import json
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field
 from operator import lt
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -50,8 +50,6 @@ _ARRAY_BYTES: Final = 512
 _PAIR_BYTES: Final = 160
 #: The label sets that selectors have found, and what has been computed from them.
 SELECTIONS: Final[Cache[Hashable, Any]] = Cache(CacheName.PROMQL_SELECTIONS, PROMQL_SELECTION_BYTES)
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +103,7 @@ def find_dicts(labels: Labels) -> Sequence[Mapping[str, str]] | None:
     return labels.columns.sets if type(labels.columns) is _ListedColumns else None
 
 
-def remember(labels: Labels, name: Hashable, compute: Callable[[], _T], measure: Callable[[_T], int]) -> _T:
+def remember[T](labels: Labels, name: Hashable, compute: Callable[[], T], measure: Callable[[T], int]) -> T:
     """Return what ``compute`` makes of some label sets, through the cache if they have an identity.
 
     ``measure`` returns the bytes of the result, which nobody may change.
@@ -113,11 +111,11 @@ def remember(labels: Labels, name: Hashable, compute: Callable[[], _T], measure:
     if labels.identity is None or labels.count <= 1 or type(labels.columns) is _ListedColumns:
         return compute()
 
-    def build() -> tuple[_T, int]:
+    def build() -> tuple[T, int]:
         result = compute()
         return result, measure(result) + _ENTRY_BYTES
 
-    found: _T = SELECTIONS.get_or_build((labels.identity, name), build)
+    found: T = SELECTIONS.get_or_build((labels.identity, name), build)
     return found
 
 

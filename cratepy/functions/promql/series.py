@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import field
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 
@@ -17,7 +17,7 @@ from cratepy.functions.promql.labels import METRIC_LABELS, NAME, Labels
 from cratepy.support.records import dataclass
 
 #: A number for each step.
-Scalar: TypeAlias = Floats
+type Scalar = Floats
 
 #: The NaN that marks the end of a series.
 STALE_BITS: Final = 0x7FF0000000000002

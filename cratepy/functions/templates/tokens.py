@@ -69,7 +69,7 @@ def read_literal(token: Token) -> str | int | float:
             return text[1:-1].replace("\r", "")
         value = _ESCAPE.sub(_unescape, text[1:-1].encode()).decode()
         return ord(value) if token.kind == "character" else value
-    except (ValueError, KeyError, TypeError, OverflowError):
+    except ValueError, KeyError, TypeError, OverflowError:
         raise Failure(f"the {token.kind} {text} is not valid") from None
 
 

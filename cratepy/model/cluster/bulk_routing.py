@@ -124,7 +124,7 @@ def _murmur3_ascii(
     blocks = _mix_block(blocks)
     state: np.ndarray[Any, np.dtype[np.uint32]] = np.zeros(len(lengths), dtype=np.uint32)
     #: Entry i is the number of strings that have more than i complete blocks.
-    longer: list[int] = np.searchsorted(-(lengths >> 1), -np.arange(len(blocks)), side="left").tolist()  # type: ignore[assignment]
+    longer: list[int] = np.searchsorted(-(lengths >> 1), -np.arange(len(blocks)), side="left").tolist()
     for i, count in enumerate(longer):
         _absorb(state[:count], blocks[i, :count])
     odd = np.flatnonzero(lengths & 1)

@@ -60,7 +60,7 @@ def _find_cron_slot(schedule: str, zone: tzinfo, after_ms: int) -> int:
 def _load_zone(name: str | None) -> tzinfo:
     try:
         return UTC if name is None else ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise SQLParseError(f"Time zone '{name}' is not known: write a name like 'Europe/Berlin'") from None
 
 

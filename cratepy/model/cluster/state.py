@@ -11,7 +11,7 @@ run on any thread including the event loop's, does not have to traverse them.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -35,9 +35,6 @@ from cratepy.model.cluster.undo_logs import UndoLog, UndoStep
 from cratepy.model.settings.cluster_values import read_cluster_value
 from cratepy.types.data_types import DataType
 from cratepy.types.registry import type_oid
-
-_Object = TypeVar("_Object", bound=CatalogObject)
-_T = TypeVar("_T")
 
 
 class NodeInfo(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -227,7 +224,7 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     #: The next oid for a table or view. Oids are never reused.
     next_oid: int = 16_384
 
-    def look_up(self, question: Callable[..., _T], *arguments: Hashable) -> _T:
+    def look_up[T](self, question: Callable[..., T], *arguments: Hashable) -> T:
         """Return ``question(self, *arguments)``, which must be pure.
 
         A plan then depends on the answer, and not on all that was read to find it
@@ -269,7 +266,7 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
         names += (table.name for table in self.objects_of_kind(ForeignTable))
         return [name for name in names if name.schema == schema]
 
-    def objects_of_kind(self, kind: type[_Object]) -> list[_Object]:
+    def objects_of_kind[Object: CatalogObject](self, kind: type[Object]) -> list[Object]:
         """Return all catalog objects of the given class, such as UserType or ForeignTable."""
         return [known for known in self.objects.values() if isinstance(known, kind)]
 

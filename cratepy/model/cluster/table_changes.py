@@ -8,12 +8,11 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Collection, Mapping
 from itertools import compress
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from cratepy.model.cluster.state import TableState
 from cratepy.support.records import dataclass
 
-_T = TypeVar("_T")
 _Tables = Mapping[str, TableState]
 
 
@@ -99,17 +98,17 @@ def select_cold(tables: _Tables) -> Collection[TableState]:
     return _COLD.select(tables)
 
 
-class TableFindings(Generic[_T]):
+class TableFindings[T]:
     """The results of a search in every table of the cluster state, which is repeated only for the
     tables that change.
     """
 
-    def __init__(self, search: Callable[[TableState], _T]) -> None:
+    def __init__(self, search: Callable[[TableState], T]) -> None:
         self._search = search
         self._tables: _Tables = {}
-        self._found: dict[str, _T] = {}
+        self._found: dict[str, T] = {}
 
-    def update(self, tables: _Tables) -> Mapping[str, _T]:
+    def update(self, tables: _Tables) -> Mapping[str, T]:
         """Return the results that are not empty, by table uuid. The next call changes the returned mapping."""
         changes = compare_tables(self._tables, tables)
         self._tables = tables

@@ -14,16 +14,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from operator import is_not
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 import msgspec
 
-_Owner = TypeVar("_Owner", bound=msgspec.Struct)
-_Value = TypeVar("_Value")
-_Basis = TypeVarTuple("_Basis")
 
-
-def derive(owner: _Owner, compute: Callable[[_Owner, *_Basis], _Value], *basis: *_Basis) -> _Value:
+def derive[Owner: msgspec.Struct, *Basis, Value](
+    owner: Owner, compute: Callable[[Owner, *Basis], Value], *basis: *Basis
+) -> Value:
     """Return ``compute(owner, *basis)``, which is called only the first time and whenever the basis has changed.
 
     ``compute`` names the value, so it has to be a class or a function of a module. ``basis`` is whatever else the value
@@ -32,15 +30,15 @@ def derive(owner: _Owner, compute: Callable[[_Owner, *_Basis], _Value], *basis: 
     ``compute`` gets a shallow copy of the owner, which the value may keep. A reference to the owner itself would be a
     cycle, and an evicted plan would then stay in memory until the next full garbage collection.
     """
-    values: dict[Any, tuple[tuple[Any, ...], _Value]] = owner.__dict__
+    values: dict[Any, tuple[tuple[Any, ...], Value]] = owner.__dict__
     known = values.get(compute)
     if known is None or (basis and any(map(is_not, known[0], basis))):
         known = values[compute] = basis, compute(msgspec.structs.replace(owner), *basis)
     return known[1]
 
 
-def find_derived(owner: _Owner, compute: Callable[[_Owner], _Value]) -> _Value | None:
+def find_derived[Owner: msgspec.Struct, Value](owner: Owner, compute: Callable[[Owner], Value]) -> Value | None:
     """Return the value that :func:`derive` has kept, or None if it has not been computed yet."""
-    values: dict[Any, tuple[object, _Value]] = owner.__dict__
+    values: dict[Any, tuple[object, Value]] = owner.__dict__
     known = values.get(compute)
     return None if known is None else known[1]

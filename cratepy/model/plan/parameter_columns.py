@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
-from typing import Any, TypeAlias, overload
+from typing import Any, overload
 
 import numpy as np
 import pyarrow as pa
@@ -16,7 +16,7 @@ import pyarrow as pa
 from cratepy import limits
 
 #: The values of one parameter: SQL values, a NumPy array (int64, float64 or bool, without NULLs) or Arrow strings.
-ParameterColumn: TypeAlias = Sequence[Any] | np.ndarray | pa.StringArray
+type ParameterColumn = Sequence[Any] | np.ndarray | pa.StringArray
 
 
 class ObjectTexts(Sequence[Any]):

@@ -11,7 +11,7 @@ import itertools
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import is_
-from typing import Final, TypeVar, assert_never
+from typing import Final, assert_never
 
 import msgspec
 
@@ -69,7 +69,6 @@ from cratepy.resources.work_budget import spend_steps
 from cratepy.types.data_types import BOOLEAN, UNDEFINED, DataType
 
 ExpressionMap = Callable[[Expression], Expression]
-_Struct = TypeVar("_Struct", bound=msgspec.Struct)
 _LITERALS: Final = frozenset({Literal})
 _LEAVES: Final = frozenset({Literal, Column, OuterColumn, Parameter, SubqueryValue})
 _ROW_DEPENDENT: Final = frozenset({Column, OuterColumn, Aggregate, Window})
@@ -481,7 +480,7 @@ def _map_series_input(given: SeriesInput, change: ExpressionMap) -> SeriesInput:
     )
 
 
-def _replace_if_changed(relation: _Struct, **values: object) -> _Struct:
+def _replace_if_changed[StructT: msgspec.Struct](relation: StructT, **values: object) -> StructT:
     """Return the operator with these fields replaced, or itself if they already hold these identical objects."""
     for name, value in values.items():
         if getattr(relation, name) is not value:

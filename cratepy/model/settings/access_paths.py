@@ -31,7 +31,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from enum import StrEnum
-from typing import Final, Protocol, Self, TypeVar, TypeVarTuple
+from typing import Final, Protocol, Self
 
 import msgspec
 
@@ -41,8 +41,6 @@ from cratepy.model.catalog.schema import SettingValue
 #: The values of ``closed_access_paths`` that a node keeps in parsed form.
 CLOSED_PATH_LISTS_MAX: Final = 256
 
-_T = TypeVar("_T")
-_Arguments = TypeVarTuple("_Arguments")
 
 #: The session setting that lists the disabled access paths.
 CLOSED_PATHS: Final = "closed_access_paths"
@@ -453,9 +451,9 @@ class Declined(msgspec.Struct, frozen=True):
     reason: str
 
 
-def run_path(
-    path: AccessPath, scope: PathScope, attempt: Callable[[*_Arguments], _T | Declined | None], *arguments: *_Arguments
-) -> _T | None:
+def run_path[*Arguments, T](
+    path: AccessPath, scope: PathScope, attempt: Callable[[*Arguments], T | Declined | None], *arguments: *Arguments
+) -> T | None:
     """Call ``attempt`` unless the path is closed, and note the outcome. Return its result if the path was taken.
 
     ``attempt`` returns None if the statement has nothing to do with the path, which leaves no note.
@@ -466,12 +464,12 @@ def run_path(
     return _note_outcome(path, scope, attempt(*arguments), started)
 
 
-async def run_path_async(
+async def run_path_async[*Arguments, T](
     path: AccessPath,
     scope: PathScope,
-    attempt: Callable[[*_Arguments], Awaitable[_T | Declined | None]],
-    *arguments: *_Arguments,
-) -> _T | None:
+    attempt: Callable[[*Arguments], Awaitable[T | Declined | None]],
+    *arguments: *Arguments,
+) -> T | None:
     """Do what :func:`run_path` does, for an attempt that waits."""
     if not may_try(path, scope):
         return None
@@ -553,9 +551,9 @@ def take_notes(notes: PathNotes) -> PathNotes:
         return {key: notes.pop(key) for key in list(notes)}
 
 
-def _note_outcome(
-    path: AccessPath, scope: PathScope, outcome: _T | Declined | None, started: float | None
-) -> _T | None:
+def _note_outcome[T](
+    path: AccessPath, scope: PathScope, outcome: T | Declined | None, started: float | None
+) -> T | None:
     if outcome is None:
         return None
     reason, result = (outcome.reason, None) if isinstance(outcome, Declined) else (TAKEN, outcome)

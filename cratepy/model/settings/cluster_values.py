@@ -166,7 +166,7 @@ def _parse_cluster_keyword(setting: Setting, value: Any) -> str:
 def _parse_non_negative_float(name: str, value: Any) -> float:
     try:
         number = float(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}]") from None
     if not 0 <= number < float("inf"):
         raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}] must be >= 0.0")

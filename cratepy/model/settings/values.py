@@ -62,7 +62,7 @@ def integer_value(name: str, value: Any, *, minimum: int | None = None, maximum:
     """
     try:
         number = int(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}]") from None
     return _check_range(name, value, number, -(2**31) if minimum is None else minimum, maximum or 2**31 - 1)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import replace
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -59,7 +59,7 @@ class DecodedSeries(SeriesRows):
         return SeriesRows.to_batch(self).select(self.schema.names)
 
 
-Rows: TypeAlias = pa.RecordBatch | DecodedSeries
+type Rows = pa.RecordBatch | DecodedSeries
 
 
 def expand_rows(rows: Rows) -> pa.RecordBatch:

@@ -44,7 +44,7 @@ def parse_with_object_texts(body: bytes) -> tuple[str, list[Any]] | None:
         if not body.isascii():
             body.decode()  # msgspec does not check the UTF-8 of the texts that it skips.
         request = _make_decoder(are_objects).decode(body)
-    except (ValueError, RecursionError, msgspec.MsgspecError):
+    except ValueError, RecursionError, msgspec.MsgspecError:
         return None
     return (request.stmt, request.bulk_args) if request.stmt else None
 

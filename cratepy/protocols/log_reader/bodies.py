@@ -67,7 +67,7 @@ def decode_object(text: str) -> Fields | None:
         return None
     try:
         document: Fields = _decode_leniently(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if text.count("{") + text.count("[") > LOG_BODY_DEPTH_MAX and is_deeper(document, LOG_BODY_DEPTH_MAX):
         return None

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import chain, repeat
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 #: The longest dotted name of an object that is still flattened.
 LOG_FLAT_PREFIX_CHARS_MAX: Final = 128
@@ -18,8 +18,6 @@ Fields = dict[str, Any]
 
 _DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _LONG_NUMBER: Final = b"0" * len(str(2**63))
-
-_Value = TypeVar("_Value")
 
 
 def has_long_number(text: bytes) -> bool:
@@ -36,15 +34,15 @@ def spell_long_integers(value: Any) -> Any:
     return str(value) if type(value) is int and not -(2**63) <= value < 2**63 else value
 
 
-def take_field(
+def take_field[Value](
     records: list[Fields],
     present: set[str],
     names: Sequence[str],
-    read: Callable[[list[Any]], list[_Value | None]],
+    read: Callable[[list[Any]], list[Value | None]],
     *,
-    found: list[_Value | None] | None = None,
+    found: list[Value | None] | None = None,
     is_kept: bool = False,
-) -> list[_Value | None]:
+) -> list[Value | None]:
     """Return for each record the first of the named fields that ``read`` accepts, and remove that field from it.
 
     ``read`` converts the values of one field, and gives None for those that do not fit. ``present`` has at least the

@@ -158,7 +158,7 @@ def _convert_together(context: ReadContext, unit_ns: int | None, values: list[An
             times = pa.array(values, pa.string()).cast(pa.timestamp("ns", "UTC")).to_numpy().view(np.int64)
             return times.tolist() if times.min() > 0 and min(map(len, values)) >= _SHORTEST_CHARS else None
         numbers = list(map(int, values)) if kinds in ({str}, {int}) else None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     if numbers is None:
         return None
@@ -224,7 +224,7 @@ def _parse_text(text: str, context: ReadContext) -> int | None:
         return time_ns
     try:
         return parse_timestamp(_ZONE_NAME.sub("", text), keeps_zone=True, unit=MICROS) * 1000
-    except (ValueError, OverflowError, CrateError):
+    except ValueError, OverflowError, CrateError:
         return None
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 #: The fields in which a logger or a shipper says when it has made a record.
 SENT_TIME_FIELDS: Final = (
@@ -111,8 +111,6 @@ _DECORATION: Final = re.compile(r"\x1b\[[0-9;]*+m|[+-]\d\Z")
 _ID: Final = re.compile(r"(?!0+\Z)(?:[0-9a-fA-F]{16}){1,2}")
 _TEXT_TYPES: Final = frozenset({str, type(None)})
 
-_Value = TypeVar("_Value")
-
 
 def is_resource_field(name: str) -> bool:
     """Return True if a field of a document belongs to its resource."""
@@ -129,7 +127,7 @@ def read_texts(values: list[Any]) -> list[str | None]:
     return values if _are_texts(values) else [value if type(value) is str else None for value in values]
 
 
-def read_repeated(read: Callable[[Any], _Value], values: list[Any]) -> list[_Value]:
+def read_repeated[Value](read: Callable[[Any], Value], values: list[Any]) -> list[Value]:
     """Return what ``read`` makes of each value. It is called only once for equal strings."""
     return list(map({value: read(value) for value in set(values)}.__getitem__ if _are_texts(values) else read, values))
 

@@ -7,14 +7,13 @@ Structs, so malformed bytes raise an error and never give a half-filled object.
 from __future__ import annotations
 
 import struct
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from cratepy.protocols.node.frames import PROTOCOL_VERSION, FrameError
 from cratepy.support.decoders import make_msgpack_decoder
 
-T = TypeVar("T")
 _REQUEST_HEAD: Final = struct.Struct(">IB")
 
 
@@ -126,7 +125,7 @@ def decode_request(body: bytes) -> tuple[str, int, memoryview]:
     return action, timeout_ms, memoryview(body)[end:]
 
 
-def decode_body(body: bytes, message_type: type[T]) -> T:
+def decode_body[T](body: bytes, message_type: type[T]) -> T:
     """Decode a msgpack body into the given Struct type. Raise FrameError if it does not match."""
     try:
         return make_msgpack_decoder(message_type).decode(body)

@@ -36,7 +36,7 @@ from cratepy.types.time_formatting import timestamp_texts
 
 #: Up to this many values, a Python loop is faster than the Arrow kernels that encode a batch.
 _FEW_VALUES: Final = 128
-_HEADER: Final = np.dtype([("kind", "S1"), ("length", ">i4"), ("columns", ">u2")])
+_HEADER: Final[np.dtype] = np.dtype([("kind", "S1"), ("length", ">i4"), ("columns", ">u2")])
 
 
 def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"D") -> bytes | memoryview:

@@ -20,7 +20,7 @@ def replace_infinities(cells: list[bytes | None], data_type: DataType) -> list[b
     """Return dates, timestamps or arrays of them in binary format, with a finite value for each infinite one."""
     replacements = _map_infinities(innermost(data_type))
     if data_type.element is None:
-        if replacements.keys().isdisjoint(cells):
+        if set(replacements).isdisjoint(cells):
             return cells
         return [cell and replacements.get(cell, cell) for cell in cells]
     for infinite, finite in replacements.items():

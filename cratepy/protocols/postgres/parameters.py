@@ -278,7 +278,7 @@ def _items_decoder(
     def decode(column: Sequence[bytes | None]) -> list[Any]:
         try:
             values = decode_all(column) if is_plain else None
-        except (ValueError, TypeError, OverflowError):
+        except ValueError, TypeError, OverflowError:
             values = None
         return [None if item is None else decode_value(item) for item in column] if values is None else values
 
@@ -304,7 +304,7 @@ def _are_json(texts: Sequence[bytes]) -> bool:
     """Return True if all texts can be decoded. Keeping their values would cost twice as much as decoding them."""
     try:
         deque(map(_decode_json, dict.fromkeys(texts)), maxlen=0)
-    except (ValueError, RecursionError, msgspec.MsgspecError):
+    except ValueError, RecursionError, msgspec.MsgspecError:
         return False
     return True
 

@@ -54,7 +54,7 @@ def parse_key(text: str) -> LoginKey:
     """Return the key in a header. Raises Unauthorized if it is malformed."""
     try:
         return _KEY_DECODER.decode(base64.urlsafe_b64decode(text))
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         raise Unauthorized("The key of the login is malformed") from None
 
 

@@ -232,7 +232,7 @@ def _pack_doubles(values: Sequence[Any]) -> np.ndarray | None:
     count = len(values)
     try:
         packed = msgspec.msgpack.encode(values)
-    except (OverflowError, UnicodeError, RecursionError):
+    except OverflowError, UnicodeError, RecursionError:
         return None
     start = 1 if count < 2**4 else 3 if count < 2**16 else 5  # The length of the array's header.
     if packed[start::_PACKED_DOUBLE_BYTES] != _DOUBLE_MARKER * count:

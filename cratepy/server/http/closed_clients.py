@@ -8,7 +8,7 @@ every client of HTTP/1.1 has to accept (RFC 9110, section 15.2).
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -19,14 +19,13 @@ from cratepy.server.net.sockets import ClientSocket
 CLOSED_CLIENT_PROBE_S: Final = 0.5
 
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
-_T = TypeVar("_T")
 
 
-async def run_while_client_listens(
-    client: ClientSocket, query: Callable[[], Awaitable[_T]], has_begun_reply: Callable[[], bool] = lambda: False
-) -> _T:
+async def run_while_client_listens[T](
+    client: ClientSocket, query: Callable[[], Awaitable[T]], has_begun_reply: Callable[[], bool] = lambda: False
+) -> T:
     """Return the result of ``query``, or cancel it and raise ClientGone once the client turns out to be gone."""
-    results: list[_T] = []
+    results: list[T] = []
     probing = trio.CancelScope()
 
     async def answer() -> None:

@@ -323,7 +323,7 @@ class HttpConnection:
         self._client.may_refuse_reply = request.method == "GET"
         try:
             return await self._route(request, extra)
-        except (ClientGone, _ResponseAborted):
+        except ClientGone, _ResponseAborted:
             raise
         except Exception as raised:  # a bug must end only its request, not the connection
             self._turn_away(request, explain_failure(raised), extra)
@@ -530,7 +530,7 @@ class HttpConnection:
             self._refuse(refused.refusal, is_head=reply.is_head)
             drop_tracebacks(refused)
             return False
-        except (ClientGone, _ResponseAborted):
+        except ClientGone, _ResponseAborted:
             raise
         except Exception as error:  # a bug must end only its statement, not the server
             self._write_error(error, request, reply)

@@ -193,6 +193,6 @@ def _read_statement(request: Request, bytes_max: int) -> SqlRequest | None:
         if encoding := request.headers.get("content-encoding"):
             body = inflate(body, encoding.strip().lower(), bytes_max=bytes_max)
         statement = None if b'"bulk_args"' in body else parse_body(body)
-    except (CrateError, BodyRefused):
+    except CrateError, BodyRefused:
         return None
     return statement if statement is not None and statement.bulk_rows is None else None

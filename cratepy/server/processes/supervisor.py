@@ -272,7 +272,7 @@ class Supervisor:
         try:
             while not running.connection.closed and running.connection.poll():
                 self._on_report(slot, running, running.connection.recv())
-        except (EOFError, OSError):
+        except EOFError, OSError:
             running.connection.close()
         if status is not None:
             running.connection.close()

@@ -25,7 +25,7 @@ import logging
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import trio
 from msgspec.structs import replace
@@ -56,8 +56,6 @@ logger = logging.getLogger(__name__)
 
 #: The earlier masters whose stamps a cluster still recognizes as its own.
 COLD_STAMP_WRITERS_MAX: Final = 32
-
-_R = TypeVar("_R")
 
 
 @dataclass(slots=True)
@@ -303,7 +301,7 @@ class CopyChecks:
             raise VersionConflict("the record of the repository's cold files was changed at the same time")
         return changed
 
-    async def _ask(self, key: str, request: Callable[[ObjectStore], _R]) -> _R:
+    async def _ask[R](self, key: str, request: Callable[[ObjectStore], R]) -> R:
         """Make a request with a time limit, so that a repository that hangs does not hold up the checks of others."""
         if (name := find_repository(self._cluster.state, key)) is None:
             raise RepositoryUnknown("the repository was dropped at the same time")

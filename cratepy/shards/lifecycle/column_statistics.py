@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
@@ -34,7 +34,6 @@ from cratepy.types.temporal import TICKS_PER_DAY
 #: Blocks whose sketches are merged for one column.
 SKETCHES_MAX: Final = 512
 
-_T = TypeVar("_T")
 _FLAG_VALUES_MAX: Final = 4
 #: A sketch estimate above this fraction of the maximum possible is treated as the maximum. The margin is two standard
 #: errors.
@@ -106,7 +105,7 @@ def has_rows(shard: Shard) -> bool:
     """Return True if the shard copy is healthy and had rows at its last refresh. An idle copy stays idle."""
     try:
         return shard.row_count() > 0
-    except (ShardFailed, StaleRouting):
+    except ShardFailed, StaleRouting:
         return False
 
 
@@ -156,6 +155,6 @@ def _estimate_distinct_from_encoding(piece: ColumnChunk, values: int) -> float:
     return round(piece.count / (1 - (piece.count / values) ** 2))
 
 
-def _sample(items: Sequence[_T], count: int = limits.STATISTICS_SAMPLE) -> Sequence[_T]:
+def _sample[T](items: Sequence[T], count: int = limits.STATISTICS_SAMPLE) -> Sequence[T]:
     """Return at most ``count`` evenly spaced items, including the first and the last."""
     return items if len(items) <= count else [items[i * (len(items) - 1) // (count - 1)] for i in range(count)]

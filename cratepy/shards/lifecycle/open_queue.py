@@ -9,18 +9,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Generic, TypeVar
 
 import trio
 
 from cratepy.runtime.background import Task, TaskSupervisor
 from cratepy.shards.lifecycle.workers import Workers
 
-T = TypeVar("T")
-R = TypeVar("R")
 
-
-class OpenQueue(Generic[T, R]):
+class OpenQueue[T, R]:
     """A queue of copies to open, with the results in order of completion.
 
     ``open_one`` is called on worker threads and must not raise. ``on_outcome`` is called on the event loop when results

@@ -149,7 +149,7 @@ class PlannerStatistics:
             reply = await self._cluster.transport.request(
                 node_id, COLUMN_STATISTICS, StatisticsRequest(columns), reply_type=StatisticsReply, timeout_s=timeout_s
             )
-        except (Condition, CrateError):
+        except Condition, CrateError:
             return
         for key, statistics in zip(columns, reply.statistics, strict=True):
             self._remember(key, statistics)

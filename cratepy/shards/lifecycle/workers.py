@@ -14,7 +14,7 @@ import contextlib
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
-from typing import Final, TypeVar, TypeVarTuple, cast
+from typing import Final, cast
 
 import trio
 
@@ -34,9 +34,6 @@ COLD_WAITING_THREADS_MAX: Final = 64
 #: How long a refresh pauses before each use of a compute thread while the statements of clients are using them.
 BACKGROUND_PAUSE_S: Final = 0.01
 
-_R = TypeVar("_R")
-_T = TypeVar("_T")
-_Args = TypeVarTuple("_Args")
 
 #: True in a task whose computations give way to those of other tasks.
 IS_BACKGROUND: Final = ContextVar("is_background", default=False)
@@ -58,8 +55,8 @@ class _Computation:
     def release_on_behalf_of(self, _thread: object) -> None:
         self._lane.release_on_behalf_of(self)
 
-    async def run(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
-        def compute() -> _R:
+    async def run[*Args, R](self, function: Callable[[*Args], R], *args: *Args) -> R:
+        def compute() -> R:
             self._since = self._now()
             _COMPUTATION.set(self)
             return function(*args)
@@ -128,7 +125,7 @@ class Workers:
         self._loop: trio.lowlevel.TrioToken | None = None
         self._openers = limit_threads("opening copies", limits.SHARD_OPENERS_MAX)
 
-    async def compute(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+    async def compute[*Args, R](self, function: Callable[[*Args], R], *args: *Args) -> R:
         """Run a function on a compute thread.
 
         If the caller is cancelled, it continues immediately and the result is dropped. A background task first pauses
@@ -165,14 +162,14 @@ class Workers:
         finally:
             post(-1)
 
-    async def compute_each(self, function: Callable[[_T], _R], items: Sequence[_T]) -> list[_R]:
+    async def compute_each[T, R](self, function: Callable[[T], R], items: Sequence[T]) -> list[R]:
         """Apply a function to each item on a single compute thread, and return the results in order.
 
         The thread is released between items if another caller is waiting for one. Only one thread is used because a
         thread switch costs as much as processing several blocks, and two threads that contend for the GIL are no faster
         than one.
         """
-        found: list[_R] = []
+        found: list[R] = []
         is_wanted = True
 
         def process_remaining() -> None:
@@ -189,15 +186,15 @@ class Workers:
             is_wanted = False
         return found
 
-    async def run_file_io(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+    async def run_file_io[*Args, R](self, function: Callable[[*Args], R], *args: *Args) -> R:
         """Run a function on a file I/O thread. A cancelled caller still waits for it to finish."""
         return await run_in_thread(function, *args, limiter=self._files.for_table(""))
 
-    async def run_for_table(self, table: object, function: Callable[[], _R]) -> _R:
+    async def run_for_table[R](self, table: object, function: Callable[[], R]) -> R:
         """Refresh or flush a shard of the table with this name on a file I/O thread. A cancellation ends analyzers."""
         return await run_stoppable(function, limiter=self._files.for_table(table))
 
-    async def run_shard_opener(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+    async def run_shard_opener[*Args, R](self, function: Callable[[*Args], R], *args: *Args) -> R:
         """Run a function that opens shards.
 
         It mostly waits for the disk, so it has its own pool and does not delay other file I/O.

@@ -161,9 +161,9 @@ def _read_page(copy: Shard, request: ReadChanges, convert: ConvertRows) -> Shard
         try:
             with abandoned_if(lambda: copy.is_closing or copy.definition.rewrite is None):
                 rows = _convert_page(table, rows, request.wanted, convert)
-        except (Abandoned, JobKilled):
+        except Abandoned, JobKilled:
             raise StaleRouting(f"{copy} has stopped converting rows") from None
-        except (CircuitBreaking, StaleRouting):
+        except CircuitBreaking, StaleRouting:
             raise
         except CrateError as error:
             return ShardChanges(cursor=page.cursor, error=error_to_wire(error))

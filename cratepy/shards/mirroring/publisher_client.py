@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import asyncpg
 import msgspec
@@ -21,7 +21,6 @@ from cratepy.support.decoders import make_msgpack_decoder
 PUBLISHER_CONNECT_S: Final = 10.0
 PUBLISHER_REQUEST_S: Final = 60.0
 
-_T = TypeVar("_T")
 _decode_tables: Final = make_msgpack_decoder(PublishedTables | None).decode
 _decode_changes: Final = make_msgpack_decoder(ShardChanges).decode
 
@@ -59,14 +58,14 @@ class PublisherClient:
 
         self._loop.call(close)
 
-    async def _request(self, request: ListTables | ReadChanges, decode: Callable[[bytes], _T]) -> _T:
+    async def _request[T](self, request: ListTables | ReadChanges, decode: Callable[[bytes], T]) -> T:
         """Send a request and decode the reply.
 
         Raises SubscriptionRefused if the publisher answers with an error, and PublisherUnreachable for other failures.
         MissingPrivilege is passed on unchanged.
         """
 
-        async def ask() -> _T:
+        async def ask() -> T:
             return decode(base64.b64decode(await self._read(msgspec.json.encode(request).decode())))
 
         try:
@@ -113,7 +112,7 @@ class PublisherClient:
                     sslmode=address.sslmode,
                 )
                 return await connect(place, self._resolve, timeout_s=PUBLISHER_CONNECT_S, cached_statements=1)
-            except (OSError, RemoteFailed, asyncpg.PostgresError):
+            except OSError, RemoteFailed, asyncpg.PostgresError:
                 if attempt + 1 == len(address.hosts):
                     raise
         raise AssertionError("the last attempt returns or raises")

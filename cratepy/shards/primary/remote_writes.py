@@ -16,7 +16,7 @@ import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final, Literal, TypeVar, cast
+from typing import Final, Literal, cast
 
 import pyarrow as pa
 import trio
@@ -59,7 +59,6 @@ WRITE_REMOTE_INLINE_BATCHES: Final = 16
 
 #: Reads a row from its primary, and returns the write that changes it or the reason why there is none.
 Decide = Callable[[Shard], Awaitable[WriteBatch | Refusal]]
-_Reply = TypeVar("_Reply")
 #: A batch of references to series takes as long as this many ordinary rows, and one more for so many references.
 _BATCH_ROWS, _REFERENCES_PER_ROW = 50, 16
 
@@ -240,7 +239,7 @@ class RemoteWrites:
         except CrateError as error:
             on_durable(error)
 
-    async def _write_in_task(self, writes: Sequence[_Write], reply: Future[_Reply]) -> _Reply:
+    async def _write_in_task[ReplyT](self, writes: Sequence[_Write], reply: Future[ReplyT]) -> ReplyT:
         """Apply writes in a task, and return the reply that their outcomes complete.
 
         The writes are shielded, so they continue if the sender's connection breaks. One that has to wait for its

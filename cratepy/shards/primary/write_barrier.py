@@ -62,7 +62,7 @@ async def wait_for_earlier_writes(
             request = msgspec.structs.replace(first, is_overdue=trio.current_time() >= deadline)
             try:
                 reply = await cluster.transport.request(node_id, EARLIER_WRITES, request, reply_type=WritesEnded)
-            except (PeerUnavailable, RequestTimeout):
+            except PeerUnavailable, RequestTimeout:
                 pass
             else:
                 if reply.have_ended:

@@ -349,7 +349,7 @@ class PrimaryWriter:
             assert copy.is_maintenance_deferred, "a refresh that waits for replicas is deferred and retried"
         except SegmentBuildFailed:
             pass  # The copy now limits its own writes, and no longer counts for the others.
-        except (CrateError, StaleRouting):
+        except CrateError, StaleRouting:
             # A copy that fails or closes is reported elsewhere, and is no reason to refuse a write to another.
             if copy.failure is None and not copy.is_closed:
                 raise

@@ -251,7 +251,7 @@ class HistoryGuard:
             return await self._workers.run_file_io(
                 self._store.read_history, copy.table_uuid, copy.shard, copy.allocation_id
             )
-        except (CrateError, OSError):
+        except CrateError, OSError:
             return None
 
     # --- before a copy is overwritten ---

@@ -18,7 +18,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import trio
 from msgspec.structs import replace
@@ -72,7 +72,6 @@ SNAPSHOT_SHARD_ATTEMPTS: Final = 5
 #: How long a snapshot waits for a missing primary.
 SNAPSHOT_PRIMARY_WAIT_S: Final = 30.0
 
-_R = TypeVar("_R")
 #: The manifest of each shard, or the reason why it has not been uploaded.
 _Outcomes = dict[ShardId, Manifest | str]
 
@@ -246,7 +245,7 @@ class SnapshotCreator:
                 await trio.sleep(limits.SNAPSHOT_RETRY_S)
         return "FAILED", problem
 
-    async def _ask(self, snapshot: RunningSnapshot, function: Callable[[], _R]) -> _R:
+    async def _ask[R](self, snapshot: RunningSnapshot, function: Callable[[], R]) -> R:
         """Call a function that uses the snapshot's repository on a thread, and repeat it during an outage."""
         return await self._outages.retries_of(snapshot.id).run(self._repositories.run_in_thread, function)
 

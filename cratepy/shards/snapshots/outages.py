@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -30,10 +30,6 @@ logger = logging.getLogger(__name__)
 REPOSITORY_OUTAGE_S: Final = 900.0
 
 
-_R = TypeVar("_R")
-_Args = TypeVarTuple("_Args")
-
-
 class OutageRetries:
     """Repeats the steps of one operation on this node while its repository is unavailable.
 
@@ -48,7 +44,7 @@ class OutageRetries:
         #: Once one step has waited in vain, the others do not each wait as long again.
         self._has_given_up = False
 
-    async def run(self, step: Callable[[*_Args], Awaitable[_R]], *args: *_Args) -> _R:
+    async def run[*Args, R](self, step: Callable[[*Args], Awaitable[R]], *args: *Args) -> R:
         """Return the result of ``step``, which is called again whenever it raises StoreUnavailable.
 
         Raises RepositoryFailed if the outage lasts too long, and StaleRouting if the operation ends meanwhile.

@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Final, Literal, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, Final, Literal
 from weakref import WeakValueDictionary
 
 import trio
@@ -38,9 +38,6 @@ logger = logging.getLogger(__name__)
 #: node; CrateDB's default.
 REPOSITORY_BYTES_PER_S: Final = 40 * limits.MIB
 
-_R = TypeVar("_R")
-_T = TypeVar("_T")
-_Args = TypeVarTuple("_Args")
 Direction = Literal["max_snapshot_bytes_per_sec", "max_restore_bytes_per_sec"]
 
 
@@ -132,20 +129,20 @@ class Repositories:
         weakref.finalize(store, proxy.close)
         return store
 
-    async def run_in_thread(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+    async def run_in_thread[*Args, R](self, function: Callable[[*Args], R], *args: *Args) -> R:
         """Call a function that reads or writes repository metadata, on a thread of the metadata pool."""
         return await trio.to_thread.run_sync(function, *args, limiter=self._metadata_threads)
 
-    async def run_read(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+    async def run_read[*Args, R](self, function: Callable[[*Args], R], *args: *Args) -> R:
         """Like :meth:`run_in_thread` for a function that changes nothing. Cancelling does not wait for its request."""
         return await trio.to_thread.run_sync(function, *args, limiter=self._metadata_threads, abandon_on_cancel=True)
 
-    async def run_transfer(self, name: str, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+    async def run_transfer[*Args, R](self, name: str, function: Callable[[*Args], R], *args: *Args) -> R:
         """Call a function that uploads or downloads a file, on one of the named repository's threads."""
         threads = self._transfer_threads.setdefault(name, trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX))
         return await trio.to_thread.run_sync(function, *args, limiter=threads)
 
-    async def transfer_all(self, transfer_one: Callable[[_T], Awaitable[None]], files: Iterable[_T]) -> None:
+    async def transfer_all[T](self, transfer_one: Callable[[T], Awaitable[None]], files: Iterable[T]) -> None:
         """Call ``transfer_one`` for each file, several at a time.
 
         The first error cancels the remaining transfers and is raised.

@@ -95,7 +95,7 @@ class RepositoryVerifier:
                 await self._cluster.transport.request(node_id, VERIFY_ACTION, request, timeout_s=REPOSITORY_VERIFY_S)
             except CrateError as error:
                 problems[name] = error.message
-            except (PeerUnavailable, RequestTimeout):
+            except PeerUnavailable, RequestTimeout:
                 problems[name] = "it does not answer"
 
         async with trio.open_nursery() as nursery:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import trio
@@ -24,8 +24,6 @@ from cratepy.shards.transactions.service import Transactions
 EVICT: Final = "transaction/evict"
 #: How often the waiting work looks for the holders of its locks.
 EVICTION_CHECK_S: Final = 1.0
-
-_T = TypeVar("_T")
 
 
 class Evict(msgspec.Struct, frozen=True):
@@ -46,9 +44,9 @@ def register_evictions(cluster: ClusterService, transactions: Transactions) -> N
     cluster.transport.register(EVICT, Evict, evict)
 
 
-async def run_evicting(cluster: ClusterService, session_id: int, work: Callable[[], Awaitable[_T]]) -> _T:
+async def run_evicting[T](cluster: ClusterService, session_id: int, work: Callable[[], Awaitable[T]]) -> T:
     """Run a statement of a local session, which waits for each lock at most about ``OPEN_TRANSACTION_WAIT_S``."""
-    outcomes: list[_T | Exception] = []
+    outcomes: list[T | Exception] = []
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_evict_holders, cluster, session_id)
         try:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import nullcontext, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -46,8 +46,6 @@ from cratepy.storage.drafts.locks import Blocker
 
 #: How long a statement waits before each search for a deadlock, and for a node's answer. It is PostgreSQL's default.
 DEADLOCK_CHECK_S: Final = 1.0
-
-_T = TypeVar("_T")
 
 
 async def lock_rows(
@@ -145,11 +143,11 @@ async def wait_for_rows(
     return refused
 
 
-async def limit_wait(
-    cluster: ClusterService, session: SessionId, wait: Callable[[], Awaitable[_T]], timeout_s: float | None
-) -> _T:
+async def limit_wait[T](
+    cluster: ClusterService, session: SessionId, wait: Callable[[], Awaitable[T]], timeout_s: float | None
+) -> T:
     """Await a lock. Raises LockNotAvailable after the timeout, and DeadlockDetected."""
-    outcomes: list[_T | Exception] = []
+    outcomes: list[T | Exception] = []
 
     async def watch(scope: trio.CancelScope) -> None:
         await _wait_until_victim(cluster, session)

@@ -133,7 +133,7 @@ class RecentMoves:
             nonlocal is_complete
             try:
                 reply: Moves = await self._cluster.transport.request(node_id, LIST_MOVES, request, reply_type=Moves)
-            except (PeerUnavailable, RequestTimeout):
+            except PeerUnavailable, RequestTimeout:
                 reply = Moves(None)
             is_complete &= reply.commits is not None
             # A move from before the statement concerns an earlier row with the same id.

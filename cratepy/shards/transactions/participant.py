@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -40,8 +40,6 @@ from cratepy.storage.store import ShardStore
 #: A transaction with more rows than this on a node is prepared, applied and undone on a thread.
 #: ``_compute`` doubles the number, because it counts a written row both as a lock and as a buffered row.
 INLINE_DRAFT_ROWS: Final = 64
-
-_T = TypeVar("_T")
 
 
 class Participant:
@@ -218,7 +216,7 @@ class Participant:
         return Ids([request.transaction_id])
 
 
-async def _compute(local: LocalTransaction, work: Callable[[], _T], *, may_inline: bool = True) -> _T:
+async def _compute[T](local: LocalTransaction, work: Callable[[], T], *, may_inline: bool = True) -> T:
     """Run work on a transaction's rows to its end, on the event loop if they are few."""
     rows = sum([len(held.draft.locks) + held.draft.buffer.row_count for held in local.drafts.values()])
     if may_inline and rows <= 2 * INLINE_DRAFT_ROWS and local.budget.size_bytes <= limits.WRITE_INLINE_BYTES:

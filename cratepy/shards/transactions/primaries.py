@@ -7,7 +7,7 @@ shard. While a node has a *lease* from the master, no replica can have taken ove
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import trio
 
@@ -28,7 +28,6 @@ from cratepy.shards.transactions.messages import ShardId
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
-_T = TypeVar("_T")
 #: The transient errors, which the next primary, or the same one a moment later, may not have.
 PASSING_ERRORS = (StaleRouting, PeerUnavailable, RequestTimeout, OutcomeUnknown, ShardFailed, ShardUnavailable)
 
@@ -80,7 +79,7 @@ async def wait_for_state(cluster: ClusterService, version: int) -> None:
             raise StaleRouting("the node has not received the latest cluster state")
 
 
-async def retry_through_failover(attempt: Callable[[], Awaitable[_T]], cluster: ClusterService) -> _T:
+async def retry_through_failover[T](attempt: Callable[[], Awaitable[T]], cluster: ClusterService) -> T:
     """Repeat a request while it fails with one of ``PASSING_ERRORS``. Raises ShardUnavailable in the end."""
     deadline, pause_s = trio.current_time() + limits.REQUEST_TIMEOUT_S, limits.WRITE_RETRY_FIRST_S
     while True:

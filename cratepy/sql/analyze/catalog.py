@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -64,8 +64,6 @@ from cratepy.sql.analyze.similar_names import similar_names
 from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.types.data_types import DataType, innermost
 from cratepy.types.registry import type_oid
-
-_T = TypeVar("_T")
 
 
 class SystemTable(msgspec.Struct, frozen=True):
@@ -313,7 +311,7 @@ class CatalogView:
         )
         return [known for known in named if known.name == name]
 
-    def _choose_visible(self, found: Sequence[_T], is_visible: Callable[[_T], bool]) -> _T | None:
+    def _choose_visible[T](self, found: Sequence[T], is_visible: Callable[[T], bool]) -> T | None:
         """Return the first of the objects with a name that the user can see, or None."""
         chosen = next(filter(is_visible, found), None)
         self.has_hidden_object |= chosen is None and bool(found)

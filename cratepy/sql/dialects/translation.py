@@ -151,7 +151,7 @@ def _translate_again(text: str, tokens: list[Token], name: str) -> str:
     try:
         tree = _parse(text, tokens, name)
         return "" if tree is None else _generate_sql(rewrite_tree(tree, name, source_chars=len(text)))
-    except (SqlglotError, AttributeError, LookupError, TypeError, ValueError):
+    except SqlglotError, AttributeError, LookupError, TypeError, ValueError:
         return ""
 
 
@@ -181,7 +181,7 @@ def _is_untranslatable(part: exp.Expr) -> bool:
     """Return True if the subexpression cannot be written as SQL that cratepy parses."""
     try:
         parse(f"SELECT ({_generate_sql(part)})")
-    except (SqlglotError, ParsingError):
+    except SqlglotError, ParsingError:
         return True
     return False
 

@@ -42,7 +42,7 @@ def parse(text: str, paths: PlanningScope | None = None, *, chars_max: int | Non
         return [ParsedStatement(text, scanned)]
     try:
         return [_parse_one_statement(cursor) for cursor in tokenize_statements(text)]
-    except (ParsingError, UnsupportedFeature):
+    except ParsingError, UnsupportedFeature:
         # Comments nest only in text that is invalid otherwise, so no statement of CrateDB changes its meaning.
         blanked = blank_nested_comments(text)
         if blanked == text:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex
@@ -26,7 +26,6 @@ NUMBER: Final = "0"
 PARAMETER: Final = "$"
 BITS: Final = "b'"
 END: Final = ""
-_Item = TypeVar("_Item")
 
 #: CrateDB reserves more words than the grammar needs. PostgreSQL clients do not quote them: pandas has a column
 #: ``index``.
@@ -255,7 +254,7 @@ class Cursor:
         """Consume an integer with an optional minus sign and return its value."""
         return -self.integer() if self.take("-") else self.integer()
 
-    def parse_list(self, parse: Callable[[Cursor], _Item]) -> tuple[_Item, ...]:
+    def parse_list[Item](self, parse: Callable[[Cursor], Item]) -> tuple[Item, ...]:
         """Parse one or more comma-separated items.
 
         Rules that can nest have loops of their own, because a further stack frame would lower the possible depth.
@@ -265,9 +264,9 @@ class Cursor:
             items.append(parse(self))
         return tuple(items)
 
-    def parse_parenthesized(self, parse: Callable[[], _Item]) -> tuple[_Item, ...]:
+    def parse_parenthesized[Item](self, parse: Callable[[], Item]) -> tuple[Item, ...]:
         """Parse a possibly empty, comma-separated list in parentheses, calling ``parse`` for each item."""
-        items: list[_Item] = []
+        items: list[Item] = []
         self.expect("(")
         while not self.take(")"):
             if items:

@@ -8,7 +8,7 @@ then the same, except that one has parameters where the other has literals.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence, Set
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -59,9 +59,7 @@ _COMPARISONS: Final = frozenset(
     {*MIRRORED_COMPARISONS, "op_<>", "op_is_distinct_from", "op_like", "op_ilike", "op_~", "op_~*", "_postgres_match"}
 )
 
-_Step = TypeVar("_Step", bound=msgspec.Struct)
 GenericPlan = QueryPlan | InsertPlan | UpdatePlan | DeletePlan
-_Plan = TypeVar("_Plan", bound=GenericPlan)
 
 
 class Unsuitable(Exception):
@@ -72,7 +70,9 @@ class Unsuitable(Exception):
         self.parameters = parameters
 
 
-def extract_constants(plan: _Plan, types: Sequence[DataType], *, searched: Set[int]) -> tuple[_Plan, list[Expression]]:
+def extract_constants[Plan: GenericPlan](
+    plan: Plan, types: Sequence[DataType], *, searched: Set[int]
+) -> tuple[Plan, list[Expression]]:
     """Return the plan with further parameters for what is computed from its parameters, and their expressions.
 
     Raise Unsuitable unless every parameter is used, with its one type. In the filter of a scan and in the keys of
@@ -101,7 +101,7 @@ def extract_constants(plan: _Plan, types: Sequence[DataType], *, searched: Set[i
             constants.append(node)
         return Parameter(len(types) + constants.index(node), node.type)
 
-    extracted: _Plan = _Rewriter(before=extract).rewrite(plan)
+    extracted: Plan = _Rewriter(before=extract).rewrite(plan)
     if unused := sorted(set(range(len(types))) - used):
         raise Unsuitable("a literal that varies is not a value in the plan", unused)
     return extracted, constants
@@ -216,7 +216,7 @@ def fill_in(plan: GenericPlan, values: Sequence[Any], state: ClusterState, *, fi
 
 
 def _prune_shards(plan: QueryPlan, state: ClusterState) -> QueryPlan:
-    def prune(step: _Step) -> _Step:
+    def prune[Step: msgspec.Struct](step: Step) -> Step:
         return replace(step, plan=_prune_shards(step.plan, state)) if isinstance(step, SubPlan) else step
 
     by_key = plan.by_key

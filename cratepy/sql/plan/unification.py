@@ -10,7 +10,6 @@ aggregates. ``unify`` walks both trees bottom-up, and maps each column id of the
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -50,8 +49,6 @@ from cratepy.model.plan.walk import (
 from cratepy.resources.work_budget import spend_steps
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import innermost
-
-_Scan = TypeVar("_Scan", bound=Scan | SystemScan)
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +122,7 @@ class _Unifier:
                 raise _Different
         return first
 
-    def _unify_scans(self, first: _Scan, second: Scan | SystemScan) -> _Scan:
+    def _unify_scans[ScanT: Scan | SystemScan](self, first: ScanT, second: Scan | SystemScan) -> ScanT:
         _require(replace(first, columns=()) == replace(second, columns=()))
         columns = {column.source: column for column in first.columns}
         _require(len(columns) == len(first.columns))

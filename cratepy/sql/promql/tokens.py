@@ -264,6 +264,6 @@ def decode_string(token: str) -> str:
 
     try:
         data = _ESCAPE.sub(decode, token[1:-1].encode())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ParsingError("parse error: escape sequence is an invalid Unicode code point") from None
     return repair_utf8(data, Allowance()).decode()

@@ -13,7 +13,7 @@ import copy
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence, Set
 from functools import partial
 from itertools import repeat
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 import trio
@@ -52,8 +52,6 @@ from cratepy.types.data_types import DataType
 COMPILE_THREADS_MAX: Final = 8
 #: A plan counts as one more entry for this many partitions and shard marks, which it keeps even once it is outdated.
 PLAN_CACHE_RECORDS_PER_ENTRY: Final = 512
-
-_T = TypeVar("_T")
 
 
 class _Versions(NamedTuple):
@@ -133,7 +131,7 @@ class OffLoop(Protocol):
     A session registers this as a job.
     """
 
-    def __call__(self, text: str, work: Callable[[], _T], /) -> Awaitable[_T]: ...
+    def __call__[T](self, text: str, work: Callable[[], T], /) -> Awaitable[T]: ...
 
 
 class _SizeRecorder(Mapping[str, int]):
@@ -393,7 +391,7 @@ class Compiler:
 
         await self.run(text, check_each if len(text) > limits.STATEMENT_CHARS_MAX else partial(check, text), off_loop)
 
-    async def run(self, text: str, work: Callable[[], _T], off_loop: OffLoop | None = None) -> _T:
+    async def run[T](self, text: str, work: Callable[[], T], off_loop: OffLoop | None = None) -> T:
         """Call ``work``, which compiles ``text``, on the event loop if that is quick and otherwise on a worker thread.
 
         ``work`` may be interrupted and called again, so it must have no side effects.
@@ -405,7 +403,7 @@ class Compiler:
                 pass
         return await (self.run_on_thread(work) if off_loop is None else off_loop(text, work))
 
-    async def run_on_thread(self, work: Callable[[], _T]) -> _T:
+    async def run_on_thread[T](self, work: Callable[[], T]) -> T:
         """Call ``work`` on a worker thread.
 
         If the caller is cancelled, the thread stops at the compiler's next step.
@@ -460,7 +458,7 @@ def _for_state(compiled: CompiledStatement, state: ClusterState) -> CompiledStat
     return msgspec.structs.replace(compiled, plan=plan, state_version=state.version)
 
 
-def run_compiler(work: Callable[[], _T]) -> _T:
+def run_compiler[T](work: Callable[[], T]) -> T:
     """Call ``work``, which compiles a statement. Raises StatementTooComplex if it exhausts Python's stack."""
     try:
         return work()

@@ -329,7 +329,7 @@ def make_template(
     except Unsuitable as unsuitable:
         blamed = (index for number, (index, _) in enumerate(literals, own_count) if number in unsuitable.parameters)
         return Refusal(str(unsuitable), frozenset(blamed))
-    except (CrateError, RecursionError):
+    except CrateError, RecursionError:
         return Refusal("a literal that varies stands where no parameter can")
 
 

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from dataclasses import field
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 from weakref import WeakValueDictionary
 
 import pyarrow as pa
@@ -173,7 +173,6 @@ from cratepy.types.data_types import INTERVAL, DataType
 #: The characters of its last statement that a session keeps for ``sys.sessions`` and ``pg_stat_activity``.
 LAST_STATEMENT_CHARS_MAX: Final = 16_384
 
-_T = TypeVar("_T")
 
 _PLANS_THAT_DROP_USERS: Final = frozenset({CommandPlan, RestoreSnapshotPlan})
 #: The plans whose SQL text may contain passwords or keys.
@@ -689,11 +688,11 @@ class Session:
         compiled = self.services.compiler.find_cached(text, parameter_types, self._view_key)
         return None if compiled is None or type(compiled.plan) is ExecutePlan else compiled
 
-    async def _compile_as_job(self, text: str, work: Callable[[], _T]) -> _T:
+    async def _compile_as_job[T](self, text: str, work: Callable[[], T]) -> T:
         """Run a slow compilation on a worker thread, as a job that is listed in sys.jobs and can be stopped."""
         return await self.prepare_as_job(text, partial(self.services.compiler.run_on_thread, work))
 
-    async def prepare_as_job(self, text: str, work: Callable[[], Awaitable[_T]]) -> _T:
+    async def prepare_as_job[T](self, text: str, work: Callable[[], Awaitable[T]]) -> T:
         """Await what a statement needs before it starts, as a job that is listed in sys.jobs and can be stopped."""
         if len(text) > limits.COMPILE_INLINE_CHARS_MAX:
             # Masking secrets in a long text is slow too.
@@ -1045,12 +1044,12 @@ class Session:
                 self.transaction.check(item.error)
         return items
 
-    async def _write_many(
+    async def _write_many[T](
         self,
         compiled: CompiledStatement,
-        write: Callable[[StatementContext], Awaitable[_T]],
-        summarize: Callable[[_T], int | CrateError],
-    ) -> _T:
+        write: Callable[[StatementContext], Awaitable[T]],
+        summarize: Callable[[T], int | CrateError],
+    ) -> T:
         """Admit, run and settle a statement that takes many rows. ``summarize`` gives the outcome to settle."""
         bound = bind_statement(compiled.plan)
         if (prepare := admit(self, compiled, bound)) is not None:

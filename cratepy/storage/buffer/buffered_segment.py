@@ -17,7 +17,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import field
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -62,7 +62,6 @@ _PIECE_ROWS_MIN: Final = 512
 #: The rows of a range whose indexes grow with it (:mod:`cratepy.storage.index.growing`).
 GROWING_ROWS_MAX: Final = 1_024
 
-_T = TypeVar("_T")
 #: A column, and a function that converts some of its values and also returns the size of the result.
 Derivation = tuple[str, Callable[[pa.Array], tuple[Any, int]]]
 
@@ -187,9 +186,9 @@ class BufferedBlock:
         """Return a function that maps a row position to the column's SQL value."""
         return self._read(source).reader(source, data_type) if self.has(source) else read_null
 
-    def cached(self, name: tuple[str, str], make: Callable[[], tuple[_T, int]]) -> _T:
+    def cached[T](self, name: tuple[str, str], make: Callable[[], tuple[T, int]]) -> T:
         """Return what ``make`` builds from this block, through the node's cache. ``make`` also returns its size."""
-        found: _T = self._cache.get((self.key, name[0], 0, name[1]), make)
+        found: T = self._cache.get((self.key, name[0], 0, name[1]), make)
         return found
 
     def take(self, sources: Iterable[str], rows: np.ndarray) -> dict[str, pa.Array]:
@@ -204,7 +203,7 @@ class BufferedBlock:
             batch = batch.take(ordered.searchsorted(rows))
         return dict(zip(schema.names, batch.columns, strict=True))
 
-    def derive_pieces(self, source: str, derive: Callable[[pa.Array], tuple[_T, int]]) -> list[_T]:
+    def derive_pieces[T](self, source: str, derive: Callable[[pa.Array], tuple[T, int]]) -> list[T]:
         """Return what ``derive`` makes of each few thousand values of a column, or nothing if the rows lack it.
 
         The pieces are kept, and the next refreshes add those of their new rows.

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import numpy as np
 import pyarrow as pa
@@ -15,8 +15,6 @@ from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.rows.cells import CellReader
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
-
-_T = TypeVar("_T")
 
 #: The metadata and the uncompressed bytes of a derived chunk. The bytes are empty if the metadata says everything.
 DerivedChunk = tuple[ColumnChunk, bytes]
@@ -41,7 +39,7 @@ class SourceBlock(SourceColumns, Protocol):
     def chunk_bytes(self, source: str) -> pa.Buffer: ...
     def reader(self, source: str, data_type: DataType) -> CellReader: ...
     def lasting_reader(self, source: str, data_type: DataType) -> CellReader: ...
-    def cached(self, name: tuple[str, str], make: Callable[[], tuple[_T, int]]) -> _T: ...
+    def cached[T](self, name: tuple[str, str], make: Callable[[], tuple[T, int]]) -> T: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -81,7 +81,7 @@ class NumberColumn:
         self._is_any_cached = any(self._is_cached)
         self._is_bool = pa.types.is_boolean(storage_type)
         kind = "f" if pa.types.is_floating(storage_type) else "i"
-        self._dtype = np.dtype(np.int64 if self._is_bool else f"{kind}{storage_type.bit_width // 8}")
+        self._dtype: np.dtype = np.dtype(np.int64 if self._is_bool else f"{kind}{storage_type.bit_width // 8}")
         #: Per block: its read method (an index into ``_methods``) and that method's parameters. Offsets are in bytes,
         #: from the start of the file or of the unpacked chunk.
         self._methods: list[_ReadMethod] = []

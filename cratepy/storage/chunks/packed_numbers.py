@@ -39,8 +39,8 @@ _FRAME_BYTES_MIN: Final = 32
 #: Up to this many runs are unpacked one by one. More are unpacked together, which takes more passes but fewer calls.
 _SINGLE_RUNS_MAX: Final = 48
 #: The types of integers by their width in bytes.
-_UNSIGNED: Final = {width: np.dtype(f"u{width}") for width in (1, 2, 4, 8)}
-_SIGNED: Final = {width: np.dtype(f"i{width}") for width in (1, 2, 4, 8)}
+_UNSIGNED: Final[dict[int, np.dtype]] = {width: np.dtype(f"u{width}") for width in (1, 2, 4, 8)}
+_SIGNED: Final[dict[int, np.dtype]] = {width: np.dtype(f"i{width}") for width in (1, 2, 4, 8)}
 _LOW_64_BITS: Final = 2**64 - 1
 #: Decompression does not depend on the level.
 _ZSTD: Final = pa.Codec("zstd", compression_level=1)

@@ -99,7 +99,7 @@ def _text_words(values: pa.Array) -> np.ndarray:
     if not lengths.any():
         return words
     characters = characters if characters.size >= _WORD else characters.to_pybytes() + bytes(_WORD)
-    word_at = np.ndarray(len(characters) - _WORD + 1, "<u8", characters, strides=(1,))
+    word_at: np.ndarray = np.ndarray(len(characters) - _WORD + 1, "<u8", characters, strides=(1,))
     inside = np.minimum(starts, len(word_at) - 1)
     first = word_at[inside]
     longer: slice | np.ndarray = slice(None)

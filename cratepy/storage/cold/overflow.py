@@ -9,14 +9,10 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 #: An entry counts as idle once it has been unused for this many sweeps of the cache.
 COLD_IDLE_SWEEPS: Final = 20
-
-
-_K = TypeVar("_K")
-_V = TypeVar("_V")
 
 
 class _Entry(NamedTuple):
@@ -25,19 +21,19 @@ class _Entry(NamedTuple):
     used_at: int
 
 
-class Overflow(Generic[_K, _V]):
+class Overflow[K, V]:
     """Values with their sizes, least recently used first. Its owner bounds it with :meth:`shrink`. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._entries: OrderedDict[_K, tuple[_V, _Entry]] = OrderedDict()
+        self._entries: OrderedDict[K, tuple[V, _Entry]] = OrderedDict()
         self._sweeps = 0
         self.size_bytes = 0
 
-    def __contains__(self, key: _K) -> bool:
+    def __contains__(self, key: K) -> bool:
         return key in self._entries
 
-    def find(self, key: _K) -> _V | None:
+    def find(self, key: K) -> V | None:
         """Return the value of a key and count it as used, or return None."""
         with self._lock:
             if key not in self._entries:
@@ -46,7 +42,7 @@ class Overflow(Generic[_K, _V]):
             self._entries[key] = value, _Entry(entry.size, self._sweeps)
             return value
 
-    def put(self, key: _K, value: _V, size: int) -> None:
+    def put(self, key: K, value: V, size: int) -> None:
         """Add an entry, or replace the one that the key has."""
         with self._lock:
             if key in self._entries:
@@ -54,26 +50,26 @@ class Overflow(Generic[_K, _V]):
             self._entries[key] = value, _Entry(size, self._sweeps)
             self.size_bytes += size
 
-    def shrink(self, bytes_max: int) -> dict[_K, _V]:
+    def shrink(self, bytes_max: int) -> dict[K, V]:
         """Remove and return the least recently used entries, until the others take at most this much."""
         return self._remove_oldest(lambda _entry: self.size_bytes > bytes_max)
 
-    def sweep(self) -> dict[_K, _V]:
+    def sweep(self) -> dict[K, V]:
         """Count a sweep, and remove and return the entries that have been idle for too many."""
         self._sweeps += 1
         return self._remove_oldest(lambda entry: self._sweeps - entry.used_at > COLD_IDLE_SWEEPS)
 
-    def remove(self, key: _K) -> dict[_K, _V]:
+    def remove(self, key: K) -> dict[K, V]:
         """Remove and return the entry of a key, if it has one."""
         with self._lock:
             return {key: self._pop(key)} if key in self._entries else {}
 
-    def remove_where(self, is_unwanted: Callable[[_K], bool]) -> dict[_K, _V]:
+    def remove_where(self, is_unwanted: Callable[[K], bool]) -> dict[K, V]:
         """Remove and return the entries whose keys satisfy ``is_unwanted``."""
         with self._lock:
             return {key: self._pop(key) for key in list(filter(is_unwanted, self._entries))}
 
-    def _remove_oldest(self, must_go: Callable[[_Entry], bool]) -> dict[_K, _V]:
+    def _remove_oldest(self, must_go: Callable[[_Entry], bool]) -> dict[K, V]:
         removed = {}
         with self._lock:
             while self._entries:
@@ -83,7 +79,7 @@ class Overflow(Generic[_K, _V]):
                 removed[key] = self._pop(key)
         return removed
 
-    def _pop(self, key: _K) -> _V:
+    def _pop(self, key: K) -> V:
         value, entry = self._entries.pop(key)
         self.size_bytes -= entry.size
         return value

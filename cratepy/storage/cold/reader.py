@@ -21,7 +21,7 @@ from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import google_crc32c
 import pyarrow as pa
@@ -46,7 +46,6 @@ COLD_GAP_PARTS: Final = 4
 #: Once a repository has fallen silent, reads wait only this long, until it answers again.
 COLD_STALLED_WAIT_S: Final = 0.5
 
-_T = TypeVar("_T")
 
 #: Returns ``size`` bytes from ``start`` of an object, given (repository, object, start, size). Raises CrateError.
 ReadRange = Callable[[str, str, int, int], bytes]
@@ -227,7 +226,7 @@ class ColdReader:
 
         return self.use_file(file, link_copy)
 
-    def use_file(self, file: ColdFile, use: Callable[[WholeFile], _T]) -> _T:
+    def use_file[T](self, file: ColdFile, use: Callable[[WholeFile], T]) -> T:
         """Return what ``use`` makes of a verified copy of a file. The copy may be evicted afterwards."""
         spend_bytes(TOO_SLOW)
         self._load_cache()
@@ -247,7 +246,7 @@ class ColdReader:
                     refusal = error.strerror or str(error)
             raise self._unavailable(file, f"this node cannot keep it: {refusal}")
 
-    def _use_download(self, file: ColdFile, place: Place, use: Callable[[WholeFile], _T]) -> _T:
+    def _use_download[T](self, file: ColdFile, place: Place, use: Callable[[WholeFile], T]) -> T:
         """Fetch a file into a place of the cache, and use it before anything can evict it. Raises OSError."""
         for _ in range(limits.COLD_READ_ATTEMPTS):
             with contextlib.suppress(_Mismatch), place(file.cache_key, file.size) as new:
@@ -313,7 +312,7 @@ class ColdReader:
             PROFILED_FETCHES.set(counts)
             try:
                 read()
-            except (CrateError, Condition):
+            except CrateError, Condition:
                 return
             except Exception:
                 logger.exception("reading ahead in a cold partition has failed")
@@ -351,7 +350,7 @@ class ColdReader:
     def _fetch(self, file: ColdFile, start: int, size: int) -> bytes:
         return self.read_range(file.repository, file.object_name, start, size)
 
-    def _wait(self, file: ColdFile, future: Future[_T]) -> _T:
+    def _wait[T](self, file: ColdFile, future: Future[T]) -> T:
         """Wait for the result of a request. Give up if no request to its repository succeeds for a while."""
         pool = self._get_pool(file)
         with contextlib.nullcontext() if future.done() or _IS_AHEAD.get() else self.while_waiting():

@@ -7,9 +7,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, TypeVar
-
-_T = TypeVar("_T")
+from typing import Any
 
 
 class RequestPool:
@@ -31,7 +29,7 @@ class RequestPool:
         #: True if the latest call has raised an error.
         self.is_failing = False
 
-    def submit(self, future: Future[_T], call: Callable[[], _T]) -> Future[_T]:
+    def submit[T](self, future: Future[T], call: Callable[[], T]) -> Future[T]:
         """Queue a call whose outcome completes the future, and return that."""
         if not self._threads_max:
             self._run(future, call)
@@ -61,7 +59,7 @@ class RequestPool:
                 future, call = self._waiting.popleft()
             contextvars.Context().run(self._run, future, call)
 
-    def _run(self, future: Future[_T], call: Callable[[], _T]) -> None:
+    def _run[T](self, future: Future[T], call: Callable[[], T]) -> None:
         if not future.set_running_or_notify_cancel():
             return
         try:

@@ -138,7 +138,7 @@ class ShardHealth:
         """
         try:
             yield
-        except (DiskFull, SegmentBuildFailed):
+        except DiskFull, SegmentBuildFailed:
             raise
         except CopiesBehind as error:
             self.defer_maintenance(f"{self.name}: {error.message}")

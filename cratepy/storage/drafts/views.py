@@ -16,7 +16,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 import numpy as np
 import pyarrow as pa
@@ -43,8 +43,6 @@ _LOOKUP_NS: Final = 3_000
 _STEP_IDS: Final = 32_768
 #: The time for each row of a range whose ids have to be searched.
 _SEARCHED_ROW_NS: Final = 100
-
-_Live = TypeVar("_Live", LiveSegment, LiveRange)
 
 
 def add_committed(state: ShardState, draft: Draft, layout: Layout) -> ShardState:
@@ -81,11 +79,13 @@ def _add_rows(state: ShardState, draft: Draft, hidden: dict[object, HiddenRows],
     return replace(state, segments=_hide(state.segments, hidden), ranges=ranges)
 
 
-def _hide(segments: tuple[_Live, ...], hidden: dict[object, HiddenRows]) -> tuple[_Live, ...]:
+def _hide[Live: (LiveSegment, LiveRange)](
+    segments: tuple[Live, ...], hidden: dict[object, HiddenRows]
+) -> tuple[Live, ...]:
     """Return the segments without some rows. An unchanged tuple is not copied, so that it keeps its text searcher."""
     if not any(hidden[live.segment.key].positions for live in segments):
         return segments
-    return tuple(cast(_Live, _hide_in_segment(live, hidden[live.segment.key])) for live in segments)
+    return tuple(cast(Live, _hide_in_segment(live, hidden[live.segment.key])) for live in segments)
 
 
 def _hide_in_segment(live: SearchableSegment, hidden: HiddenRows) -> SearchableSegment:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -43,7 +43,6 @@ from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import unpack_validity, view_numbers
 
-_T = TypeVar("_T")
 #: The page of a label has the number of its object column in the high bits, and the code of its name in these.
 _NAME_BITS: Final = 16
 _ENTRY_BYTES: Final = 1_024
@@ -61,14 +60,14 @@ class _CacheEntries:
     key: object
     prefix: Hashable = None
 
-    def get(self, name: Hashable, make: Callable[[], tuple[_T, int]]) -> _T:
+    def get[T](self, name: Hashable, make: Callable[[], tuple[T, int]]) -> T:
         """Return what ``make`` builds, through the cache. It also returns the size of that."""
 
-        def make_entry() -> tuple[_T, int]:
+        def make_entry() -> tuple[T, int]:
             value, size = make()
             return value, size + _ENTRY_BYTES
 
-        found: _T = self.cache.get((self.key, "head", self.prefix, name), make_entry)
+        found: T = self.cache.get((self.key, "head", self.prefix, name), make_entry)
         return found
 
 
@@ -83,11 +82,11 @@ class _BuiltPages:
     def read_contents(self) -> memoryview:
         return memoryview(msgspec.msgpack.encode(self._contents))
 
-    def read(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> _T:
-        found: _T = self._entries.get(("page", page.offset), self._builders[page.offset])
+    def read[T](self, page: Page, unpack: Callable[[memoryview], tuple[T, int]]) -> T:
+        found: T = self._entries.get(("page", page.offset), self._builders[page.offset])
         return found
 
-    def cached(self, name: Hashable, make: Callable[[], tuple[_T, int]]) -> _T:
+    def cached[T](self, name: Hashable, make: Callable[[], tuple[T, int]]) -> T:
         return self._entries.get(name, make)
 
 
@@ -119,11 +118,11 @@ class _HeldPages:
     def read_contents(self) -> memoryview:
         raise AssertionError("only the directory has contents")
 
-    def read(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> _T:
-        found: _T = self._pages[page.offset]
+    def read[T](self, page: Page, unpack: Callable[[memoryview], tuple[T, int]]) -> T:
+        found: T = self._pages[page.offset]
         return found
 
-    def cached(self, name: Hashable, make: Callable[[], tuple[_T, int]]) -> _T:
+    def cached[T](self, name: Hashable, make: Callable[[], tuple[T, int]]) -> T:
         return self._entries.get(name, make)
 
 

@@ -7,8 +7,9 @@ is first read, and is kept in the node's column cache. From then on it is read b
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property
 from itertools import accumulate
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -24,7 +25,6 @@ from cratepy.storage.head.head_directory import open_directory
 from cratepy.storage.head.head_rows import HeadRows
 from cratepy.storage.head.series_head import SeriesHead, halve_to_fit
 from cratepy.storage.head.sorted_rows import SortedRows
-from cratepy.storage.io.lazy import LazyAttribute
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.rows.cells import CellReader, read_null
 from cratepy.storage.segment.blocks import ID, SEQ_NO, SYSTEM_FIELDS, Layout
@@ -44,8 +44,6 @@ _VALUE_NS: Final = 200
 _COLUMN_BYTES: Final = 2_048
 #: The rows from which the size of a column's values is estimated.
 _SAMPLED_ROWS: Final = 16
-
-_T = TypeVar("_T")
 
 
 class HeadBlock:
@@ -125,9 +123,9 @@ class HeadBlock:
         """Return a function that maps a row position to the column's SQL value."""
         return self._encode(source).reader(source, data_type) if self.has(source) else read_null
 
-    def cached(self, name: tuple[str, str], make: Callable[[], tuple[_T, int]]) -> _T:
+    def cached[T](self, name: tuple[str, str], make: Callable[[], tuple[T, int]]) -> T:
         """Return what ``make`` builds from this block, through the node's cache. ``make`` also returns its size."""
-        found: _T = self._cache.get((self._key, name[0], self._index, name[1]), make)
+        found: T = self._cache.get((self._key, name[0], self._index, name[1]), make)
         return found
 
     def _encode(self, source: str) -> StoredBlock:
@@ -204,7 +202,7 @@ class HeadSegment:
     def _repeat_bounds(self, minimum: int, maximum: int) -> list[BlockStatistics]:
         return [BlockStatistics(minimum, maximum, 0, block.row_count) for block in self.blocks]
 
-    @LazyAttribute
+    @cached_property
     def directory(self) -> SeriesDirectory:
         """The directory of the series that have rows in this range."""
         return open_directory(self.rows_by_series, self.starts, self._layout, self._cache, self.key)

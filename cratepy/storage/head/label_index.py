@@ -74,7 +74,7 @@ class ObjectLabels:
         encoded = objects.dictionary_encode(null_encoding="encode")
         try:
             labels = split_labels(encoded.dictionary)
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             self.is_complete = False
             return
         if len(self._codes.keys() | labels.keys()) > limits.DIRECTORY_LABELS_MAX:

@@ -285,7 +285,7 @@ def _list_words(part: _RankedPart, entries: np.ndarray) -> tuple[WordColumn, ...
 
 def _to_column(words: np.ndarray) -> WordColumn:
     """Store words as distances from the smallest: 1000, 1003 and 1001 become the base 1000 with 0, 3 and 1."""
-    base = words.min()
+    base: np.integer = words.min()
     return WordColumn(int(base), None if base == words.max() else _shrink((words - base).view(np.uint64)))
 
 

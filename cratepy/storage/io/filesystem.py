@@ -16,7 +16,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import pyarrow as pa
 
@@ -27,8 +27,6 @@ from cratepy.storage.io.background_files import begin_writeback, file_work
 #: The first and the longest delay of a thread that waits for a free file descriptor. Each delay doubles, 8 s in all.
 DESCRIPTOR_WAIT_FIRST_S: Final = 0.004
 DESCRIPTOR_WAIT_MAX_S: Final = 4.1
-
-T = TypeVar("T")
 
 
 #: The errors that mean the process or the system has run out of file descriptors.
@@ -138,7 +136,7 @@ class FileSystem(Protocol):
         """Remove a directory recursively. Do nothing if it does not exist."""
 
 
-def _retry_without_descriptors(open_it: Callable[[], T]) -> T:
+def _retry_without_descriptors[T](open_it: Callable[[], T]) -> T:
     """Call ``open_it`` and return its result, retrying with backoff for a limited time while no file descriptor is
     available.
     """

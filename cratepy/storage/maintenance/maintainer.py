@@ -207,7 +207,7 @@ class ShardMaintainer:
                 return False
             try:
                 self._run_refresh(partial(self._publish_buffers, has_write_lock=True), core.clock.monotonic())
-            except (CrateError, StaleRouting):
+            except CrateError, StaleRouting:
                 return False  # The caller repeats the refresh on a thread, and handles its error there.
         return True
 

@@ -364,7 +364,7 @@ class ShardMerger:
                     with core.maintenance_lock:
                         core.raise_if_unusable()
                         segment.set_index_files([*(stored.entry for stored in segment.index_files.values()), added])
-        except (OSError, SegmentDamaged):
+        except OSError, SegmentDamaged:
             with core.health.fail_on_error():
                 raise
         finally:

@@ -23,7 +23,7 @@ from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, S
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
-from typing import Any, Final, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 import numpy as np
@@ -82,7 +82,6 @@ _EXTRACTION_NS: Final = 500_000
 _SELECT_NS: Final = 2
 #: The sources that are computed from the live rows, and are never cached.
 _COMPUTED_SOURCES: Final = frozenset({"_doc", "_raw", "_docid", "_score"})
-T = TypeVar("T")
 #: Returns the ascending indexes of the blocks to read, by the key of their segment. Statistics decide for the others.
 ChooseBlocks = Callable[[Sequence[SearchableSegment], Layout], Mapping[object, Sequence[int]]]
 _encode_lines: Final = msgspec.json.Encoder().encode_lines
@@ -431,7 +430,8 @@ class LiveBlock:
         if is_fixed_width(values.type):
             table, is_valid = to_numpy(values)
             if codes is None and is_valid is None and self.layout.type_of(source).is_timestamp:
-                if int(table.max()) - int(base := table.min()) < 2**32:
+                base: np.int64 = table.min()
+                if int(table.max()) - int(base) < 2**32:
                     distances = (table - base).astype(np.uint32)
                     return ValueTable(distances, None, None, base=base), distances.nbytes + _ENTRY_BYTES
             return ValueTable(table, numbers, is_valid), size
@@ -442,7 +442,7 @@ class LiveBlock:
         table = np.frombuffer(views, "V16", len(values), VIEW_BYTES * values.offset)
         return ValueTable(table, numbers, is_valid, buffers), size
 
-    def get_cached(self, key: Hashable, source: str, make: Callable[[], tuple[T, int]]) -> T:
+    def get_cached[T](self, key: Hashable, source: str, make: Callable[[], tuple[T, int]]) -> T:
         """Return a cache entry that is made from all rows of a column. Its cost is announced if it is missing."""
 
         def announce_and_make() -> tuple[T, int]:
@@ -468,7 +468,7 @@ class LiveBlock:
         positions = self.selection.searchsorted(stored).clip(max=len(self.selection) - 1)
         return positions[self.selection[positions] == stored].astype(np.uint16)
 
-    def compute_cached(self, source: str, name: Hashable, make: Callable[[], tuple[T, int]]) -> T:
+    def compute_cached[T](self, source: str, name: Hashable, make: Callable[[], tuple[T, int]]) -> T:
         """Return a value computed from a column, cached under ``name`` in the node's column cache.
 
         ``make`` returns it and its size. It is made again once another row of this block is deleted.

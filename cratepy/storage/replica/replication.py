@@ -227,7 +227,7 @@ class ShardReplication:
             if (frame := cursor.read(1)) is None:
                 core.log.sync()  # A cursor sees only what is synced, which ASYNC durability does not wait for.
                 frame = cursor.read(1)
-        except (HistoryTrimmed, OSError):
+        except HistoryTrimmed, OSError:
             return None
         if frame is None:
             return None

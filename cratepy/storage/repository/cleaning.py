@@ -181,7 +181,7 @@ class _Cleanup:
         is_dropped = match["id"] in marks
         try:
             contents = self._library.read_contents(found.name, size=found.size)
-        except (ObjectMissing, ObjectDamaged):
+        except ObjectMissing, ObjectDamaged:
             return is_dropped
         if is_dropped or has_index or match["id"] in self._live:
             self._released.update(_files_in(contents))

@@ -163,7 +163,7 @@ class DirectoryStore:
         try:
             with os.scandir(f"{self._path}/{folder}") as entries:
                 return list(entries)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return []
         except OSError as error:
             raise _repository_error(self._path / folder, error) from error

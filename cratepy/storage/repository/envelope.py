@@ -9,7 +9,7 @@ This ensures that a corrupt object is never mistaken for another snapshot, nor a
 from __future__ import annotations
 
 import struct
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import google_crc32c
 import msgspec
@@ -17,8 +17,6 @@ import pyarrow as pa
 
 from cratepy.errors import RepositoryFailed
 from cratepy.storage.repository.object_store import ObjectDamaged
-
-T = TypeVar("T")
 
 #: The later formats differ from the first only in what the content may have, and are written only if it does. Earlier
 #: versions would restore materialized views as ordinary tables, users without their limits and tokens, and rows
@@ -46,7 +44,9 @@ def encode_envelope(magic: bytes, content: Any, *, is_compressed: bool, format_n
     return header + _CHECKSUM.pack(google_crc32c.extend(google_crc32c.value(header), body)) + body
 
 
-def decode_envelope(magic: bytes, data: bytes, decoder: msgspec.msgpack.Decoder[T], *, name: str, bytes_max: int) -> T:
+def decode_envelope[T](
+    magic: bytes, data: bytes, decoder: msgspec.msgpack.Decoder[T], *, name: str, bytes_max: int
+) -> T:
     """Verify and decode the bytes made by :func:`encode_envelope`.
 
     Raises ObjectDamaged, or RepositoryFailed for a newer format or if the uncompressed content exceeds ``bytes_max``.

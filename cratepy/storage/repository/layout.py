@@ -352,7 +352,7 @@ class SnapshotLibrary:
             if not _INDEX.startswith(data[: len(_INDEX)]):
                 return
             known = _decode_index(data)
-        except (ObjectMissing, ObjectDamaged):
+        except ObjectMissing, ObjectDamaged:
             pass  # It is rebuilt from the listing.
         certain = {*(known or ()), *added}
         listed = [key for key in self.head_keys() if key not in certain and self._exists(key)]  # It may be stale.
@@ -391,7 +391,7 @@ class SnapshotLibrary:
         try:
             data = self.store.get(name, bytes_max=bytes_max)
             return decode_envelope(_VERIFICATION, data, _verifications, name=name, bytes_max=bytes_max)
-        except (ObjectMissing, ObjectDamaged):
+        except ObjectMissing, ObjectDamaged:
             return None
 
     def verified_ids(self) -> list[str]:

@@ -55,7 +55,7 @@ def read_stamp(store: ObjectStore, owner_id: str) -> Stamp | None:
     try:
         data = store.get(name, bytes_max=bytes_max)
         return Stamp(*decode_envelope(_STAMP, data, _decode_stamp, name=name, bytes_max=bytes_max))
-    except (ObjectMissing, ObjectDamaged):
+    except ObjectMissing, ObjectDamaged:
         return None
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TypeVar, overload
+from typing import overload
 
 import numpy as np
 import pyarrow as pa
@@ -12,7 +12,6 @@ from cratepy import limits
 
 #: A row's sequence number and primary term.
 Version = tuple[int, int]
-_T = TypeVar("_T", bound=Version | None)
 
 
 class VersionArray(Sequence[Version]):
@@ -46,7 +45,9 @@ def make_versions(seq_nos: pa.Array, primary_terms: pa.Array) -> Sequence[Versio
     return VersionArray(np.column_stack((seq_nos.to_numpy(), primary_terms.to_numpy())))
 
 
-def versions_at(versions: Sequence[_T], positions: Sequence[int] | np.ndarray) -> Sequence[_T | Version]:
+def versions_at[T: Version | None](
+    versions: Sequence[T], positions: Sequence[int] | np.ndarray
+) -> Sequence[T | Version]:
     """Return the versions at ``positions``, in that order."""
     if type(versions) is VersionArray:  # For a list, isinstance would ask the abstract base class.
         return VersionArray(versions.pairs.take(np.asarray(positions, dtype=np.int64), axis=0))

@@ -14,6 +14,7 @@ docs/architecture/indexes.md#how-a-scan-chooses-its-rows.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -23,7 +24,6 @@ import xxhash
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.io.hashing import splitmix64
-from cratepy.storage.io.lazy import LazyAttribute
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.directory_pages import NumberList, Page, PagedList, PageFile
@@ -94,7 +94,7 @@ class BlockFilters:
     def __init__(self, file: PageFile, blocks: Sequence[StoredBlock]) -> None:
         self._file, self._blocks = file, blocks
 
-    @LazyAttribute
+    @cached_property
     def _contents(self) -> FilterContents:
         contents: FilterContents = _decode_contents(self._file.read_contents())
         return contents
@@ -104,7 +104,7 @@ class BlockFilters:
         """The filters of values."""
         return self._contents.filters
 
-    @LazyAttribute
+    @cached_property
     def word_filters(self) -> dict[int, WordFilter]:
         """The filter of words of each block that has one, by the index of the block."""
         return {index: word_filter for word_filter in self._contents.words for index in word_filter.blocks}

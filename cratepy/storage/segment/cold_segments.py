@@ -9,7 +9,7 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import pyarrow as pa
 
@@ -22,8 +22,6 @@ from cratepy.storage.segment.sources import Link, ListAhead, MeasureHead, Segmen
 
 #: A directory or a file of filters up to this size is fetched whole, which saves a request for each of its pages.
 COLD_WHOLE_PAGES_BYTES_MAX: Final = 32 * KIB
-
-_T = TypeVar("_T")
 
 
 class ColdSegments:
@@ -130,8 +128,8 @@ class RemoteFile:
             return local.read_head(measure)
         return self._reader.read_head(self._file, measure)
 
-    def load(self, make: Callable[[pa.Buffer], _T]) -> _T:
-        index: _T | None = self._index
+    def load[T](self, make: Callable[[pa.Buffer], T]) -> T:
+        index: T | None = self._index
         if index is not None:
             self._reader.cache.touch(self._file.cache_key)
             return index

@@ -16,7 +16,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import pairwise
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 import numpy as np
@@ -49,8 +49,6 @@ _STRING_BYTES: Final = 64
 #: Reading a page takes about as long as unpacking this many bytes, and this many more for each of its own.
 _PAGE_COST_BYTES: Final = 48 * limits.KIB
 _BYTE_COST: Final = 8
-
-_T = TypeVar("_T")
 
 
 class Page(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -135,8 +133,8 @@ class Pages(Protocol):
     """The pages of a file, or pages that are built in memory. :class:`PageFile` documents the methods."""
 
     def read_contents(self) -> memoryview: ...
-    def read(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> _T: ...
-    def cached(self, name: Hashable, make: Callable[[], tuple[_T, int]]) -> _T: ...
+    def read[T](self, page: Page, unpack: Callable[[memoryview], tuple[T, int]]) -> T: ...
+    def cached[T](self, name: Hashable, make: Callable[[], tuple[T, int]]) -> T: ...
 
 
 class PageFile:
@@ -160,17 +158,17 @@ class PageFile:
         self._start = head.size
         return memoryview(head).cast("B")[_HEADER.size :]
 
-    def read(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> _T:
+    def read[T](self, page: Page, unpack: Callable[[memoryview], tuple[T, int]]) -> T:
         """Return an unpacked page through the cache. ``unpack`` returns the value and its size in bytes."""
-        found: _T = self._cache.get((self._key, self._path, page.offset), partial(self._unpack, page, unpack))
+        found: T = self._cache.get((self._key, self._path, page.offset), partial(self._unpack, page, unpack))
         return found
 
-    def cached(self, name: Hashable, make: Callable[[], tuple[_T, int]]) -> _T:
+    def cached[T](self, name: Hashable, make: Callable[[], tuple[T, int]]) -> T:
         """Return a value computed from this file, through the cache. ``make`` returns it and its size in bytes."""
-        found: _T = self._cache.get((self._key, self._path, name), partial(_make_entry, make))
+        found: T = self._cache.get((self._key, self._path, name), partial(_make_entry, make))
         return found
 
-    def _unpack(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> tuple[_T, int]:
+    def _unpack[T](self, page: Page, unpack: Callable[[memoryview], tuple[T, int]]) -> tuple[T, int]:
         spend_bytes(_PAGE_COST_BYTES + _BYTE_COST * page.size)
         if self._file.is_best_read_whole:
             data = self._read_whole().slice(self._start + page.offset, page.size)
@@ -314,7 +312,7 @@ class StringList:
         return self._file.read(self._list.pages[number], _unpack_strings)
 
 
-def _make_entry(make: Callable[[], tuple[_T, int]]) -> tuple[_T, int]:
+def _make_entry[T](make: Callable[[], tuple[T, int]]) -> tuple[T, int]:
     value, size = make()
     return value, size + _ENTRY_BYTES
 

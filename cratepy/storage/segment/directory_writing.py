@@ -232,7 +232,7 @@ class _Builder:
                 is_first[1:] |= find_changes(array)
                 if (added := np.count_nonzero(is_first) - np.count_nonzero(is_first[bounds])) > spare:
                     return
-            spare, positions = spare - added, np.flatnonzero(is_first)
+            spare, positions = spare - int(added), np.flatnonzero(is_first)
             yield positions, block.values(source, positions) if is_split else expand(array.take(positions))
 
     def _accept(self, changes: Sequence[np.ndarray]) -> np.ndarray | None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 import numpy as np
@@ -58,7 +58,7 @@ _PAIR_VALUES: Final[np.ndarray] = np.full(1 << 16, -1, np.int16)
 _PAIR_VALUES[DIGIT_PAIRS] = np.arange(len(DIGIT_PAIRS))
 
 #: The lowest and the highest prefix of some ids of a block, and their lowest and highest counter.
-IdRange: TypeAlias = tuple[str, str, int, int]
+type IdRange = tuple[str, str, int, int]
 
 _COUNTER_RANGES: Final = make_json_decoder(list[tuple[str, int, int]])
 _ID_RANGES: Final = make_json_decoder(list[IdRange])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 import pyarrow as pa
@@ -57,7 +57,7 @@ class KeyPart(msgspec.Struct, frozen=True, array_like=True):
 
 
 #: The key columns in the order in which their values appear in the id.
-KeyRecipe: TypeAlias = tuple[KeyPart, ...]
+type KeyRecipe = tuple[KeyPart, ...]
 
 _RECIPES: Final = make_json_decoder(KeyRecipe)
 

@@ -15,7 +15,7 @@ import operator
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 
@@ -57,7 +57,7 @@ _ROW_COST_BYTES: Final = 32
 _NOTHING: Final[np.ndarray] = np.empty(0, np.int64)
 
 #: The lower and the upper bound of each value of a key. Either is None if it is unknown.
-_Box: TypeAlias = Sequence[tuple[Any, Any]]
+type _Box = Sequence[tuple[Any, Any]]
 
 
 class _BlockKeys:
@@ -297,7 +297,7 @@ class _RunKeys:
 
 
 #: The rows that a box describes.
-_Rows: TypeAlias = _BlockKeys | _RunKeys
+type _Rows = _BlockKeys | _RunKeys
 
 
 def _find_in_each(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 
@@ -22,8 +22,6 @@ from cratepy.storage.manifest import FileEntry, SegmentEntry
 from cratepy.storage.segment.segment import segment_name
 from cratepy.storage.segment.sources import Link, ListAhead, MeasureHead
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
-
-_T = TypeVar("_T")
 
 
 class MappedSegments:
@@ -97,8 +95,8 @@ class MappedFile:
             raise SegmentDamaged(f"{self.path} is damaged: its first bytes do not match their checksum")
         return head
 
-    def load(self, make: Callable[[pa.Buffer], _T]) -> _T:
-        index: _T | None = self._index
+    def load[T](self, make: Callable[[pa.Buffer], T]) -> T:
+        index: T | None = self._index
         if index is None:
             index = self._index = make(self.read())
         return index

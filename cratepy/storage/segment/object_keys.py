@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import numpy as np
 import pyarrow as pa
@@ -49,9 +49,6 @@ _REBUILDING_ROW_NS: Final = 4_000
 _UNKNOWN: Final = BlockStatistics(None, None, 1, 2)
 
 
-_T = TypeVar("_T")
-
-
 class ObjectBlock(Protocol):
     """A block of a segment or of the write buffer. ``StoredBlock`` documents the methods."""
 
@@ -61,7 +58,7 @@ class ObjectBlock(Protocol):
     def chunk_metadata(self, source: str) -> ColumnChunk | None: ...
     def values(self, source: str, positions: np.ndarray | None) -> pa.Array: ...
     def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]: ...
-    def cached(self, name: tuple[str, str], make: Callable[[], tuple[_T, int]]) -> _T: ...
+    def cached[T](self, name: tuple[str, str], make: Callable[[], tuple[T, int]]) -> T: ...
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -26,7 +27,6 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.resources.work_budget import spend_bytes, spend_work
-from cratepy.storage.io.lazy import LazyAttribute
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.directory_pages import NumberList, Page, PagedList, Pages, StringList
 from cratepy.support.decoders import make_msgpack_decoder
@@ -250,13 +250,13 @@ class SeriesDirectory:
         #: By source, the latest type of a layout that was found to be the stored one.
         self._checked_types: dict[str, DataType] = {}
 
-    @LazyAttribute
+    @cached_property
     def entry(self) -> SeriesEntry | None:
         """The series in the contents, or None if the file has only other things."""
         entry: SeriesEntry | None = _decode_contents(self.file.read_contents()).series
         return entry
 
-    @LazyAttribute
+    @cached_property
     def _series(self) -> SeriesEntry:
         assert self.entry is not None
         return self.entry

@@ -11,14 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import pyarrow as pa
 
 from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.manifest import FileEntry, SegmentEntry
-
-_T = TypeVar("_T")
 
 #: Tells from the first bytes of a file how long its head is, and whether they are exactly that head and intact.
 MeasureHead = Callable[[pa.Buffer], tuple[int, bool]]
@@ -45,7 +43,7 @@ class SegmentFile(Protocol):
     def read_head(self, measure: MeasureHead) -> pa.Buffer:
         """Return the start of a file that itself says how long that is."""
 
-    def load(self, make: Callable[[pa.Buffer], _T]) -> _T:
+    def load[T](self, make: Callable[[pa.Buffer], T]) -> T:
         """Return the index that ``make`` builds on a map of the whole file. Keep it only for one search.
 
         The file keeps the index for as long as it can, so every call must pass the same kind of ``make``.

@@ -9,7 +9,7 @@ place is not cached.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -44,7 +44,6 @@ _READER_BYTES: Final = 2_048
 #: The size of the offset of a string or a list.
 _OFFSET_BYTES: Final = 4
 
-_T = TypeVar("_T")
 #: Decoding a column takes as long as reading this many cells, and one more for so many of its rows.
 _DECODED_CELLS_MIN: Final = 100
 _DECODED_ROWS_PER_CELL: Final = 100
@@ -535,12 +534,12 @@ class StoredBlock:
                 return read
         return lambda row: (readers.get(source) or self.reader(source, data_type))(row)
 
-    def cached(self, name: tuple[str, str], make: Callable[[], tuple[_T, int]]) -> _T:
+    def cached[T](self, name: tuple[str, str], make: Callable[[], tuple[T, int]]) -> T:
         """Return what ``make`` builds from this block, through the node's cache. ``make`` also returns its size.
 
         ``name`` is a column's name and a word for the kind of entry.
         """
-        found: _T = self._columns.cache.get((self._columns.key, name[0], self.index, name[1]), make)
+        found: T = self._columns.cache.get((self._columns.key, name[0], self.index, name[1]), make)
         return found
 
 

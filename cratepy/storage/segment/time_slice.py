@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -15,8 +14,6 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.data_types import DataType
-
-_T = TypeVar("_T")
 
 
 class TimeSlice:
@@ -54,7 +51,7 @@ class TimeSlice:
     def values(self, source: str, positions: np.ndarray | None) -> pa.Array:
         return self._read(source).values(source, positions)
 
-    def cached(self, name: tuple[str, str], make: Callable[[], tuple[_T, int]]) -> _T:
+    def cached[T](self, name: tuple[str, str], make: Callable[[], tuple[T, int]]) -> T:
         """Return what ``make`` builds from the column ``name[0]``, through the node's cache."""
         return self._read(name[0]).cached(name, make)
 

@@ -13,7 +13,7 @@ import binascii
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import cached_property
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -30,9 +30,9 @@ from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.temporal import TICKS_PER_DAY
 
-Key: TypeAlias = tuple[Any, ...]
+type Key = tuple[Any, ...]
 #: One value of many keys: int64 numbers, or strings in an Arrow array that may be a dictionary array.
-KeyValues: TypeAlias = Any
+type KeyValues = Any
 
 #: The *shape* of an id has one of these letters for each of its values, or it is ``GENERATED``.
 _NUMBER, _TEXT = "n", "t"
@@ -98,7 +98,7 @@ def parse_key(row_id: str, shape: str) -> Key | None:
         return split_id(row_id)
     try:
         return (_parse_number(row_id),) if shape == _NUMBER else _parse_composite(row_id, shape)
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return None
 
 

@@ -72,7 +72,7 @@ def split_label_objects(objects: Sequence[Any], context: Context) -> Labels:
 def _parse_label_set(given: Any) -> dict[str, str]:
     try:
         return {name: to_label_text(value) for name, value in parse_labels(given).items()}
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         raise _invalid_labels() from None
 
 
@@ -93,7 +93,7 @@ def split_label_texts(texts: pa.Array, context: Context) -> Labels:
         columns: dict[str, pa.Array] = {}
         try:
             found = split_labels(pa.concat_arrays([some_texts]).cast(pa.string()))
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             raise _invalid_labels() from None
         for name in sorted(found):
             context.check()

@@ -190,7 +190,7 @@ def _find_states(
     stretches = stretches.take(stretches.first_rows.argsort())
     bounds = np.asarray(stretches.first_rows.searchsorted(segment.starts))
     all_series = []
-    all_states = []
+    all_states: list[np.ndarray] = []
     count = 0
     for index in range(len(segment.blocks)):
         give_way()

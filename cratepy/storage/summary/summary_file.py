@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import xxhash
@@ -32,8 +32,6 @@ NAME: Final = "summary"
 _FORMAT: Final = 1
 #: The memory of a cache entry, beyond its data.
 _ENTRY_BYTES: Final = 512
-
-_T = TypeVar("_T")
 
 
 class _Contents(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,8 +56,8 @@ class _UnmappedPages:
     def read_contents(self) -> memoryview:
         return self._open().read_contents()
 
-    def read(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> _T:
-        def read_page() -> tuple[_T, int]:
+    def read[T](self, page: Page, unpack: Callable[[memoryview], tuple[T, int]]) -> T:
+        def read_page() -> tuple[T, int]:
             file = self._open()
             file.read_contents()
             value, size = unpack(file.read(page, lambda data: (data, len(data))))
@@ -67,8 +65,8 @@ class _UnmappedPages:
 
         return self.cached(page.offset, read_page)
 
-    def cached(self, name: Hashable, make: Callable[[], tuple[_T, int]]) -> _T:
-        found: _T = self._cache.get((self._key, name), make)
+    def cached[T](self, name: Hashable, make: Callable[[], tuple[T, int]]) -> T:
+        found: T = self._cache.get((self._key, name), make)
         return found
 
     def _open(self) -> PageFile:
@@ -99,7 +97,7 @@ class CopySummary:
         fingerprints = NumberList(self._pages, self._words.fingerprints)
         try:
             _, is_listed = fingerprints.bisect(word_hash >> self._words.dropped_bits)
-        except (OSError, SegmentDamaged, IndexError, ValueError):  # Arrow raises the last two beyond the file's end.
+        except OSError, SegmentDamaged, IndexError, ValueError:  # Arrow raises the last two beyond the file's end.
             self.is_damaged = True
             return True
         return is_listed
@@ -110,7 +108,7 @@ def read_summary(files: FileSystem, directory: Path, manifest: Manifest, cache: 
     pages = _UnmappedPages(files, directory / NAME, cache.indexes)
     try:
         contents = _decode_contents(pages.read_contents())
-    except (OSError, SegmentDamaged, msgspec.MsgspecError):
+    except OSError, SegmentDamaged, msgspec.MsgspecError:
         return None
     return CopySummary(contents, pages, manifest) if contents.identity == _identify(manifest) else None
 

@@ -36,7 +36,9 @@ _NUMBER_BYTES_MAX: Final = 5
 _TOKEN_COUNT_BYTES: Final = 8
 #: An entry of the skip list: a block's last row, its two bit widths, the sum of its counts, and two bytes for ranking
 #: that are not read here.
-_SKIP: Final = np.dtype([("last", "<u4"), ("row_bits", "u1"), ("count_bits", "u1"), ("total", "<u4"), ("best", "V2")])
+_SKIP: Final[np.dtype] = np.dtype(
+    [("last", "<u4"), ("row_bits", "u1"), ("count_bits", "u1"), ("total", "<u4"), ("best", "V2")]
+)
 #: The number of tokens that each byte of a ``.fieldnorm`` file stands for. Large ones have four significant bits.
 _LENGTHS: Final = np.array([code if code < 32 else 24 + ((8 + code % 8) << (code // 8 - 4)) for code in range(256)])
 #: A full block deals its numbers to four *lanes*, and the 32-bit words of the lanes take turns. These tables give, for

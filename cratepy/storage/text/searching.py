@@ -252,7 +252,7 @@ class _Search:
         for ordinal in sorted(found):
             segment = self._segments[ordinal].segment
             hits = found[ordinal]
-            bounds: list[int] = np.searchsorted(hits.rows, np.array(segment.starts)).tolist()  # type: ignore[assignment]
+            bounds: list[int] = np.searchsorted(hits.rows, np.array(segment.starts)).tolist()
             for index in range(len(segment.blocks)):
                 first, end = bounds[index], bounds[index + 1]
                 if first == end or not segment.may_match(index, request.ranges, self._layout):

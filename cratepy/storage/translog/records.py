@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 import pyarrow as pa
@@ -34,7 +34,7 @@ from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.support.decoders import make_msgpack_decoder
 
 #: The rows of a record, or None for deletes. The ids of ``SeriesRows`` are ``SeriesIds``.
-LoggedRows: TypeAlias = pa.RecordBatch | TupleRow | SeriesRows | None
+type LoggedRows = pa.RecordBatch | TupleRow | SeriesRows | None
 
 _ID: Final = "_id"
 _LENGTH: Final = struct.Struct("<I")

@@ -28,7 +28,7 @@ _TRUSTED_FRACTION: Final = 0.7
 #: The effort, the scale, the number of unlinked rows and the number of groups.
 _HEADER: Final = struct.Struct("<ddqq")
 #: A leader's row, the range of its followers among the unlinked rows, and its Euclidean distance from the farthest.
-GROUP: Final = np.dtype([("leader", "<i8"), ("start", "<i8"), ("size", "<i8"), ("radius", "<f8")])
+GROUP: Final[np.dtype] = np.dtype([("leader", "<i8"), ("start", "<i8"), ("size", "<i8"), ("radius", "<f8")])
 
 #: Returns a mask of the row numbers that a search may return.
 RowTest = Callable[[np.ndarray], np.ndarray]

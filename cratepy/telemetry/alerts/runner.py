@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import field
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import trio
@@ -58,8 +58,6 @@ RULE_MOVE_MS: Final = 5_000
 RULES_STUCK_S: Final = 300.0
 #: Built-in alerts fire and end without any delay.
 _BUILT_IN_RULE: Final = Rule(name="", kind="alerting", language="sql", query="")
-
-_Entry = TypeVar("_Entry", Alert, AlertEvent)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -419,7 +417,7 @@ def _conclude(
     )
 
 
-def _keep_newest(entries: Sequence[_Entry], bytes_max: int) -> tuple[_Entry, ...]:
+def _keep_newest[Entry: (Alert, AlertEvent)](entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...]:
     """Return the last entries that fit into so many bytes, and at least one if there is any."""
     sizes = itertools.accumulate(map(measure_alert, reversed(entries)))
     return tuple(entries[-max(sum(size <= bytes_max for size in sizes), 1) :])

@@ -10,7 +10,7 @@ import logging
 import zlib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -21,8 +21,6 @@ from cratepy.support.decoders import make_msgpack_decoder
 logger = logging.getLogger(__name__)
 
 _TEMPORARY: Final = "unfinished"
-
-_Saved = TypeVar("_Saved")
 
 
 class StateFiles:
@@ -41,7 +39,7 @@ class StateFiles:
                 states[name] = state
         return states
 
-    def load_senders(self, kind: type[_Saved]) -> _Saved | None:
+    def load_senders[Saved](self, kind: type[Saved]) -> Saved | None:
         """Return what the node knew about the senders of metrics, if that can be read."""
         return self._read(self._senders, kind) if self._files.exists(self._senders) else None
 
@@ -62,7 +60,7 @@ class StateFiles:
                 files.unlink(self._directory / group_id)
         files.sync_directory(self._directory)
 
-    def _read(self, path: Path, kind: type[_Saved]) -> _Saved | None:
+    def _read[Saved](self, path: Path, kind: type[Saved]) -> Saved | None:
         try:
             data = self._files.read(path)
             if data[:4] != _compute_checksum(data[4:]):

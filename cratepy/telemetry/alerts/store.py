@@ -101,7 +101,7 @@ class StateStore:
                 reply = await self._cluster.transport.request(
                     node_id, GET_STATE, request, reply_type=GetReply, timeout_s=RULE_STATE_TIMEOUT_S
                 )
-            except (CrateError, Condition):
+            except CrateError, Condition:
                 return False
             if reply.state is not None:
                 self._accept(group_id, reply.state)

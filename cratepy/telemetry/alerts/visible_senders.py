@@ -159,7 +159,7 @@ class VisibleSenders:
         for sender in (new + outdated)[:SENDERS_EXAMINED_MAX]:
             try:
                 visibility = await self._examine(group, sender)
-            except (CrateError, Condition):
+            except CrateError, Condition:
                 # A failed query proves nothing, so the earlier finding stays, or else the sender is suspected.
                 visibility = known[sender.key].visibility if sender.key in known else _Visibility.SUSPECTED
             self._findings[sender.key] = _Finding(visibility, sender.stopped_ms, now_ms)
@@ -242,7 +242,7 @@ async def _summarize_view(
         if differs or not 0 < count <= VIEW_ROWS_COMPARED_MAX:
             return _Summary(count)
         rows = await _select(session, f"SELECT * FROM {name} LIMIT {VIEW_ROWS_COMPARED_MAX}", conditions)
-    except (DivisionByZero, RowDivisionByZero):
+    except DivisionByZero, RowDivisionByZero:
         return _Summary(None)
     return _Summary(count, await trio.to_thread.run_sync(_print_sorted, rows))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import pyarrow as pa
 import trio
@@ -48,7 +48,6 @@ PROMQL_API_COMPILATION_WAIT_S: Final = 1.0
 _COMPILATIONS: Final[dict[Hashable, trio.Event]] = {}
 _FORM: Final = "application/x-www-form-urlencoded"
 
-_T = TypeVar("_T")
 
 #: The type and the value of each parameter of a statement.
 Arguments = Sequence[tuple[DataType, Any]]
@@ -87,7 +86,7 @@ class ApiCall:
         start, end = self.parameters.period_ms()
         return min(max(start, TIME_MS_MIN), TIME_MS_MAX), min(max(end, TIME_MS_MIN), TIME_MS_MAX)
 
-    async def parse(self, parser: Callable[[str], _T], text: str, *, parameter: str) -> _T:
+    async def parse[T](self, parser: Callable[[str], T], text: str, *, parameter: str) -> T:
         """Return what the parser makes of a parameter's value."""
         try:
             with contextlib.suppress(NeedsWorkerThread):
@@ -232,6 +231,6 @@ def is_few(rows: int) -> bool:
     return rows * limits.PROMQL_API_SERIES_POINTS <= limits.PROMQL_API_INLINE_POINTS
 
 
-async def run_step(step: Callable[[], _T], *, is_quick: bool) -> _T:
+async def run_step[T](step: Callable[[], T], *, is_quick: bool) -> T:
     """Run a step on the event loop if it is quick, and otherwise on a worker thread."""
     return step() if is_quick else await trio.to_thread.run_sync(step)

@@ -46,7 +46,7 @@ def decompress(body: bytes, encoding: str, *, bytes_max: int, allowance: Allowan
         allowance.check(2 * guess)
         try:
             result = _DECOMPRESSORS[encoding](body, guess)
-        except (BodyRefused, pa.ArrowException, OSError, ValueError):
+        except BodyRefused, pa.ArrowException, OSError, ValueError:
             raise BadRequest(f"The body is not {encoding}") from None
         if result is not None:
             allowance.take(len(result))

@@ -49,7 +49,7 @@ SERIES_CACHE_MISSES_PER_ENTRY_MAX: Final = 4
 Identify = Callable[[Sequence[bytes]], IdentifiedKeys]
 
 #: The scope, the metric and the label names are codes of values that many entries share.
-_ENTRY: Final = np.dtype(
+_ENTRY: Final[np.dtype] = np.dtype(
     [
         *((name, "<i8") for name in ("digest_1", "digest_2", "id", "fingerprint")),
         *((name, "<i4") for name in ("scope", "metric", "label_names", "text_bytes")),

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from functools import cached_property, partial
 from types import CodeType
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import parse_qsl
 
 import numpy as np
@@ -77,8 +77,6 @@ _TEXT_FACTOR, _BLANK_BYTES = 5, 35
 _SEPARATOR_BYTES: Final = {"\n": 350, ",": 100, "=": 70, '"': 45, "\\": 25}
 #: The memory for decoding a byte of a body on the event loop.
 _INLINE_FACTOR: Final = 256
-
-_T = TypeVar("_T")
 
 
 class IngestLoad:
@@ -255,7 +253,7 @@ class Call:
                 keys[table] = tuple(sent_names.get(name, name) for name in relation.primary_key)
         return keys
 
-    def decode_nowait(self, decoder: Callable[[bytes], _T | None]) -> _T | None:
+    def decode_nowait[T](self, decoder: Callable[[bytes], T | None]) -> T | None:
         """Decompress and decode a small body on the event loop. Return None if :meth:`decode` has to be used.
 
         That is also the case if the request would have to wait, if it has any fault, or if the decoder returns None.
@@ -266,7 +264,7 @@ class Call:
         try:
             body = decompress(body, self.request.headers.get("content-encoding", ""), bytes_max=bytes_max)
             self.allowance.take(_INLINE_FACTOR * len(body))
-        except (CrateError, BodyRefused):
+        except CrateError, BodyRefused:
             decoded = None
         else:
             decoded = decoder(body)
@@ -274,7 +272,7 @@ class Call:
             self.load.release(self.allowance)
         return decoded
 
-    async def decode_logs(self, decoder: Callable[[bytes], _T]) -> _T:
+    async def decode_logs[T](self, decoder: Callable[[bytes], T]) -> T:
         """Do what :meth:`decode` does, but first try a small body on the event loop, within a work budget.
 
         The decoder has to take all its memory from ``allowance``, and to announce any work that takes none.
@@ -287,7 +285,7 @@ class Call:
             try:
                 encoding = self.request.headers.get("content-encoding", "")
                 return WorkBudget().run(decoder, decompress(self.request.body, encoding, bytes_max=bytes_max))
-            except (NeedsWorkerThread, CrateError):
+            except NeedsWorkerThread, CrateError:
                 load.release(self.allowance)
             finally:
                 self.allowance.announces_work = False
@@ -332,9 +330,9 @@ class Call:
         if self._quota is not None:
             self._quota.check_rate()
 
-    async def decode(
-        self, decoder: Callable[[bytes], _T], *, predict: Callable[[bytes], int] | None = predict_text_bytes
-    ) -> _T:
+    async def decode[T](
+        self, decoder: Callable[[bytes], T], *, predict: Callable[[bytes], int] | None = predict_text_bytes
+    ) -> T:
         """Decompress the body and pass it to the decoder, both on a worker thread, and return the decoder's result.
 
         ``predict`` gives the memory that is reserved for the decoder, and is None if that takes all it needs from
@@ -358,7 +356,7 @@ class Call:
         load.admission.note_decoded(self)
         return decoded
 
-    def _run_decoder(self, decoder: Callable[[bytes], _T], predict: Callable[[bytes], int] | None) -> _T:
+    def _run_decoder[T](self, decoder: Callable[[bytes], T], predict: Callable[[bytes], int] | None) -> T:
         encoding = self.request.headers.get("content-encoding", "")
         try:
             body = decompress(self.request.body, encoding, bytes_max=self.body_bytes_max, allowance=self.allowance)
@@ -371,7 +369,7 @@ class Call:
             body = b""
             raise
 
-    async def build_reply(self, build: Callable[[], Awaitable[_T]]) -> _T:
+    async def build_reply[T](self, build: Callable[[], Awaitable[T]]) -> T:
         """Run the steps of a request that only reads, which take memory from ``allowance``, and return their result.
 
         If other requests have that memory, or have filled the node, the steps are run again once there is room. Nothing

@@ -98,7 +98,7 @@ class TraceParameters:
         text = self.require(name)
         try:
             return (datetime.fromisoformat(text) - EPOCH) // timedelta(microseconds=1)
-        except (ValueError, TypeError):  # A time without a zone cannot be subtracted.
+        except ValueError, TypeError:  # A time without a zone cannot be subtracted.
             raise self._refuse(name, "a time such as 2026-03-01T12:00:00Z") from None
 
     def tags(self, name: str) -> dict[str, str]:

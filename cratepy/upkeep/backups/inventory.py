@@ -136,7 +136,7 @@ class Inventory:
                 continue
             try:
                 head = library.head(keys[0])
-            except (ObjectDamaged, ObjectMissing):
+            except ObjectDamaged, ObjectMissing:
                 continue
             is_good = head.state == "SUCCESS" and is_intact(keys[0])
             snapshots.append(OwnSnapshot(name=name, started_ms=head.started_ms, is_good=is_good))

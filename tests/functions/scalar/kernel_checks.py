@@ -48,7 +48,7 @@ def _check(
     for index, arguments in enumerate(zip(*map(from_arrow, arrays, types), strict=True)):
         try:
             expected = encode_values([row(*arguments)], result)
-        except (CrateError, ArithmeticError):
+        except CrateError, ArithmeticError:
             assert is_left[index], f"the kernel hides the error of {arguments}"
             continue
         if is_left[index]:

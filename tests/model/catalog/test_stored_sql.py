@@ -89,7 +89,7 @@ def test_printing_keeps_the_syntax_tree_of_any_accepted_text() -> None:
         text = "SELECT " + "".join(map(generator.choice, kinds[:-1]))
         try:
             (stored,) = parse(text)
-        except (ParsingError, UnsupportedFeature):
+        except ParsingError, UnsupportedFeature:
             continue
         accepted += 1
         printed = print_stored_sql(stored.text)

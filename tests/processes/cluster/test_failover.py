@@ -28,7 +28,7 @@ def test_the_next_ddl_succeeds_after_the_master_is_killed_and_it_returns_with_it
         for _ in polls(DDL_AFTER_KILL_S):
             try:
                 survivor.sql("CREATE TABLE IF NOT EXISTS after_kill (id INTEGER) CLUSTERED INTO 2 SHARDS", timeout_s=5)
-            except (SqlError, OSError):
+            except SqlError, OSError:
                 continue
             succeeded = True
             break

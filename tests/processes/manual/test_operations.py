@@ -29,7 +29,7 @@ def _wait(what: str, is_true: Callable[[], Any], timeout_s: float = 60) -> None:
 def _members(node: Node) -> int:
     try:
         reply = node.sql("SELECT count(*), (SELECT master_node FROM sys.cluster) FROM sys.nodes", timeout_s=3)
-    except (OSError, SqlError, ValueError):
+    except OSError, SqlError, ValueError:
         return 0
     ((count, master),) = reply["rows"]
     return int(count) if master is not None else 0

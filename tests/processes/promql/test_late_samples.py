@@ -92,7 +92,7 @@ def forward(address: str, request: BaseHTTPRequestHandler, body: bytes) -> tuple
             connection.request("POST", request.path, body, dict(request.headers))
             reply = connection.getresponse()
             return reply.status, reply.read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 503, b""
 
 

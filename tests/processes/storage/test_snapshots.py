@@ -78,7 +78,7 @@ class _Writer:
             number += 1
             try:
                 self._node.sql("INSERT INTO t (id, s) VALUES (?, ?)", [number, f"row {number}"])
-            except (SqlError, OSError):
+            except SqlError, OSError:
                 continue  # It may have been written, but only acknowledged rows are required.
             self.acknowledged = number
 

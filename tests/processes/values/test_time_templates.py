@@ -40,7 +40,7 @@ def ask(postgres, expression, *arguments):
     """Return PostgreSQL's value, or "error"."""
     try:
         return postgres.execute(f"SELECT {expression}", arguments).fetchone()[0]
-    except (psycopg.DataError, psycopg.ProgrammingError, psycopg.NotSupportedError):
+    except psycopg.DataError, psycopg.ProgrammingError, psycopg.NotSupportedError:
         return "error"
 
 

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from tests.simulation.database.layouts import SERIES, RowKey, find_day, find_start_ms
 from tests.simulation.database.model import COLUMN_NAMES, KEY_NAMES, SUPERUSER, Database, is_key
 from tests.simulation.database.values import BIGINT, BIGINTS, BOOLEAN, DOUBLE, DOUBLES, TEXT
-
-T = TypeVar("T")
 
 #: Rows lie on every tenth day, and a period ends halfway between two, so the rounding of a boundary decides nothing.
 DAYS_APART: Final = 10
@@ -41,7 +39,7 @@ class Choices:
     def happens(self, probability: float) -> bool:
         return self.chance.random() < probability
 
-    def pick(self, options: Iterable[T]) -> T:
+    def pick[T](self, options: Iterable[T]) -> T:
         """Return one of the options. Raise NoChoice if there are none."""
         if not (listed := list(options)):
             raise NoChoice

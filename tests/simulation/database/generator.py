@@ -97,7 +97,7 @@ class Generator:
             (kind,) = self.choices.chance.choices(list(weights), list(weights.values()))
             try:
                 return _enable(kind.draw(self.choices), self.choices.database.copy())
-            except (NoChoice, Inapplicable):
+            except NoChoice, Inapplicable:
                 continue
         return []
 

@@ -92,7 +92,7 @@ class Migrations:
             self.outcomes[n] = ending == "COMMIT"
         except Refused:
             self.outcomes[n] = False
-        except (Unknown, NotConnected):
+        except Unknown, NotConnected:
             pass
         finally:
             client.close()

@@ -55,7 +55,7 @@ class World:
             user.may_go.acquire()
             try:
                 work()
-            except (Killed, CrateError, ObjectMissing):
+            except Killed, CrateError, ObjectMissing:
                 pass  # The test only checks the state that it leaves.
             except BaseException as error:
                 self.problems.append(error)

@@ -18,7 +18,7 @@ of a table to a new definition, and a *resize* copies them to another number of 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -49,8 +49,6 @@ from cratepy.model.cluster.undo_logs import (
 )
 from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.types.registry import type_oid
-
-_T = TypeVar("_T")
 
 #: The fields of the state that are compared here, and the bookkeeping that follows from them.
 _KNOWN_FIELDS: Final = frozenset(
@@ -125,7 +123,7 @@ def list_readers(state: ClusterState) -> Iterator[tuple[int, RelationName, tuple
     yield from ((table.oid, table.name, view.sources) for table, view in list_materialized_views(state))
 
 
-def _pair_entries(old: Mapping[str, _T], new: Mapping[str, _T]) -> Iterator[tuple[_T | None, _T | None]]:
+def _pair_entries[T](old: Mapping[str, T], new: Mapping[str, T]) -> Iterator[tuple[T | None, T | None]]:
     """Yield both versions of each entry that differs. None stands for a missing one."""
     for key in () if old is new else dict.fromkeys((*old, *new)):
         if old.get(key) is not new.get(key) and old.get(key) != new.get(key):

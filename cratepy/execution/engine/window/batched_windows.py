@@ -171,7 +171,7 @@ def _can_batch(call: Window, rows: Relation, context: StatementContext) -> bool:
     """Return True if the evaluator supports the call's frame, keys, types and function."""
     try:
         find_distances(call, context)
-    except (ValueError, CrateError):
+    except ValueError, CrateError:
         return False
     # Some results depend on the order of the rows. Without an ORDER BY of its own, such a call follows the order of a
     # sorted subquery, which the sort by PARTITION BY could destroy.

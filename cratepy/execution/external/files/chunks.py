@@ -80,7 +80,7 @@ def read_chunks(
     ranges: Sequence[ColumnRange] = (),
     *,
     row_groups: range | None = None,
-) -> Generator[Chunk, None, None]:
+) -> Generator[Chunk]:
     """Yield the chunks of a file, reading each on demand. Raises BadCopyFileFormat if the file is unreadable.
 
     From a Parquet file, only the ``wanted`` columns and those ``row_groups`` that may match ``ranges`` are read.

@@ -429,7 +429,7 @@ class _OutputFiles:
         for part in self._temporary_paths.values():
             try:
                 os.unlink(part)
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 continue
 
 

@@ -55,7 +55,7 @@ def codec_name(name: str) -> str:
         # PostgreSQL writes WIN1252.
         codec = codecs.lookup(re.sub(r"^win(?=\d)", "cp", name.strip().lower())).name
         "".encode(codec)
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         codec = "undefined"
     if codec in _NON_FILE_CODECS:
         raise SQLParseError(

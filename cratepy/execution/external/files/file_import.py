@@ -30,7 +30,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 import trio
@@ -81,8 +81,6 @@ from cratepy.model.plan.plans import CopyFromPlan, StatementContext
 from cratepy.protocols.log_reader.context import is_log_table
 from cratepy.resources.batch_gate import BatchGate, MergeWait
 from cratepy.types.data_types import TEXT, UNDEFINED, DataType, is_undetermined
-
-_T = TypeVar("_T")
 
 
 class FileImport:
@@ -309,7 +307,7 @@ class FileImport:
             return False
         return await self._run_in_thread(partial(holds_log_records, file, options, self._wanted))
 
-    async def _run_in_thread(self, work: Callable[[], _T]) -> _T:
+    async def _run_in_thread[T](self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)
 
     async def _prepare_lines(self, options: CopyOptions) -> None:

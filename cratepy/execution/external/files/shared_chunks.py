@@ -227,7 +227,7 @@ def encode_chunk(chunk: Chunk, setup: FileSetup) -> tuple[bytes, bytes] | None:
     )
     try:
         encoded = msgspec.msgpack.encode(description), encode_data(chunk.data)
-    except (UnicodeEncodeError, OverflowError, pa.ArrowException):  # For example, a path that is not UTF-8.
+    except UnicodeEncodeError, OverflowError, pa.ArrowException:  # For example, a path that is not UTF-8.
         return None
     return encoded if fits_message([encoded]) else None
 

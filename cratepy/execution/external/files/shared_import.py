@@ -241,7 +241,7 @@ class SharedImport(FileImport):
                 prepared.append(await self._run_in_thread(partial(encode_block, program.targets, block)))
                 if not fits_message(prepared):
                     return None
-        except (SchemaChangeNeeded, UnicodeEncodeError):  # A message can quote text that is not UTF-8.
+        except SchemaChangeNeeded, UnicodeEncodeError:  # A message can quote text that is not UTF-8.
             return None
         report = self._progress.report_chunk(FileSummary(uri), tuple(self._context.warnings))
         return msgspec.structs.replace(report, prepared=prepared)

@@ -30,7 +30,7 @@ for the newest rows never lists most shards, and a small query must not wait for
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import numpy as np
@@ -51,8 +51,6 @@ from cratepy.storage.series.series_selection import SegmentSeries
 if TYPE_CHECKING:
     from cratepy.storage.text.matches import Matches
 
-_T = TypeVar("_T")
-_Part = TypeVar("_Part")
 _NO_POSITIONS: Final[Mapping[int, np.ndarray | None]] = {}
 
 #: Drops rows that the statement does not need, such as all but one of each series for DISTINCT. It gets the segments
@@ -101,11 +99,11 @@ class ScanRequest:
             return limit_end(program.parents[0], self.context)
         return None
 
-    def remember(self, compute: Callable[..., _T], *arguments: object) -> _T:
+    def remember[T](self, compute: Callable[..., T], *arguments: object) -> T:
         """Return ``compute(self, *arguments)``. Later calls with that function get the result of the first."""
         if compute not in self._remembered:
             self._remembered[compute] = compute(self, *arguments)
-        result: _T = self._remembered[compute]
+        result: T = self._remembered[compute]
         return result
 
 
@@ -131,10 +129,10 @@ class SegmentRows(msgspec.Struct, frozen=True):
         return SegmentRows(self.live, self.layout, blocks, self.ranges, self.positions, self.decided, self.pending)
 
 
-class Selection(msgspec.Struct, Generic[_Part], frozen=True):
+class Selection[Part](msgspec.Struct, frozen=True):
     """The rows that may pass a scan's filter, as segments or as blocks, in scan order."""
 
-    parts: Sequence[_Part]
+    parts: Sequence[Part]
     #: The conditions that are decided for all parts. One that is decided for only some is in their own ``decided``.
     decided: int = 0
 

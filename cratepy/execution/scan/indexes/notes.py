@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import numpy as np
@@ -21,8 +21,6 @@ from cratepy.execution.scan.indexes.interface import Blocks, EngineIndex, Index,
 from cratepy.execution.scan.indexes.order import INDEXES
 from cratepy.execution.scan.pre_execution import PreExecution
 from cratepy.model.settings.access_paths import TAKEN, AccessPath, Declined, PathNotes, PathWork, add_notes
-
-_Part = TypeVar("_Part")
 
 
 class _Measurement(msgspec.Struct):
@@ -44,7 +42,7 @@ class IndexNotes:
         self._reasons: dict[Index, str] = {}
         self._measurements: dict[Index, _Measurement] = {}
 
-    def ask(self, indexes: Sequence[Index], selection: Selection[_Part], *, enough: int = 0) -> Selection[_Part]:
+    def ask[Part](self, indexes: Sequence[Index], selection: Selection[Part], *, enough: int = 0) -> Selection[Part]:
         """Ask indexes of one kind in turn, and return the rows that they leave.
 
         The remaining ones are not asked once no part is left, or once the conditions ``enough`` are decided. This runs
@@ -77,7 +75,9 @@ class IndexNotes:
                 break
         return selection
 
-    def _record(self, index: Index, given: Selection[_Part], answer: Selection[_Part] | Declined) -> Selection[_Part]:
+    def _record[Part](
+        self, index: Index, given: Selection[Part], answer: Selection[Part] | Declined
+    ) -> Selection[Part]:
         """Note an answer, and return the rows that it leaves."""
         if isinstance(answer, Declined):
             self._reasons.setdefault(index, answer.reason)

@@ -161,7 +161,7 @@ def _compile(condition: Expression) -> _CompiledCondition | None:
     try:
         check_expression(condition)
         return compile_condition(condition)
-    except (NeedsEngine, CrateError, OverflowError):
+    except NeedsEngine, CrateError, OverflowError:
         return None
 
 
@@ -185,5 +185,5 @@ def _evaluate(
             values = cast_stored_column(values.cast(stored_type(column.type)), executed_type)
         with np.errstate(all="ignore"):
             return compiled(VectorBatch({column.id: from_array(values)}, len(values), execution))
-    except (NeedsEngine, CrateError, BatchTooLarge, OverflowError, pa.ArrowInvalid):
+    except NeedsEngine, CrateError, BatchTooLarge, OverflowError, pa.ArrowInvalid:
         return None

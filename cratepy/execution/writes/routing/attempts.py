@@ -253,7 +253,7 @@ class RetryingWrite:
         started = self._clock.monotonic()
         try:
             return await wait_for_rows(self._cluster, self._clock, self._shard_id, target, ids, blocker)
-        except (StaleRouting, PeerUnavailable, RequestTimeout):
+        except StaleRouting, PeerUnavailable, RequestTimeout:
             return None
         except CrateError as error:
             self._record_failure(error, started)

@@ -98,7 +98,7 @@ def pending_remote_write(
                 raise error
             failures = check_write_reply(written, shard_batch, node_id).failures
             return None if has_key_refusal(failures) else outcome_of(bool(failures))
-        except (PeerUnavailable, RequestTimeout):
+        except PeerUnavailable, RequestTimeout:
             return InDoubt(resolve)
         except StaleRouting:
             return None

@@ -500,7 +500,7 @@ class WriteRouter:
         """Determine the result of an in-doubt single-row write by resending it with the same request id."""
         try:
             done = await self._make_retrying_write(shard_batch, op_id, sent_at).run()
-        except (RelationUnknown, PartitionUnknown):
+        except RelationUnknown, PartitionUnknown:
             return None  # Nothing was written, and the general path follows a resize.
         return None if has_key_refusal(done.failures) else outcome_of(bool(done.failures))
 

@@ -19,21 +19,20 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import trio
 
 #: How long the tables of a request wait for one that is held up, for example by a rewrite, before they go on alone.
 WRITE_GROUP_WAIT_S: Final = 0.5
 
-_Item = TypeVar("_Item")
 _CURRENT_GROUP: Final[ContextVar[WriteGroup | None]] = ContextVar("write group", default=None)
 
 
-class SharedStep(Generic[_Item]):
+class SharedStep[Item]:
     """A step that one statement can take for all statements of its group."""
 
-    async def gather(self, items: list[_Item]) -> list[_Item]:
+    async def gather(self, items: list[Item]) -> list[Item]:
         """Wait for the group, and return the items that the caller has to handle.
 
         One caller gets the items of all. It runs before the others, which get none.
@@ -49,7 +48,7 @@ class _Round:
         self.entries: dict[trio.lowlevel.Task, tuple[SharedStep[Any], list[Any]]] = {}
         self.is_over = trio.Event()
 
-    def take_items(self, step: SharedStep[_Item]) -> list[_Item]:
+    def take_items[Item](self, step: SharedStep[Item]) -> list[Item]:
         tasks = [task for task, (its_step, _) in self.entries.items() if its_step is step]
         return [item for task in tasks for item in self.entries.pop(task)[1]]
 
@@ -73,7 +72,7 @@ class WriteGroup:
             self._member_count -= 1
             self._end_round_if_complete()
 
-    async def gather(self, step: SharedStep[_Item], items: list[_Item]) -> list[_Item]:
+    async def gather[Item](self, step: SharedStep[Item], items: list[Item]) -> list[Item]:
         """Do the work of :meth:`SharedStep.gather`. A caller that is cancelled takes its items back."""
         current = self._round
         task = trio.lowlevel.current_task()

@@ -17,7 +17,7 @@ import math
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -40,7 +40,7 @@ ID_TURN_ROWS_MAX: Final = 1_024
 ID_TURN_SHARDS_MAX: Final = 16
 ID_TURN_REFILL_IDS: Final = 128
 #: Unused ids, and the routing hash of each.
-RoutedIds: TypeAlias = tuple[IdArray, np.ndarray[Any, np.dtype[np.int64]]]
+type RoutedIds = tuple[IdArray, np.ndarray[Any, np.dtype[np.int64]]]
 
 
 class _TablePool:

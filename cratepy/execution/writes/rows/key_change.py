@@ -18,7 +18,7 @@ and a *source* is a column's name in storage. The columns that *place* a row dec
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 import pyarrow as pa
@@ -52,7 +52,7 @@ NEEDS_GENERAL_PATH: Final = Declined("an expression, a value or an error needs t
 _TUPLE_NS, _ARROW_NS, _COLUMN_NS, _BYTE_NS = 30_000, 200_000, 15_000, 10
 
 #: A complete row in either form of the write program.
-NewRow: TypeAlias = TupleRow | pa.RecordBatch
+type NewRow = TupleRow | pa.RecordBatch
 
 
 class KeyChange(msgspec.Struct, frozen=True, kw_only=True, dict=True):

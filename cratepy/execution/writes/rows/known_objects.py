@@ -136,7 +136,7 @@ class KnownObjects:
         others: list[int] = []
         try:
             self._validate(list(distinct_objects(values).values()))
-        except (msgspec.ValidationError, UnicodeError):
+        except msgspec.ValidationError, UnicodeError:
             values, others = self.convert_all(values)
         if others:
             return list(values), others
@@ -273,7 +273,7 @@ class KnownObjects:
                 return None
             if finish is not None:
                 lines = _encode_lines([None if value is None else finish(value) for value in values])
-        except (msgspec.DecodeError, ValueError, RecursionError):
+        except msgspec.DecodeError, ValueError, RecursionError:
             return None
         return lines.split(b"\n")[:-1]
 

@@ -285,7 +285,7 @@ class _Fitter:
             self.undo(*before)
             self.conflicts.append((shape.keys, "field limit"))
             return self._store_untyped(part, depth)
-        except (ConversionError, InvalidColumnName, _Mismatch):
+        except ConversionError, InvalidColumnName, _Mismatch:
             self.undo(*before)
             known, kept = shape.parts.get(key), self._store_untyped(part, depth)
             if known is not None and not _reads_as_null(kept, _shape_to_type(known, None)):

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import field
 from itertools import accumulate
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -28,7 +28,7 @@ from cratepy.support.records import dataclass
 from cratepy.types.null_arrays import shared_nulls
 
 #: The values of one target column: a list of SQL values, or an array in the execution or storage representation.
-TargetValues: TypeAlias = list[Any] | pa.Array
+type TargetValues = list[Any] | pa.Array
 
 #: Encodes an object as the UTF-8 bytes of the JSON text that a column stores.
 encode_json: Final = msgspec.json.Encoder().encode

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, TypeVar, TypeVarTuple
+from typing import Final
 
 import pyarrow as pa
 
@@ -33,13 +33,11 @@ from cratepy.types.memory_checks import reserve
 
 #: The ids of the items that :func:`try_returning` makes, which lie above those of all columns.
 _TRIED_IDS: Final = 3 << 29
-_Result = TypeVar("_Result")
-_Arguments = TypeVarTuple("_Arguments")
 
 
-async def compute_inline_or_in_thread(
-    context: StatementContext, compute: Callable[[*_Arguments], _Result], *arguments: *_Arguments
-) -> _Result:
+async def compute_inline_or_in_thread[*Arguments, Result](
+    context: StatementContext, compute: Callable[[*Arguments], Result], *arguments: *Arguments
+) -> Result:
     """Call ``compute`` on the event loop, or on a thread for user-defined functions and large values.
 
     With large values it is called a second time, so it must be safe to repeat. If the caller is cancelled, the thread

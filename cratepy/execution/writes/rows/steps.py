@@ -11,7 +11,7 @@ and lengths are checked in :mod:`~cratepy.execution.value_lengths`.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -59,7 +59,7 @@ from cratepy.types.utf8 import escape_invalid_utf8, find_invalid_utf8
 
 #: A single-row step. It modifies the row's values, which are in table column order, and raises ValueError or CrateError
 #: if the row must take the columnar path.
-RowStep: TypeAlias = Callable[[list[Any], StatementContext], None]
+type RowStep = Callable[[list[Any], StatementContext], None]
 _ARGUMENT_MAX: Final = 2**63 - 1
 
 

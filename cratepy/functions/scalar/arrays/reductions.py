@@ -84,7 +84,7 @@ def _average_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[
 
 
 def _add_in_order(numbers: list[Any]) -> Any:
-    """Add numbers from left to right. The built-in ``sum`` rounds floats differently since Python 3.12."""
+    """Add numbers from left to right. The built-in ``sum`` rounds floats differently."""
     return functools.reduce(operator.add, numbers, 0)
 
 

@@ -87,7 +87,7 @@ def path_kernel(name: str, texts: pa.Array, *arguments: pa.Array) -> PartialResu
             return None
         return _Evaluation(texts, variables).answer(name, path.top)
     # For an invalid path, it is the row function that raises the error.
-    except (_UnsupportedPath, CrateError):
+    except _UnsupportedPath, CrateError:
         return None
 
 

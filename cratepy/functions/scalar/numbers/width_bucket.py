@@ -11,7 +11,7 @@ import decimal
 import math
 from collections.abc import Callable
 from fractions import Fraction
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -26,7 +26,6 @@ from cratepy.types.decimal_conversion import from_integers, write_integers
 from cratepy.types.ordering import order_key
 from cratepy.types.values import EXACT_CONTEXT, checked_integer, decimal_of
 
-_Number = TypeVar("_Number", float, Fraction, decimal.Decimal)
 _INTEGER_MAX: Final = 2**31 - 1
 
 
@@ -60,7 +59,9 @@ def _find_float_bucket(value: float, start: float, end: float, count: int) -> in
     return _find_bucket(value, start, end, count)
 
 
-def _find_bucket(value: _Number, start: _Number, end: _Number, count: int) -> int:
+def _find_bucket[Number: (float, Fraction, decimal.Decimal)](
+    value: Number, start: Number, end: Number, count: int
+) -> int:
     """Return which of ``count`` equal buckets holds the value: 0 before ``start``, ``count + 1`` from ``end`` on."""
     if count <= 0:
         raise SQLParseError("count must be greater than zero")

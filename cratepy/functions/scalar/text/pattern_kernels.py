@@ -114,7 +114,7 @@ def _translate_for_re2(pattern: str | None, *, ignores_case: bool = False) -> _R
         # Try RE2 first: it immediately rejects a pattern that would expand to a million repetitions.
         _, may_be_empty = (pc.match_substring_regex(pa.array([""]), regex)[0].as_py() for regex in (source, unbounded))
         groups = compile_bounded(pattern)[0].groups
-    except (pa.ArrowInvalid, regex.error):
+    except pa.ArrowInvalid, regex.error:
         return None
     odd = r"\n" if "$" in bare or "m" in letters else ""
     odd += _BEYOND_ASCII if escapes & set("wWbB") else _OTHER_DIGITS_AND_SPACES if escapes & set("dDsS") else ""

@@ -16,7 +16,7 @@ import functools
 import itertools
 import re
 from collections.abc import Callable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 import regex
 
@@ -55,7 +55,6 @@ _JAVA_FLAGS: Final = {
     "d": 0,
     "U": regex.UNICODE,
 }
-_T = TypeVar("_T")
 #: Matches a repeated group that contains a repetition. Python's matcher may take exponential time on it; RE2 never
 #: does.
 _NESTED_REPETITION: Final = re.compile(r"[*+}][^()*+}]*+\)[*+{]")
@@ -96,7 +95,7 @@ def check_pattern_length(what: str, pattern: str, limit: int) -> None:
         raise SQLParseError(f"{what} of {len(pattern)} characters exceeds the limit of {limit}")
 
 
-def match_with_limits(match: Callable[[float, bool], _T], pattern: str, text: str) -> _T:
+def match_with_limits[T](match: Callable[[float, bool], T], pattern: str, text: str) -> T:
     """Call ``match(seconds, is_concurrent)`` under the regex time limit and return its result.
 
     Raises SQLParseError if it runs out of time or memory.

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from cratepy.resources.machine import processor_seconds
 
-_T = TypeVar("_T")
 #: A match on a short string that takes longer is restarted with the GIL released. Releasing it costs more than most
 #: matches.
 _QUICK_S: Final = 0.001
@@ -21,7 +20,7 @@ _RESTARTS_MAX: Final = 2
 _GROWTH_MAX: Final = 16
 
 
-def match_within(seconds: float, match: Callable[[float, bool], _T], text: str) -> _T:
+def match_within[T](seconds: float, match: Callable[[float, bool], T], text: str) -> T:
     """Call ``match(seconds, is_concurrent)`` and return its result. Raise TimeoutError after ``seconds``.
 
     A short ``text`` is first tried briefly without releasing the GIL.

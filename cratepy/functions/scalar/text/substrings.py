@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from cratepy.errors import BadRequest, SQLParseError
 from cratepy.functions.scalar.text.declaring import as_view, declare_string_function
@@ -16,8 +16,6 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.sliced_kernels import for_all_types
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types.data_types import DataType, TypeKind
-
-_String = TypeVar("_String", str, bytes)
 
 
 def _postgres_substring(text: str, start: int, length: int) -> str:
@@ -81,7 +79,7 @@ def _substring_can_raise(call: Call) -> bool:
     return len(call.arguments) != 2 and not is_valid_length
 
 
-def overlay(text: _String, replacement: _String, start: int, count: int | None = None) -> _String:
+def overlay[String: (str, bytes)](text: String, replacement: String, start: int, count: int | None = None) -> String:
     """Replace ``count`` characters from the 1-based position ``start``, or as many as the replacement has."""
     if start < 1:
         raise BadRequest("negative substring length not allowed")

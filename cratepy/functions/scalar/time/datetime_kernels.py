@@ -39,7 +39,7 @@ _LENGTH_DAYS_MAX: Final = 10**8
 #: The microseconds of several times this many days, which are 27,000 years, fit in 64 bits.
 _NEAR_DAYS_MAX: Final = 10**7
 #: Arrow's MONTH_DAY_NANO.
-_INTERVAL: Final = np.dtype([("months", "<i4"), ("days", "<i4"), ("nanoseconds", "<i8")])
+_INTERVAL: Final[np.dtype] = np.dtype([("months", "<i4"), ("days", "<i4"), ("nanoseconds", "<i8")])
 #: Values within this span are indexed directly instead of hashed. Timestamps usually arrive nearly sorted.
 _SPAN_MAX: Final = 32
 

@@ -111,7 +111,7 @@ def import_history(
             for request, samples in _split(_read(source, matchers, first_ms, until_ms)):
                 refusals += not _write(target, request)
                 count += samples
-        except (RequestFailed, KeyboardInterrupt):
+        except RequestFailed, KeyboardInterrupt:
             print(f"To go on, run the command again with --start {_format_time(first_ms)}", file=sys.stderr)
             raise
         total += count
@@ -139,7 +139,7 @@ def _read(source: Endpoint, matchers: Sequence[LabelMatcher], first_ms: int, las
         (result,) = ReadResponse.FromString(message).results
     except BodyTooLarge:
         raise RequestFailed(f"{source.url} has too many series for one reply. Divide them with --match") from None
-    except (BadRequest, DecodeError, ValueError):
+    except BadRequest, DecodeError, ValueError:
         raise RequestFailed(f"{source.url} does not answer like Prometheus' remote read") from None
     series: Iterable[Any] = result.timeseries
     return series

@@ -79,7 +79,7 @@ def check_certificates(receiver: Receiver) -> None:
             name = "client_key"
             if load_pem_private_key(receiver.client_key.encode(), None).public_key() != public_key:
                 raise SQLParseError("Setting 'client_key' does not belong to 'client_certificate'")
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise SQLParseError(f"Setting '{name}' must be the text of a PEM file, without a passphrase") from None
 
 

@@ -257,7 +257,7 @@ def analyze_check_constraints(
         array_path = ""
         try:
             expression = _analyze_condition(context, definition, tree_node, text)
-        except (ConversionError, FunctionUnknown, SQLParseError):
+        except ConversionError, FunctionUnknown, SQLParseError:
             # "items['amount'] > 0" is not valid for the array of all amounts, so it is about each of them.
             array_path = _find_array_of_keys(definition, text)
             if not array_path:

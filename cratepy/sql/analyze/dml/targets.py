@@ -448,7 +448,7 @@ def returning_items(
     for item in items:
         try:
             found += _analyze_returned(context, item, source, Scope(sources=[source]))
-        except (ColumnUnknown, RelationUnknown, SQLParseError):
+        except ColumnUnknown, RelationUnknown, SQLParseError:
             if joined is None:
                 raise
             found += _analyze_returned(context, item, source, joined)

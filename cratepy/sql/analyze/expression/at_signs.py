@@ -7,7 +7,7 @@ The parser reads it as ``x @> 1``, PostgreSQL's containment. But a name may end 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -20,11 +20,9 @@ from cratepy.sql.parse.tree import Node
 if TYPE_CHECKING:
     from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 
-_Comparison = TypeVar("_Comparison", tree.Binary, tree.Quantified)
 
-
-def analyze_with_at_sign(
-    analyze: Callable[[ExpressionAnalyzer, _Comparison], Expression], a: ExpressionAnalyzer, node: _Comparison
+def analyze_with_at_sign[Comparison: (tree.Binary, tree.Quantified)](
+    analyze: Callable[[ExpressionAnalyzer, Comparison], Expression], a: ExpressionAnalyzer, node: Comparison
 ) -> Expression:
     """Analyze ``x @> 1`` as ``x@ > 1`` if there is a column ``x@``, and either no ``x`` or no ``@>`` for its type."""
     if node.operator != "@>" or (extended := _extend_last_name(node.left)) is None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -106,7 +106,6 @@ from cratepy.types.data_types import (
     innermost,
 )
 
-_Call = TypeVar("_Call", Aggregate, Window)
 _UNKNOWN_ARRAYS: Final = (UNDEFINED, array_of(UNDEFINED))
 _NEED_ELEMENT_TYPE: Final = frozenset({"array_length", "array_lower", "array_slice", "array_to_string", "array_upper"})
 #: The types whose names PostgreSQL also has as functions that cast to them.
@@ -322,7 +321,9 @@ def _analyze_aggregate_call(a: ExpressionAnalyzer, name: str, node: tree.Functio
     return value
 
 
-def _adapt_to_postgres(a: ExpressionAnalyzer, node: tree.Function, call: _Call) -> Expression:
+def _adapt_to_postgres[CallT: (Aggregate, Window)](
+    a: ExpressionAnalyzer, node: tree.Function, call: CallT
+) -> Expression:
     """Return the value that an aggregate has in PostgreSQL, where a sum of intervals keeps its hours."""
     if call.function not in ("sum", "avg") or call.type != INTERVAL or not _may_change_aggregates(a):
         return adapt_aggregate(a.context, node.name[-1], call)

@@ -11,7 +11,7 @@ Key numbers have no type of their own, so ``note_key_number`` records them in th
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from cratepy.functions.registry import Resolution
 from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Column, Expression, Literal
@@ -35,7 +35,6 @@ from cratepy.types.data_types import (
     array_of,
 )
 
-_Expression = TypeVar("_Expression", bound=Expression)
 #: Builds the call of a function by its name.
 Build = Callable[[str, list[Expression]], Expression]
 
@@ -122,7 +121,9 @@ def _build_for_keys(context: Context, build: Build, name: str, keys: list[Expres
     return result
 
 
-def note_key_number(context: Context, name: str, arguments: Sequence[Expression], result: _Expression) -> _Expression:
+def note_key_number[ExpressionT: Expression](
+    context: Context, name: str, arguments: Sequence[Expression], result: ExpressionT
+) -> ExpressionT:
     """Return the result of a function or of ``case``, after recording it if it is a key number."""
     if result.type == NUMERIC and name in _KEEP_INTEGERS and _are_key_numbers(context, arguments):
         if name not in _ROUNDING or len(arguments) == 1:

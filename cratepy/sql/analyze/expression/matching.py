@@ -285,7 +285,7 @@ def find_index_analyzer(a: ExpressionAnalyzer, node: tree.Node) -> AnalyzerDefin
     """
     try:
         target = _resolve_target(a, node, None)
-    except (SQLParseError, UnsupportedFeature, ColumnUnknown):
+    except SQLParseError, UnsupportedFeature, ColumnUnknown:
         return None
     analyzer, definition = _find_target_analyzer(target), target.definition
     name = next((index.search_analyzer for index in definition.text_indexes if f"c{index.oid}" == target.index), None)

@@ -10,7 +10,7 @@ For example, ``extract(dow FROM ts)`` gets ``% 7``, because Sunday is 7 in Crate
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -71,7 +71,6 @@ from cratepy.types.pg_names import format_type
 from cratepy.types.registry import postgres_type_oid
 from cratepy.types.temporal import MICROS, TICKS_PER_DAY
 
-_Call = TypeVar("_Call", Aggregate, Window)
 #: The position of the flags among the arguments of each function whose second argument is a regular expression.
 _FLAGS_AT: Final = {"regexp_replace": 3, "regexp_count": 3, "regexp_instr": 5, "regexp_match": 2, "regexp_matches": 2}
 #: The same for the functions that CrateDB lacks, which read PostgreSQL's patterns with either compatibility.
@@ -144,7 +143,7 @@ def numerics_to_doubles(
 # --- aggregates ------------------------------------------------------------------------------------------------------
 
 
-def adapt_aggregate(context: Context, name: str, call: _Call) -> Expression:
+def adapt_aggregate[CallT: (Aggregate, Window)](context: Context, name: str, call: CallT) -> Expression:
     """Return the value that an aggregate has in PostgreSQL. ``name`` is its name as written."""
     argument = call.arguments[0].type if call.arguments else None
     if call.function == name == "variance":

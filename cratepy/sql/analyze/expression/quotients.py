@@ -11,8 +11,6 @@ The *precision* of a numeric is the number of its digits, and the *scale* is tha
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from msgspec.structs import replace
 
 from cratepy.functions import registry
@@ -25,8 +23,6 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.scales import find_scales
 from cratepy.types.data_types import BIGINT, INTEGER, NUMERIC, DataType, decimal_digits
 from cratepy.types.numeric_bounds import bounded_argument, bounded_result
-
-_Call = TypeVar("_Call", Aggregate, Window)
 
 
 def with_operand_scale(context: Context, quotient: Call, *, like: DataType | None = None) -> Call:
@@ -46,7 +42,7 @@ def with_operand_scale(context: Context, quotient: Call, *, like: DataType | Non
     return replace(quotient, arguments=(*quotient.arguments, Literal(scale, INTEGER)))
 
 
-def build_average(context: Context, call: _Call) -> Expression:
+def build_average[CallT: (Aggregate, Window)](context: Context, call: CallT) -> Expression:
     """Return the mean of the integers or numerics that an aggregate reads."""
     context.require("PostgreSQL's meaning of this expression")
     count = _as_numeric(replace(call, function="count", type=BIGINT))
@@ -54,7 +50,7 @@ def build_average(context: Context, call: _Call) -> Expression:
     return with_operand_scale(context, quotient, like=call.arguments[0].type)
 
 
-def build_dispersion(context: Context, call: _Call) -> Expression | None:
+def build_dispersion[CallT: (Aggregate, Window)](context: Context, call: CallT) -> Expression | None:
     """Return a variance or standard deviation of numerics as (n · Σx² - (Σx)²) / n², or with n · (n - 1) for a sample.
 
     Sums are exact, and nodes and rollups can merge them. Return None if the aggregate has to stay as it is.
@@ -85,7 +81,7 @@ def build_dispersion(context: Context, call: _Call) -> Expression | None:
     return Call(function, (numerator, denominator, Literal(2 * scale, INTEGER)), NUMERIC)
 
 
-def sum_exactly(context: Context, call: _Call) -> Expression:
+def sum_exactly[CallT: (Aggregate, Window)](context: Context, call: CallT) -> Expression:
     """Return the sum of the integers or numerics that an aggregate reads, as a numeric."""
     (value,) = call.arguments
     if value.type == BIGINT:

@@ -11,7 +11,7 @@ pair: the digits of nonzero values, and those of zero. Start at ``find_scales``.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -56,7 +56,6 @@ if TYPE_CHECKING:
 #: The digits after the point up to which a computed numeric is filled with zeros when it is written.
 DISPLAY_SCALE_MAX: Final = 1000
 
-_Expression = TypeVar("_Expression", bound=Expression)
 _WHOLE: Final = (0, 0)
 #: The functions whose result has the greatest scale of their operands. A quotient has at least that.
 _WIDEST: Final = frozenset({"op_+", "op_-", "op_%", "mod", "op_/", "_postgres_divide"})
@@ -84,7 +83,7 @@ def find_scales(context: Context, expression: Expression, bound: Sequence[Scales
     return found if len(found) == len(numerics) else (_WHOLE,) * len(numerics)
 
 
-def keep_scales(context: Context, converted: _Expression, *sources: Expression) -> _Expression:
+def keep_scales[ExpressionT: Expression](context: Context, converted: ExpressionT, *sources: Expression) -> ExpressionT:
     """Return a constant that was made from other constants, after noting the trailing zeros that it has lost."""
     if context.is_postgres and has_derived_scale(converted.type):
         context.constant_scales[id(converted)] = converted, _merge(context, sources, ())
@@ -220,7 +219,7 @@ def _constant_scales(context: Context, constant: Literal) -> Scales:
         return find_scales(context, constant) if not has_derived_scale(constant.type) else ()
     try:
         digits = -int(parse_decimal(constant.written or constant.value).as_tuple().exponent)
-    except (Unparsable, ArithmeticError):
+    except Unparsable, ArithmeticError:
         return ()
     return (_limit(digits, digits),)
 

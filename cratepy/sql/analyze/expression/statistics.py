@@ -6,7 +6,7 @@ across nodes and work in moving windows, and the functions of one pair of argume
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -20,10 +20,8 @@ _NULL: Final = Literal(None, DOUBLE)
 _ZERO: Final = Literal(0.0, DOUBLE)
 _ONE: Final = Literal(1.0, DOUBLE)
 
-_Call = TypeVar("_Call", Aggregate, Window)
 
-
-def expand_statistic(call: _Call) -> Expression:
+def expand_statistic[CallT: (Aggregate, Window)](call: CallT) -> Expression:
     """Return the value of one of ``STATISTICS_OF_PAIRS`` as an expression over simpler aggregates or windows."""
     y, x = call.arguments
     known: list[Expression] = [Call("op_not", (Call("op_isnull", (operand,), BOOLEAN),), BOOLEAN) for operand in (y, x)]

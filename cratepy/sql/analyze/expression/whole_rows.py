@@ -105,6 +105,6 @@ def _is_column(node: tree.Name, scope: Scope) -> bool:
     """Return True if the name resolves to a column in the scope."""
     try:
         scope.resolve(node.parts)
-    except (ColumnUnknown, RelationUnknown):
+    except ColumnUnknown, RelationUnknown:
         return False
     return True

@@ -74,7 +74,7 @@ def spell_out_binding(context: Context, view: ViewDefinition, binding: ViewBindi
         trial.allows_unknown_keys |= allows_unknown_keys(view.sql)
         try:
             result = analyze_query(trial, query, parent=None, with_names={})
-        except (CrateError, FilesWanted):
+        except CrateError, FilesWanted:
             return None
         return result.relation, result.columns
 

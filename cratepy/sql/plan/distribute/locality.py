@@ -13,7 +13,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Sequence, Set
 from dataclasses import replace
-from typing import TypeVar
 
 import msgspec
 
@@ -41,8 +40,6 @@ from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.routing_columns import find_key_columns, find_pruning_columns, find_routing_columns
 from cratepy.sql.plan.rules.filters import rejects_nulls
 from cratepy.types.data_types import BOOLEAN
-
-_Grouping = TypeVar("_Grouping", Aggregation, WindowCalculation)
 
 
 def mark_routing_filter(scan: Scan, table: TableDefinition) -> Scan:
@@ -91,12 +88,12 @@ def _find_common_layout(sources: Sequence[ShardSource], state: ClusterState) -> 
     return layouts.pop() if len(layouts) == 1 else None
 
 
-def group_apart_from_nulls(
-    operator: _Grouping,
+def group_apart_from_nulls[Grouping: (Aggregation, WindowCalculation)](
+    operator: Grouping,
     fragment: Fragment,
     keys: Set[int],
     builder: FragmentBuilder,
-    exchange: Callable[[_Grouping, Fragment], Fragment],
+    exchange: Callable[[Grouping, Fragment], Fragment],
 ) -> Fragment | None:
     """Run an aggregation or window in place for the rows that have a routing value, and exchange only the others.
 
@@ -113,7 +110,7 @@ def group_apart_from_nulls(
     (routing,) = find_routing_columns(scan, builder.state.tables[scan.table_uuid].definition)
     is_null = Call("op_isnull", (Column(routing.id, routing.name, routing.type),), BOOLEAN)
 
-    def copy_with(condition: Call) -> _Grouping:
+    def copy_with(condition: Call) -> Grouping:
         both = merge_predicates([condition] if scan.filter is None else [condition, scan.filter])
         narrowed = msgspec.structs.replace(scan, filter=both)
         rows = map_relations(fragment.relation, lambda step: narrowed if step is scan else step)

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -63,7 +62,6 @@ from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import DataType, TypeKind
 
 Ids = frozenset[int]
-AnyColumn = TypeVar("AnyColumn", ScanColumn, OutputColumn)
 
 
 def prune_columns(relation: Relation) -> Relation:
@@ -151,7 +149,9 @@ def _prune_scan(scan: Scan, needed: Ids) -> Relation:
     return _with_columns(scan, kept)
 
 
-def _select_needed(columns: tuple[AnyColumn, ...], needed: Ids) -> tuple[AnyColumn, ...]:
+def _select_needed[AnyColumn: (ScanColumn, OutputColumn)](
+    columns: tuple[AnyColumn, ...], needed: Ids
+) -> tuple[AnyColumn, ...]:
     """Return the needed columns, or only the cheapest column if none is needed."""
     kept = tuple(column for column in columns if column.id in needed)
     return kept or tuple(sorted(columns, key=lambda column: _read_cost(column.type))[:1])

@@ -113,7 +113,7 @@ def decode_log_columns(
     try:
         allowance.take(_BODY_FACTOR * len(body))
         columns = _decode(WireBytes(body), list_origins, allowance, now_us)
-    except (_Unusual, BodyTooLarge):
+    except _Unusual, BodyTooLarge:
         columns = None
     allowance.used_bytes = used_bytes + (0 if columns is None else columns.rows.nbytes)
     return columns

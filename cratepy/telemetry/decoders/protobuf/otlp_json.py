@@ -59,5 +59,5 @@ def _rewrite_ids(message: Any, descriptor: Any) -> None:
         elif field.name in _ID_FIELDS:
             try:
                 message[name] = b64encode(unhexlify(value)).decode()
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 raise ValueError(f"{name} is not hexadecimal: {value!r}") from None

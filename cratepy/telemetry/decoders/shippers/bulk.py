@@ -152,7 +152,7 @@ def _read_action(line: bytes, index: str | None) -> _Action | None:
     try:
         members = msgspec.structs.asdict(_decode_action(line)).items()
         ((name, metadata),) = [member for member in members if member[1] is not None]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     given_index, given_id = (None if value in (None, "") else str(value) for value in (metadata.index, metadata.id))
     index = given_index or index

@@ -111,7 +111,7 @@ def _by_row(value: Any, data_type: DataType) -> Any:
     assert fit is not None
     try:
         return fit(convert_parameter(value, data_type))
-    except (CrateError, ValueError, TypeError, OverflowError):
+    except CrateError, ValueError, TypeError, OverflowError:
         return None
 
 

@@ -174,7 +174,7 @@ def _is_allowed(text: str, privileges: typing.Sequence[Privilege]) -> bool:
     state: ClusterState = apply(STATE, ChangePrivileges(privileges=tuple(privileges), roles=(USER,)))
     try:
         analysis(text, state, session=SessionView(user=USER))
-    except (MissingPrivilege, SchemaUnknown, RelationUnknown):
+    except MissingPrivilege, SchemaUnknown, RelationUnknown:
         return False
     except CrateError as error:
         raise AssertionError(f"{text}: {error}") from error

@@ -27,7 +27,6 @@ from cratepy.execution.external.files.encodings import (
     decode_leniently,
     invalid_character_error,
     is_utf8,
-    is_utf8,
 )
 from cratepy.execution.external.files.formats.json_splitting import JsonRows, JsonSplitter
 from cratepy.execution.external.files.formats.long_numbers import EXACT_JSON, has_long_fractions
@@ -199,7 +198,7 @@ def _parse_objects(
     """
     try:
         rows = state.decoder.decode_lines(data)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return _parse_line_by_line(data, wanted, layout, chunk, state, unknown=unknown)
     if len(rows) != lines:
         # There are blank lines, so rows do not correspond to lines.

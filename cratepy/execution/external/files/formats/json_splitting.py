@@ -309,7 +309,7 @@ def _split_one_per_line_elements(text: str, offset: int) -> tuple[int, list[str]
     block = block.replace("},\n", "}\n")
     try:
         found = _RAW_DECODER.decode_lines(block.encode("latin-1"))
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None
     return (end, [line.lstrip(" \t") for line in block.split("\n")]) if len(found) == count else None
 
@@ -317,6 +317,6 @@ def _split_one_per_line_elements(text: str, offset: int) -> tuple[int, list[str]
 def _is_json(line: bytes) -> bool:
     try:
         _RAW_DECODER.decode(line)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return False
     return True

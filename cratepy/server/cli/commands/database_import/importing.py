@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from cratepy.model.catalog.names import RelationName
 from cratepy.server.cli.commands.client import RequestFailed
@@ -38,11 +38,7 @@ class Relation(Protocol):
         """The word for the relation in lists, such as ``table``."""
 
 
-Table = TypeVar("Table", bound=Relation)
-View = TypeVar("View", bound=Relation)
-
-
-class Move(Protocol[Table, View]):
+class Move[Table: Relation, View: Relation](Protocol):
     """The steps of an import that depend on its source. Each can be repeated after an interruption."""
 
     #: Tells the temporary tables of this source from those of others.
@@ -83,7 +79,7 @@ def print_plan(relations: Iterable[Relation], omissions: Collection[Omission], f
     print("Nothing was copied. The import also lists each view, default and check whose SQL cratepy refuses.")
 
 
-def import_database(move: Move[Table, View], target: Target) -> None:
+def import_database[Table: Relation, View: Relation](move: Move[Table, View], target: Target) -> None:
     """Import what is still missing, and print what was left out. Raise RequestFailed if any part has failed."""
     failures = target.failures
     counts = []
@@ -95,7 +91,7 @@ def import_database(move: Move[Table, View], target: Target) -> None:
                     exists = table.name in target.relations
                     counts.append(_compare_table(move, table) if exists else _import_table(move, target, table))
         _create_views(move, target)
-    except (RequestFailed, KeyboardInterrupt):
+    except RequestFailed, KeyboardInterrupt:
         report("The import is not complete. Run the same command again to resume it.")
         raise
     print_omissions(target.omissions)
@@ -108,7 +104,7 @@ def import_database(move: Move[Table, View], target: Target) -> None:
         )
 
 
-def _compare_table(move: Move[Table, View], table: Table) -> int:
+def _compare_table[Table: Relation, View: Relation](move: Move[Table, View], table: Table) -> int:
     try:
         return move.compare_table(table)
     except RequestFailed as error:
@@ -117,7 +113,7 @@ def _compare_table(move: Move[Table, View], table: Table) -> int:
         raise RowsDiffer(f"it exists already and was not changed, but {error}. Drop it to copy it again") from error
 
 
-def _import_table(move: Move[Table, View], target: Target, table: Table) -> int:
+def _import_table[Table: Relation, View: Relation](move: Move[Table, View], target: Target, table: Table) -> int:
     """Create, fill and complete a table, and return its number of rows.
 
     Each further attempt gives up one of the table's rules, so their number bounds the loop. Earlier attempts are kept
@@ -149,7 +145,7 @@ def _import_table(move: Move[Table, View], target: Target, table: Table) -> int:
     return count
 
 
-def _create_views(move: Move[Table, View], target: Target) -> None:
+def _create_views[Table: Relation, View: Relation](move: Move[Table, View], target: Target) -> None:
     """Create the views in rounds, because one may read another, until a round adds none. Then compare them."""
     for view in move.views:
         if view.kind == "view" and view.name in target.relations and view.name not in target.earlier_views:

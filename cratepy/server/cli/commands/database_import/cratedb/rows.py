@@ -9,7 +9,7 @@ from __future__ import annotations
 import array
 import contextlib
 from collections.abc import Callable, Generator, Iterable, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -28,7 +28,7 @@ from cratepy.server.cli.commands.database_import.target import RowsDiffer, Table
 #: Resuming takes 12 bytes of memory for each row that is there already. A larger table is copied from its start.
 CRATEDB_IMPORT_RESUMED_ROWS_MAX: Final = 200_000_000
 
-_Batch: TypeAlias = list[list[Any]]
+type _Batch = list[list[Any]]
 
 
 class RowsRefused(RequestFailed):
@@ -179,7 +179,7 @@ class TableRows:
             sums = [sum(hashes) for hashes in zip(sums, *map(self._digests.hash_values, rows), strict=True)]
         return sums
 
-    def _read_source(self, verb: str) -> Generator[_Batch, None, None]:
+    def _read_source(self, verb: str) -> Generator[_Batch]:
         """Yield all rows of the source. Raise TableFailed if they are not as many as it counts, or have changed."""
         table, total = self._table, 0
         has_points = any(column.type == "GEO_POINT" and len(column.path) == 1 for column in table.definition.columns)
@@ -202,7 +202,7 @@ class TableRows:
         if total != count:
             raise TableFailed(f"CrateDB counts {count:,} rows, but has returned {total:,}")
 
-    def _read_target(self) -> Generator[_Batch, None, None]:
+    def _read_target(self) -> Generator[_Batch]:
         """Yield all rows of the copy. The cursor has a session of its own, which ends if the scan is abandoned."""
         self._target.run(f"REFRESH TABLE {self._copy}")
         login, total = self._target.client, 0

@@ -39,7 +39,7 @@ def query_exactly(client: NodeClient, statement: str, **fields: object) -> Page:
     return Page(reply["cols"], reply["rows"], reply.get("col_types", ()))
 
 
-def scan(client: NodeClient, query: str, *, batch_rows: int) -> Generator[Page, None, None]:
+def scan(client: NodeClient, query: str, *, batch_rows: int) -> Generator[Page]:
     """Yield the result of a query through a cursor, which lives as long as the client's connection."""
     try:
         query_exactly(client, "BEGIN")

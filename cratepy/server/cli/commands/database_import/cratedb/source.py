@@ -46,7 +46,7 @@ class CrateSource:
             password = unquote(parts.password or "") or password
             user = unquote(parts.username or "") or ("crate" if password else None)
             self.client = NodeClient(url, user, password, CRATEDB_IMPORT_TIMEOUT_S)
-        except (ValueError, RequestFailed):
+        except ValueError, RequestFailed:
             # The message does not repeat the URL, which may have a password.
             raise RequestFailed("CrateDB needs the address of its HTTP API, like http://user@host:4200") from None
         self.address = self.client.address
@@ -106,9 +106,7 @@ class CrateSource:
         (row,) = self._query(f"SELECT count(*) FROM {quote_relation(table)}")
         return int(*row.values())
 
-    def read_rows(
-        self, table: RelationName, *, count: int, has_points: bool, batch_rows: int
-    ) -> Generator[Page, None, None]:
+    def read_rows(self, table: RelationName, *, count: int, has_points: bool, batch_rows: int) -> Generator[Page]:
         """Yield the rows of a table that should have ``count``, in any order. Raise ScanFailed.
 
         Without a LIMIT, CrateDB reads a point from its column store, which has rounded it.
@@ -126,7 +124,7 @@ class CrateSource:
             limit = f" LIMIT {count + 1}" if has_points and count < _LIMIT_MAX else ""
             yield from scan(self.client, f"SELECT * FROM {name}{limit}", batch_rows=batch_rows)
 
-    def read_rows_by_id(self, table: RelationName, *, batch_rows: int) -> Generator[Page, None, None]:
+    def read_rows_by_id(self, table: RelationName, *, batch_rows: int) -> Generator[Page]:
         with self._naming_errors():
             yield from scan_by_id(self.client, quote_relation(table), batch_rows=batch_rows)
 

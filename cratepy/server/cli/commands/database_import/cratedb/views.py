@@ -17,7 +17,7 @@ import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -45,7 +45,7 @@ _UNDEFINED, _DOUBLE, _REAL, _BIT, _ARRAY = 0, 6, 7, 25, 100
 #: A sum of floats depends on the order of its terms, so only so many of its digits are reliable.
 _RELIABLE_DIGITS: Final = {_DOUBLE: 12, _REAL: 5}
 
-_Row: TypeAlias = tuple[bytes, ...]
+type _Row = tuple[bytes, ...]
 
 
 class _Result(NamedTuple):
