@@ -75,7 +75,7 @@ class MergeWait:
 
     def __init__(self) -> None:
         self._written_bytes = 0
-        self._next_wait_bytes = 0
+        self._next_wait_bytes = self._next_remote_wait_bytes = 0
 
     def record(self, size_bytes: int) -> None:
         """Count rows of this size as written by the statement."""
@@ -85,12 +85,28 @@ class MergeWait:
         """Wait before a batch. A transaction never does, since it holds locks and its rows fill no write buffer yet."""
         if is_in_transaction or self._written_bytes < max(run_bytes(), self._next_wait_bytes):
             return
-        for _ in range(MERGE_CHECKS_MAX):
-            if LEDGER.accounts[Use.MERGES].reserved_bytes < run_bytes() or _has_room_to_write():
-                return  # Small merges are ignored, because their end would not make room.
-            await trio.to_thread.run_sync(make_room)
-            await trio.sleep(_CHECK_INTERVAL_S)
-        self._next_wait_bytes = self._written_bytes + batch_bytes() // 2
+        if not await wait_for_merges():
+            self._next_wait_bytes = self._written_bytes + batch_bytes() // 2
+
+    def take_remote_wait(self, *, is_in_transaction: bool) -> bool:
+        """Return True if the other nodes that store the next batch should wait for their own merges first.
+
+        The statement does not learn whether their wait has timed out, so it asks only once for each half batch.
+        """
+        if is_in_transaction or self._written_bytes < max(run_bytes(), self._next_remote_wait_bytes):
+            return False
+        self._next_remote_wait_bytes = self._written_bytes + batch_bytes() // 2
+        return True
+
+
+async def wait_for_merges() -> bool:
+    """Wait while large merges run on this node and it lacks the room to write. Return False if that times out."""
+    for _ in range(MERGE_CHECKS_MAX):
+        if LEDGER.accounts[Use.MERGES].reserved_bytes < run_bytes() or _has_room_to_write():
+            return True  # Small merges are ignored, because their end would not make room.
+        await trio.to_thread.run_sync(make_room)
+        await trio.sleep(_CHECK_INTERVAL_S)
+    return False
 
 
 def _has_room_to_write() -> bool:

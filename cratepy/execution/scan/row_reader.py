@@ -34,6 +34,7 @@ from cratepy.model.cluster.partitions import find_resize_successor, full_definit
 from cratepy.model.cluster.routing import possible_shards
 from cratepy.model.cluster.state import ClusterState, ShardCopy
 from cratepy.model.plan.transactions import TransactionStamp
+from cratepy.resources.batch_gate import wait_for_merges
 from cratepy.runtime.future import Future
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.primary.durability import Durability, is_demoted
@@ -63,6 +64,7 @@ class ShardRead:
     bytes_max: int | None = None
     transaction: TransactionStamp | None = None
     pinned_job: str = ""
+    waits_for_merges: bool = False
 
     def read(self, copy: Shard) -> _RowsRead:
         """Read the rows from a local shard copy.
@@ -102,6 +104,7 @@ class ShardRead:
             bytes_max=self.bytes_max,
             transaction=self.transaction,
             pinned_job=self.pinned_job,
+            waits_for_merges=self.waits_for_merges,
         )
 
 
@@ -240,6 +243,7 @@ class RowReader:
         waits_for_definition: bool = False,
         bytes_max: int | None = None,
         job_id: str = "",
+        waits_for_merges: bool = False,
     ) -> list[Row | None]:
         """Return the newest version of each row, in the order of ``ids``, once the rows are durable.
 
@@ -257,6 +261,9 @@ class RowReader:
         their numbers of ids, and each may exceed its part by one row.
 
         If the job ``job_id`` has pinned its shards, this reads those views instead of the newest versions.
+
+        With ``waits_for_merges``, another node that is nearly full answers only once its large merges have ended, or
+        after a while. A large update asks for that, because the rows that it reads come back as writes.
         """
         by_shard: dict[int, list[int]] = {}
         for position, shard_key in enumerate(shard_keys):
@@ -291,7 +298,7 @@ class RowReader:
                         raise
                     result = None  # The copy has just been closed, and the retries find its successor.
                 if result is None:
-                    remote.append((wanted, positions))
+                    remote.append((replace(wanted, waits_for_merges=True) if waits_for_merges else wanted, positions))
                     continue
                 rows, waiting = result
                 unsynced.extend(waiting)
@@ -400,8 +407,9 @@ class RowReader:
         if primary.node_id == self._cluster.node_id:
             await self._cluster.wait_lease()
             raise StaleRouting(f"[{definition.name}][{shard}] is not open here yet")
+        timeout_s = limits.REQUEST_TIMEOUT_S * (2 if wanted.waits_for_merges else 1)
         reply: ShardRows = await self._cluster.transport.request(
-            primary.node_id, GET, wanted.to_request(primary), reply_type=ShardRows, timeout_s=limits.REQUEST_TIMEOUT_S
+            primary.node_id, GET, wanted.to_request(primary), reply_type=ShardRows, timeout_s=timeout_s
         )
         if reply.status != "done":
             raise StaleRouting(f"[{definition.name}][{shard}] is not at {primary.node_id}")
@@ -428,7 +436,7 @@ class RowReader:
 
     def _on_get(self, _source: str, request: ShardGet) -> ShardRows | Awaitable[ShardRows]:
         """Handle another node's read: inline if the rows are few and durable, otherwise by returning an awaitable."""
-        if len(request.ids) <= limits.GET_INLINE_KEYS:
+        if len(request.ids) <= limits.GET_INLINE_KEYS and not request.waits_for_merges:
             copy = primary_nowait(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
             if copy is not None and request.transaction is not None:
                 copy = self._get_view(copy, request.transaction, request.pinned_job)
@@ -445,6 +453,8 @@ class RowReader:
 
     async def _serve_get(self, request: ShardGet) -> ShardRows:
         """Serve another node's read, waiting as needed for the primary to start, for the lease and for durability."""
+        if request.waits_for_merges:
+            await wait_for_merges()
         copy = await wait_for_primary(
             self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id
         )

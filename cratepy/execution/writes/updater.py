@@ -288,7 +288,10 @@ class Updater:
                     pending = [position for position in pending if position < first_error]
                 now, pending = split_first_occurrences(pending, candidates.ids, keeps_order=stops_at_error)
                 now, pending = now[: sizer.rows], now[sizer.rows :] + pending
-                found = await self.read_rows(candidates, now, must_be_durable=False, may_stop=True)
+                waits = merge_wait.take_remote_wait(is_in_transaction=bool(context.transaction_id))
+                found = await self.read_rows(
+                    candidates, now, must_be_durable=False, may_stop=True, waits_for_merges=waits
+                )
                 if found.unread_count:
                     now, pending = now[: -found.unread_count], now[-found.unread_count :] + pending
                     sizer.shrink(len(now))
@@ -552,11 +555,17 @@ class Updater:
         return durable == [versions_read.get(position) for position in positions]
 
     async def read_rows(
-        self, candidates: Candidates, positions: list[int], *, must_be_durable: bool, may_stop: bool = False
+        self,
+        candidates: Candidates,
+        positions: list[int],
+        *,
+        must_be_durable: bool,
+        may_stop: bool = False,
+        waits_for_merges: bool = False,
     ) -> ReadRows:
         """Read the latest versions of the candidates at ``positions``, leaving out those that no longer exist.
 
-        With ``may_stop``, only as many are read as fit in memory.
+        With ``may_stop``, only as many are read as fit in memory. For ``waits_for_merges``, see ``RowReader.read``.
         """
         ids = ids_at(candidates.ids, positions)
         shards = [candidates.shards[position] for position in positions]
@@ -566,7 +575,12 @@ class Updater:
                 found = await run_in_thread(self._read_local_columns, candidates.definition, ids, shards, positions)
         if found is None:
             read = await self._read_whole_rows(
-                candidates.definition, list(ids), shards, must_be_durable, may_stop=may_stop
+                candidates.definition,
+                list(ids),
+                shards,
+                must_be_durable,
+                may_stop=may_stop,
+                waits_for_merges=waits_for_merges,
             )
             found = ReadRows.from_tuples(*read, positions)
         present = found.positions
@@ -599,7 +613,14 @@ class Updater:
         )
 
     async def _read_whole_rows(
-        self, definition: TableDefinition, ids: list[str], shards: list[int], must_be_durable: bool, *, may_stop: bool
+        self,
+        definition: TableDefinition,
+        ids: list[str],
+        shards: list[int],
+        must_be_durable: bool,
+        *,
+        may_stop: bool,
+        waits_for_merges: bool,
     ) -> tuple[TableLayout, list[Row | None]]:
         """Read complete rows using the latest table definition, and return its layout with them.
 
@@ -618,6 +639,7 @@ class Updater:
                     for_change=not must_be_durable,
                     waits_for_definition=True,
                     bytes_max=bulk.round_bytes_max() if may_stop else None,
+                    waits_for_merges=waits_for_merges,
                 )
             except StaleRouting, ShardUnavailable:
                 # A shard refuses to read a column that has just been dropped.

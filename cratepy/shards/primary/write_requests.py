@@ -132,6 +132,8 @@ class ShardGet(msgspec.Struct, frozen=True, kw_only=True):
     transaction: TransactionStamp | None = None
     #: The job whose pinned view is read in place of the latest rows.
     pinned_job: str = ""
+    #: Asks a nearly full node to let its merges finish first. A node of an earlier version ignores it.
+    waits_for_merges: bool = False
 
 
 class ShardRows(msgspec.Struct, frozen=True, kw_only=True):

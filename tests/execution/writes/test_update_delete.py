@@ -55,7 +55,7 @@ def found(cluster: Cluster, *keys: str) -> None:
     """Make the fake search return the current versions of these rows."""
     rows = []
     for key in keys:
-        for shard in cluster.first.store.shards():
+        for shard in (shard for node in cluster.nodes for shard in node.store.shards()):
             rows.extend(row for row in shard.get([key], ["_id", "_seq_no", "_primary_term"]) if row is not None)
     columns = list(zip(*rows, strict=True))
     cluster.first.queries.columns = IDENTITY
@@ -276,13 +276,17 @@ def test_an_update_of_huge_rows_holds_few_of_them_in_memory(tmp_path: Path, monk
     trio.run(main)
 
 
-def test_the_short_rounds_of_an_update_count_together_towards_each_wait_for_merges(tmp_path, monkeypatch):
+@pytest.mark.parametrize(("owner", "waiting_nodes"), [("n1", 1), ("n2", 2)])
+def test_the_short_rounds_of_an_update_count_together_towards_each_wait_for_merges(
+    tmp_path, monkeypatch, owner, waiting_nodes
+):
+    """The node that has the rows waits for its own merges too."""
     waited = start_lasting_merge(monkeypatch, run_bytes=45_000, batch_bytes=190_000)
     monkeypatch.setattr(limits, "WRITE_BATCH_ROWS", 2)
     definition = table(shards=1)
 
     async def main():
-        async with open_cluster(tmp_path, definition) as cluster:
+        async with open_cluster(tmp_path, definition, nodes=2, owners=(owner,)) as cluster:
             await cluster.first.writes.insert(
                 values_plan([(i, "x" * 10_000, i) for i in range(20)], definition), context()
             )
@@ -291,7 +295,7 @@ def test_the_short_rounds_of_an_update_count_together_towards_each_wait_for_merg
             assert (await cluster.first.writes.update(plan, context())).rowcount == 20
 
     trio.run(main)
-    assert waited.call_count == 2  # After 6 rows, and after 16.
+    assert waited.call_count == 2 * waiting_nodes  # After 6 rows, and after 16.
 
 
 def test_an_update_stops_reading_where_long_rows_follow_short_ones(
