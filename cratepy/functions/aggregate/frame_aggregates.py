@@ -177,7 +177,9 @@ def _merge_moments(left: States, right: States) -> States:
     origins, offsets = slice(1, 1 + variables), slice(1 + variables, 1 + 2 * variables)
     merged: States = left + right
     right_share = right[0] / np.maximum(merged[0], 1)
-    merged[origins] = np.where(left[0] > 0, left[origins], right[origins])
+    has_left_rows = left[0] > 0
+    chosen_origins = np.where(has_left_rows, left[origins], right[origins])
+    merged[origins] = chosen_origins
     distances = (right[origins] - merged[origins]) + (right[offsets] - left[offsets])
     merged[offsets] = left[offsets] + distances * right_share
     merged[offsets.stop :] += _products(distances, left[0] * right_share)

@@ -149,7 +149,8 @@ def join_positions(found: Sequence[memoryview]) -> np.ndarray:
     if (positions[1:] > positions[:-1]).all():
         return positions  # The rows of one key are in order already.
     positions.sort()
-    distinct: np.ndarray = positions[np.append(True, positions[1:] != positions[:-1])]
+    differs = positions[1:] != positions[:-1]
+    distinct: np.ndarray = positions[np.append(True, differs)]
     return distinct
 
 

@@ -193,7 +193,9 @@ def find_flat_strings(texts: pa.Array, key: str) -> tuple[pa.Array, np.ndarray]:
     rows = rows_at(after)
     needs_parser: np.ndarray = np.zeros(len(texts), bool)
     is_string = (characters.take(after, mode="clip") == _COLON) & (characters.take(after + 1, mode="clip") == _QUOTE)
-    needs_parser[rows[~is_string]] = needs_parser[rows[1:][rows[1:] == rows[:-1]]] = True
+    is_repeated = rows[1:] == rows[:-1]
+    repeated_rows = rows[1:][is_repeated]
+    needs_parser[rows[~is_string]] = needs_parser[repeated_rows] = True
     if len(rows) and np.count_nonzero(characters == _OPEN) > len(texts) - texts.null_count:
         braces = np.flatnonzero(characters == _OPEN)
         needs_parser[rows[np.diff(braces.searchsorted(offsets))[rows] != 1]] = True

@@ -105,7 +105,8 @@ def hash_slice(values: pa.Array, is_json: bool) -> np.ndarray:
 def sort_distinct(numbers: np.ndarray) -> np.ndarray:
     """Sort numbers in place, and return each once. For hashes, this is several times as fast as ``np.unique``."""
     numbers.sort()
-    distinct: np.ndarray = numbers[np.append(True, numbers[1:] != numbers[:-1])] if len(numbers) else numbers
+    differs = numbers[1:] != numbers[:-1]
+    distinct: np.ndarray = numbers[np.append(True, differs)] if len(numbers) else numbers
     return distinct
 
 

@@ -291,7 +291,9 @@ class SegmentSeries:
                 # The last flag is that of the series without a value, whose code is -1.
                 is_listed: np.ndarray = np.zeros(postings.column.count + 1, bool)
                 is_listed[postings.value_indexes] = True
-                series = series[is_listed[postings.column.read_codes()[series]] != postings.is_negated]
+                codes = postings.column.read_codes()[series]
+                passes = is_listed[codes] != postings.is_negated
+                series = series[passes]
             else:
                 # job="api" reads one list, and pod=~"a1|a2" merges two.
                 listed = postings.series

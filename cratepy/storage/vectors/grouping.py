@@ -85,4 +85,5 @@ def find_hubs(matrix: np.ndarray, positions: np.ndarray, chance: np.random.Gener
     centre = np.median(matrix[chance.choice(positions, _SAMPLE_ROWS)], axis=0)
     distances = compute_distances(matrix, positions, centre, Measure.EUCLIDEAN)
     nearest = find_smallest(distances, _HUBS_MAX)
-    return positions[nearest[distances[nearest] < _HUB_FRACTION * np.median(distances)]]
+    is_hub = distances[nearest] < _HUB_FRACTION * np.median(distances)
+    return positions[nearest[is_hub]]

@@ -55,7 +55,8 @@ def find_nearest(
         centres, points = left.places.boxes[:2], index.right.places.boxes[:2]
         # Each left row has a round of its own. The active rows are those that are still searched.
         rounds: np.ndarray = np.zeros(count, np.int64)
-        active = rows[index.sizes[groups[rows]] > wanted + _SPARE_ROWS_MIN]
+        has_spare_rows = index.sizes[groups[rows]] > wanted + _SPARE_ROWS_MIN
+        active = rows[has_spare_rows]
         while len(active):
             end_if_abandoned()
             radii = _RADII_M.take(rounds, mode="clip")

@@ -154,4 +154,5 @@ def text_buffers(texts: pa.Array) -> tuple[np.ndarray, np.ndarray]:
 
 def _has_letters(offsets: np.ndarray, data: np.ndarray) -> bool:
     """Return True if the string buffer has a byte above ``9``, such as a letter, within the offsets."""
-    return bool(data[offsets[0] : offsets[-1]].max(initial=0) > ord("9"))
+    characters = data[offsets[0] : offsets[-1]]
+    return bool(characters.max(initial=0) > ord("9"))
