@@ -43,10 +43,10 @@ def collect(*options: str, hash_seed: int) -> list[str]:
     return [line for line in done.stdout.splitlines() if "::" in line]
 
 
-def test_the_workflow_runs_every_share_on_every_python() -> None:
+def test_the_workflow_runs_every_share() -> None:
     assert len(SHARES) > 1
     assert [parse_share(text) for text in SHARES] == [(number, len(SHARES)) for number in range(1, len(SHARES) + 1)]
-    assert JOB["strategy"]["matrix"].keys() == {"python", "share"}, "no combination is excluded"
+    assert JOB["strategy"]["matrix"].keys() == {"share"}, "no combination is excluded"
     assert JOB["steps"][-1] == {"run": 'make gate ARGS="--share ${{ matrix.share }}"'}
 
 

@@ -43,7 +43,7 @@ def list_frames(task):
 def find_unsupervised(task):
     """Yield the tasks at or below a task that are outside the supervisor and do more than wait for their children."""
     if task is trio.lowlevel.current_task():
-        return  # Reading the frames of a running coroutine can crash Python 3.11.
+        return  # This is the task that does the search.
     frames = [frame for frame, _ in task.iter_await_frames()]
     in_supervisor = [frame.f_globals["__name__"] == "cratepy.runtime.background" for frame in frames]
     if not any(in_supervisor) and not any(frame.f_code.co_name == "__aexit__" for frame in frames):

@@ -30,7 +30,7 @@ STREAM_TOMBSTONES_MAX: Final = 4_096
 #: Batches of a data stream that may be in flight before the receiver has consumed one.
 STREAM_CREDITS: Final = 4
 #: A batch, or its IPC message with the schema it was written with.
-type Batch = "pa.RecordBatch | tuple[pa.Schema, pa.Buffer]"
+type Batch = pa.RecordBatch | tuple[pa.Schema, pa.Buffer]
 
 
 class StreamSender:

@@ -112,8 +112,8 @@ _make_core: Final = functools.partial(
 class _PerThread(threading.local):
     """The tokenizer of the current thread.
 
-    A tokenizer holds its text and position. Its compiled code keeps the GIL, but a garbage collection can run Python
-    code in the middle of a text, and so let another thread in.
+    A tokenizer holds its text and position. Its compiled code keeps the GIL, but any Python code that it calls in the
+    middle of a text can let another thread in.
     """
 
     def __init__(self) -> None:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import gc
 import itertools
 import subprocess
 import sys
-import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from cratepy.errors import ParsingError, StatementTooComplex
-from cratepy.sql.parse import tree
+from cratepy.sql.parse import tokenizer, tree
 from cratepy.sql.parse.grammar.expressions import parse_expression
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.tokens import END, PARAMETER, tokenize_statements
@@ -185,25 +184,12 @@ def test_excessively_large_numbers_and_parameter_indexes_are_refused(text: str) 
         parse(text)
 
 
-def test_another_thread_does_not_change_the_tokens_of_a_statement() -> None:
-    """A garbage collection lets other threads run in the middle of sqlglot's compiled tokenizer."""
-    text = "SELECT " + ", ".join(f"a{number}" for number in range(1000))
-    expected, threshold, interruptions = keys(text), gc.get_threshold(), []
-
-    def interrupt(*_: object) -> None:
-        if sys._getframe(1).f_code.co_name == "tokenize":
-            thread = threading.Thread(target=lambda: interruptions.append(keys("DROP TABLE other")))
-            thread.start()
-            thread.join()
-
-    gc.callbacks.append(interrupt)
-    gc.set_threshold(200)
-    try:
-        assert keys(text) == expected
-    finally:
-        gc.callbacks.remove(interrupt)
-        gc.set_threshold(*threshold)
-    assert interruptions or sys.version_info >= (3, 12), "later versions collect only between bytecodes"
+def test_another_thread_does_not_change_the_state_of_a_tokenizer() -> None:
+    """A thread can be interrupted in the middle of a text, wherever the tokenizer runs Python code."""
+    keys("SELECT a")
+    with ThreadPoolExecutor(1) as other_thread:
+        assert len(other_thread.submit(keys, "DROP TABLE other").result()) >= 3
+    assert tokenizer._CURRENT.core.sql == "SELECT a"
 
 
 def test_no_character_is_lost_between_operators():
