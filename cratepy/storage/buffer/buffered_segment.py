@@ -24,6 +24,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy.model.catalog.subcolumns import Subcolumn
+from cratepy.resources import bulk
 from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache, SegmentKey
@@ -292,8 +293,14 @@ class BufferedBlock:
             else:
                 by_object.setdefault(leaf.base, []).append(leaf)
         for base, leaves in by_object.items():
-            objects = arrays[base] if base in arrays else self.buffer.column(self.schema.field(base), first, end)
-            arrays.update(zip((leaf.source for leaf in leaves), shred(objects, leaves), strict=True))
+            # Extracting a key copies the objects several times, so large ones are taken a batch at a time.
+            step = bulk.count_batch_rows(rows=self.row_count, size_bytes=self.raw_bytes)
+            pieces = [
+                shred(self.buffer.column(self.schema.field(base), start, min(start + step, end)), leaves)
+                for start in range(first, end, step)
+            ]
+            for leaf, *parts in zip(leaves, *pieces, strict=True):
+                arrays[leaf.source] = concatenate(parts)
         return arrays
 
 

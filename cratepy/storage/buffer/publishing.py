@@ -2,7 +2,8 @@
 
 Each range costs a query about as much as a segment does. The rows of a refresh therefore join the ranges before them
 until the next one is several times as long, which keeps the number of ranges and of rewrites of a row logarithmic. A
-refresh encodes the columns that recent scans have read, so that a dashboard does not wait for that.
+refresh encodes the columns that recent scans have read, so that a dashboard does not wait for that, unless the node
+lacks the memory.
 
 The rows of a head have ranges of their own, which are joined by the same rule and are sorted by series.
 """
@@ -17,6 +18,7 @@ import numpy as np
 from pyroaring import BitMap
 
 from cratepy import limits
+from cratepy.resources.memory import CRITICAL_PRESSURE, LEDGER
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment, ColumnReads, Derivation, LiveRange
 from cratepy.storage.buffer.write_buffer import FIRST_HEAD_ROW, WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
@@ -34,6 +36,8 @@ _OUTWEIGHS: Final = 3
 _NEGLIGIBLE_ROWS: Final = 1_024
 #: A column is encoded in advance for this many refreshes after it was last read.
 _READ_REFRESHES: Final = 32
+#: Encoding a column gathers its values, and copies them once more.
+_ENCODING_COPIES: Final = 2
 #: The cache entries of this many replaced ranges are evicted together, because that looks at all entries of the node.
 _EVICTED_TOGETHER: Final = 16
 #: The room in the cache that a series needs for all its codes, if it also has a value of its own.
@@ -132,6 +136,8 @@ class BufferPublisher:
             if replaced and block.keeps_indexes:
                 block.indexes = replaced[0].indexes.copy()
             reads = self._list_recent_reads()
+            if reads and LEDGER.measure_pressure(_ENCODING_COPIES * block.raw_bytes) > CRITICAL_PRESSURE:
+                reads = []  # A nearly full node leaves the encoding to the scans that need it.
             # A column that cannot be encoded must not hide the others. The scan that reads it gets the error.
             with suppress(Exception):
                 block.encode_columns([read for read in reads if isinstance(read, str)], replaced=replaced)

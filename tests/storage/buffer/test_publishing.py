@@ -19,6 +19,7 @@ from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
 from cratepy.model.catalog.mirrors import HashRange
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn
+from cratepy.resources.memory import LEDGER
 from cratepy.storage.buffer import buffered_segment, publishing
 from cratepy.storage.buffer.buffered_segment import LiveRange
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
@@ -126,6 +127,8 @@ class Model:
 
 @pytest.mark.parametrize("seed", range(effort.choose(short=3, long=60)))
 def test_scans_see_exactly_the_last_refresh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    if seed % 2:
+        monkeypatch.setattr(limits, "BULK_BATCH_BYTES_MAX", 20_000)  # The keys of objects are extracted in pieces.
     monkeypatch.setattr(publishing, "_NEGLIGIBLE_ROWS", (0, 30, 1_024)[seed % 3])
     model = Model(tmp_path / "s", seed)
     weights = {model.write: 12, model.delete: 3, model.refresh: 8, model.check: 6, model.build: 1, model.merge: 1}
@@ -231,6 +234,30 @@ def test_a_dashboard_reads_few_blocks_and_each_object_is_shredded_once_by_a_refr
     for second in range(100, 150):
         add_rows(second)
     assert len(shredded) < 140, "the keys are no longer read"
+
+
+@pytest.mark.parametrize("is_node_full", [False, True])
+def test_large_objects_are_shredded_in_batches_and_on_a_full_node_only_for_a_scan(tmp_path, monkeypatch, is_node_full):
+    sizes = []
+    monkeypatch.setattr(buffered_segment, "shred", lambda *both: sizes.append(both[0].nbytes) or shred(*both))
+    monkeypatch.setattr(limits, "BULK_BATCH_BYTES_MAX", 50_000)
+    shard = open_shard(tmp_path, definition=define(is_altered=False))
+
+    def add_rows(numbers):
+        objects = [json.dumps({"host": "h" * 10_000, "x": number}) for number in numbers]
+        rows = pa.record_batch({"c3": pa.array(objects, pa.string())})
+        shard.write(WriteBatch(kind="insert", ids=list(map(str, numbers)), rows=rows, primary_term=1))
+
+    add_rows([0])
+    shard.refresh()
+    scanned(shard, ["c3['x']"])
+    add_rows(range(1, 50))
+    sizes.clear()
+    monkeypatch.setattr(LEDGER, "measure_pressure", lambda *_: float(is_node_full))
+    shard.refresh()
+    assert bool(sizes) != is_node_full
+    assert scanned(shard, ["c3['x']"]) == [(number,) for number in range(50)]
+    assert max(sizes) <= 50_000
 
 
 def test_the_columns_of_replaced_ranges_leave_the_cache(tmp_path: Path) -> None:
