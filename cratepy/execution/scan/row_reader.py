@@ -285,7 +285,16 @@ class RowReader:
                     continue
                 own_ids, own_bytes = [ids[i] for i in positions], bytes_max and bytes_max * len(positions) // len(ids)
                 wanted = ShardRead(
-                    entry, shard, own_ids, sources, for_change, waits_for_definition, own_bytes, stamp, pinned_job
+                    entry,
+                    shard,
+                    own_ids,
+                    sources,
+                    for_change,
+                    waits_for_definition,
+                    own_bytes,
+                    stamp,
+                    pinned_job,
+                    waits_for_merges,
                 )
                 copy = self._local_primary(entry, shard)
                 if copy is not None and stamp is not None:
@@ -298,7 +307,7 @@ class RowReader:
                         raise
                     result = None  # The copy has just been closed, and the retries find its successor.
                 if result is None:
-                    remote.append((replace(wanted, waits_for_merges=True) if waits_for_merges else wanted, positions))
+                    remote.append((wanted, positions))
                     continue
                 rows, waiting = result
                 unsynced.extend(waiting)

@@ -91,7 +91,7 @@ def decode_meta(data: bytes, path: str) -> TextMeta:
         raise ShardFailed(f"{path} has format {format_number}; this version reads formats up to {FORMAT}")
     try:
         return _decoder.decode(data[_HEADER.size :])
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except msgspec.MsgspecError as error:
         raise ShardFailed(f"{path} is damaged: {error}") from error
 
 
