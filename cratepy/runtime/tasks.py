@@ -59,9 +59,10 @@ async def run_in_thread[*Args, T](
     limiter: trio.CapacityLimiter | None = None,
     abandon_on_cancel: bool = False,
 ) -> T:
-    """Like ``trio.to_thread.run_sync``, which puts every error of a function into a cycle with the function's frames.
+    """Run a function on a worker thread, and raise its error without creating a reference cycle.
 
-    Use this for a function that reads a shard, or that a statement may abandon.
+    ``trio.to_thread.run_sync`` creates one, which keeps the function's frames alive until a garbage collection. Use
+    this for a function that reads a shard, or that a statement may abandon.
     """
     errors: list[Exception] = []
     is_awaited, is_running = True, False

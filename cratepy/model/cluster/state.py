@@ -225,7 +225,7 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     next_oid: int = 16_384
 
     def look_up[T](self, question: Callable[..., T], *arguments: Hashable) -> T:
-        """Return ``question(self, *arguments)``, which must be pure.
+        """Call a pure function with this state and the arguments, and return its answer.
 
         A plan then depends on the answer, and not on all that was read to find it
         (:mod:`cratepy.model.cluster.state_reads`).

@@ -151,7 +151,7 @@ class _Unifier:
         self._merge_items(first, second)
 
     def _match_operators(self, first: Relation, second: Relation) -> None:
-        """Require operators that differ only in their inputs and, if they have a condition, in its parameters."""
+        """Give up unless two operators are equal apart from their inputs and the parameters of a filter or join."""
         second = with_children(second, children(first))
         # With all expressions blanked out, this compares the other fields, such as the kind of a join.
         _require(map_expressions(first, lambda _: TRUE) == map_expressions(second, lambda _: TRUE))
