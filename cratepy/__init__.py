@@ -32,7 +32,7 @@ __version__ = "0.7.0"
 #: (``GET /`` → ``version.number``), so it is not our own version.
 CRATEDB_VERSION = "6.4.3"
 
-#: The PostgreSQL version announced in ParameterStatus, the same as CrateDB's.
+#: The PostgreSQL version announced in ParameterStatus, the same as CrateDB's. The profile ``postgres`` has a later one.
 POSTGRES_VERSION = "14.0"
 
 if not TYPE_CHECKING:  # A type checker would accept any name if it saw these functions.

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from itertools import accumulate
 from typing import Any, Final
 
-from cratepy import CRATEDB_VERSION, POSTGRES_VERSION, __version__
+from cratepy import CRATEDB_VERSION, __version__
 from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER
@@ -24,6 +24,7 @@ from cratepy.model.settings.session_settings import (
     DEFINITIONS,
     DUMP_SNAPSHOT,
     IS_SUPERUSER,
+    SERVER_VERSION,
     SESSION_AUTHORIZATION,
     SILENT_SETTINGS,
     VERSION_STYLE,
@@ -41,9 +42,6 @@ _SIZES: Final = ("bytes", "kB", "MB", "GB", "TB", "PB")
 _OWNER_PRIVILEGES: Final = {"r": "arwdDxt", "s": "rwU", "n": "UC", "d": "CTc", "f": "X", "t": "C"}
 _SIZE_STEP: Final = 10 * 1024
 _CLOCK: Final = SystemClock()
-#: Drivers look for "PostgreSQL <number>" to decide which catalog queries to use.
-_VERSION: Final = f"CratePy {__version__} (CrateDB {CRATEDB_VERSION}, PostgreSQL {POSTGRES_VERSION} compatible)"
-_CRATEDB_STYLE: Final = f"CrateDB {CRATEDB_VERSION} (CratePy {__version__}, PostgreSQL {POSTGRES_VERSION} compatible)"
 
 
 def _version(context: Any) -> str:
@@ -52,9 +50,12 @@ def _version(context: Any) -> str:
     For PostgreSQL clients it starts with "PostgreSQL", because some read only the start. Some of CrateDB's tools
     do the same, and need ``version_style``.
     """
+    # Drivers look for "PostgreSQL <number>" to decide which catalog queries to use.
+    postgres = f"PostgreSQL {_current_setting(context, SERVER_VERSION)}"
     if context.settings.get(VERSION_STYLE) == CRATEDB:
-        return _CRATEDB_STYLE
-    return f"PostgreSQL {POSTGRES_VERSION} on {_VERSION}" if context.backend_pid > 0 else _VERSION
+        return f"CrateDB {CRATEDB_VERSION} (CratePy {__version__}, {postgres} compatible)"
+    version = f"CratePy {__version__} (CrateDB {CRATEDB_VERSION}, {postgres} compatible)"
+    return f"{postgres} on {version}" if context.backend_pid > 0 else version
 
 
 def _export_snapshot(context: Any) -> str:

@@ -20,6 +20,8 @@ _declare: Final = partial(Setting, SettingScope.SESSION)
 _declare_without_effect: Final = partial(_declare, has_effect=False)
 
 CLIENT_ENCODING: Final = "client_encoding"
+SERVER_VERSION: Final = "server_version"
+SERVER_VERSION_NUMBER: Final = "server_version_num"
 
 #: CrateDB's settings. Their types and descriptions appear in pg_settings, and their defaults are as SHOW prints them.
 _NAMED: Final = (
@@ -57,11 +59,11 @@ _NAMED: Final = (
         "Sets the schema search order.",
     ),
     _declare(
-        "server_version", "text", "14.0",
+        SERVER_VERSION, "text", POSTGRES_VERSION,
         "Reports the emulated PostgreSQL version number", is_read_only=True,
     ),
     _declare(
-        "server_version_num", "integer", "140000",
+        SERVER_VERSION_NUMBER, "integer", "140000",
         "Reports the emulated PostgreSQL version number", is_read_only=True,
     ),
     _declare(
@@ -169,13 +171,16 @@ POSTGRES: Final = "postgres"
 #: The defaults that other settings have while ``compatibility`` is ``postgres``.
 POSTGRES_DEFAULTS: Final = {CATALOG_TYPES: "postgres", TIMESTAMP_PRECISION: "6"}
 PROFILE: Final = "profile"
-#: The settings that the profile ``postgres`` implies, unless they are set. Some tools know only ``public``.
+#: The settings that the profile ``postgres`` implies, unless they are set.
 POSTGRES_PROFILE: Final = {
     TRANSACTIONS: "on",
     COMPATIBILITY: POSTGRES,
     CATALOG_SPELLING: POSTGRES,
     UNENFORCED: "except_unique",
-    "search_path": "public",
+    "search_path": "public",  # Some tools know no other schema.
+    # Django 6.1 refuses CrateDB's 14. Clients choose their catalog queries by this, so pg_catalog must keep up with it.
+    SERVER_VERSION: "15.0",
+    SERVER_VERSION_NUMBER: "150000",
 }
 DUMP_MODE: Final = "dump_mode"
 DUMP: Final = "dump"
@@ -382,5 +387,4 @@ USER_SQL_SETTINGS: Final = frozenset(setting.name for setting in _SILENT if not 
     TIME_ZONE,
 }
 
-assert DEFINITIONS["server_version"].default == POSTGRES_VERSION
 assert DEFINITIONS["max_identifier_length"].default == str(IDENTIFIER_BYTES_MAX)

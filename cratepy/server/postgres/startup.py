@@ -9,13 +9,13 @@ from __future__ import annotations
 import re
 from typing import assert_never
 
-from cratepy import CRATEDB_VERSION, POSTGRES_VERSION
+from cratepy import CRATEDB_VERSION
 from cratepy.errors import CrateError, NotJoined, ProtocolViolation, Unauthorized
 from cratepy.execution.results import Result
 from cratepy.model.catalog.names import CATALOG_NAME, quoted_name
 from cratepy.model.catalog.passwords import MECHANISM
 from cratepy.model.masking import mask_secrets
-from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES, TIME_ZONE
+from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES, SERVER_VERSION, TIME_ZONE
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import (
@@ -227,7 +227,7 @@ def write_greeting(client: ClientSocket, message: StartupMessage, session: Sessi
     client.write(encoder.AUTHENTICATION_OK)
     for name, value in (
         ("crate_version", CRATEDB_VERSION),
-        ("server_version", POSTGRES_VERSION),
+        (SERVER_VERSION, session.settings.server_version),
         ("server_encoding", "UTF8"),
         ("datestyle", "ISO"),  # CrateDB's spelling
         ("integer_datetimes", "on"),

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from cratepy import POSTGRES_VERSION
 from cratepy.errors import SettingUnknown, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, DEFAULT_SEARCH_PATH, PUBLIC_SCHEMA
@@ -43,6 +44,7 @@ from cratepy.model.settings.session_settings import (
     RESTORE,
     ROLE,
     ROLLBACK_AFTER_WRITES,
+    SERVER_VERSION,
     SETTINGS,
     SILENT_SETTINGS,
     SQL_DIALECT,
@@ -223,6 +225,11 @@ class SessionSettings:
     def refreshes_inline(self) -> bool:
         """Return True unless the session has closed the access path ``event_loop``."""
         return AccessPath.EVENT_LOOP not in self._values.get(CLOSED_PATHS, "").split(", ")
+
+    @property
+    def server_version(self) -> str:
+        """The version of PostgreSQL that the session reports, which depends on its profile."""
+        return self._effective.get(SERVER_VERSION, POSTGRES_VERSION)
 
     def list_ignored(self) -> list[str]:
         """Return a warning for each current value that is not obeyed."""
