@@ -43,6 +43,39 @@ def test_a_grouping_by_long_lists_gets_shorter_batches_than_one_that_only_reads_
     assert choose_rows(vector, rows=1) == choose_rows(number, rows=1)  # So few rows fit in any case.
 
 
+TAGS, NOTE = TAGGED = (OutputColumn(1, "tags", array_of(TEXT)), OutputColumn(2, "note", TEXT))
+STORED = ExchangeInput(0, TAGGED)
+SPLIT = Project(STORED, (Item(3, "words", Call("string_to_array", (reference(NOTE),), TAGS.type)),))
+WORDS_OF_NOTE = OutputColumn(3, "words", TAGS.type)
+LIST_CASES = {
+    "short lists": (STORED, (TAGS,), False),
+    "short lists after a join": (Join("cross", STORED, ExchangeInput(1, TAGGED), None), (TAGS,), False),
+    "short lists and a large text": (STORED, (TAGS, NOTE), True),
+    "computed lists": (SPLIT, (WORDS_OF_NOTE,), True),
+    "short lists and computed ones": (
+        SetOperation(kind="union_all", children=(Project(STORED, identity_items((TAGS,))), SPLIT), columns=(TAGS,)),
+        (TAGS,),
+        True,
+    ),
+}
+
+
+@pytest.mark.parametrize(("rows", "keys", "is_shortened"), LIST_CASES.values(), ids=LIST_CASES)
+def test_lists_beside_large_texts_keep_their_batches_and_pool_if_the_keys_are_small(rows, keys, is_shortened):
+    batch = pa.record_batch({"c1": [["red", "new"]], "c2": pa.array(["x" * 200_000], pa.string_view())})
+    options = choose_session_config(
+        Aggregation(rows, identity_items(keys), ()),
+        [FragmentInput(TAGGED, [[batch] * 200], is_streamed=True)] * 2,
+        ExecutionMode.PARALLEL,
+        threads=2,
+        batch_rows_max=BATCH_ROWS,
+        memory_bytes=64 * MIB,
+        has_own_pool=False,
+    )
+    assert (options.batch_rows == 1) == is_shortened
+    assert (options.memory_bytes > 0) == is_shortened
+
+
 BODY, HOST = COLUMNS = (OutputColumn(1, "body", TEXT), OutputColumn(2, "host", TEXT))
 FIRST, SECOND = ExchangeInput(0, COLUMNS), ExchangeInput(1, COLUMNS)
 UNION = SetOperation(kind="union_all", children=(FIRST, SECOND), columns=COLUMNS)
