@@ -8,10 +8,13 @@ them for texts and objects only if its groups may spill: for ``SELECT DISTINCT b
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
+from cratepy.execution.batches import array_bytes
 from cratepy.execution.engine.batch_sizes import WIDE_ROW_BYTES
-from cratepy.execution.engine.inputs import EngineInput, streamed_row_bytes
+from cratepy.execution.engine.inputs import EngineInput, Series, streamed_row_bytes
 from cratepy.execution.engine.wide_results import measure_columns
+from cratepy.execution.lazy_batches import chain_batches
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -23,7 +26,11 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import reference
-from cratepy.types.data_types import TypeKind
+from cratepy.types.value_sizes import has_variable_size
+
+#: A key of this stored size is harmless in the engine too, where an array of short strings or of booleans is up to
+#: sixteen times as large.
+_SMALL_KEY_BYTES: Final = WIDE_ROW_BYTES // 16
 
 
 def list_distinct_keys(operator: Relation) -> list[Expression]:
@@ -39,20 +46,15 @@ def list_distinct_keys(operator: Relation) -> list[Expression]:
     return keys
 
 
-def groups_long_lists(nodes: Sequence[Relation], inputs: Sequence[EngineInput]) -> bool:
-    """Return True if a key is an array or a vector, unless the keys are known to be small.
+def has_only_small_keys(nodes: Sequence[Relation], inputs: Sequence[EngineInput]) -> bool:
+    """Return True if all keys are known to be small, as for ``GROUP BY tags`` with a document beside the tags.
 
-    For example, ``GROUP BY tags`` gives False even if a document lies beside the tags. The size of a computed list is
-    unknown, so it counts as long.
+    A mistake can exhaust a node's memory, so this judges by each column's largest part, and not by a sample. The size
+    of a computed text or list is unknown.
     """
-    keys = [key for node in nodes for key in list_distinct_keys(node)]
-    lists = [key for key in keys if key.type.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR)]
-    if not lists:
-        return False
-    sizes = _trace_column_bytes(nodes, [measure_columns(given) for given in inputs])
-    if any(_find_bytes(key, sizes) is None for key in lists):
-        return True
-    return sum(_find_bytes(key, sizes) or 0 for key in keys) >= WIDE_ROW_BYTES
+    sizes = _trace_column_bytes(nodes, [_measure_largest_parts(given) for given in inputs], unknown=WIDE_ROW_BYTES)
+    keys = [key for node in nodes for key in list_distinct_keys(node) if has_variable_size(key.type)]
+    return all(_find_bytes(key, sizes, unknown=WIDE_ROW_BYTES) <= _SMALL_KEY_BYTES for key in keys)
 
 
 def groups_large_columns(nodes: Sequence[Relation], inputs: Sequence[EngineInput], memory_bytes: int) -> bool:
@@ -66,9 +68,9 @@ def groups_large_columns(nodes: Sequence[Relation], inputs: Sequence[EngineInput
         return False
     if not all(_is_large_stream(given, memory_bytes) for given in inputs):
         return False
-    sizes = _trace_column_bytes(nodes, [measure_columns(given) for given in inputs])
-    keys = (key for node in nodes for key in list_distinct_keys(node))
-    return any((_find_bytes(key, sizes) or 0) >= WIDE_ROW_BYTES for key in keys)
+    sizes = _trace_column_bytes(nodes, [measure_columns(given) for given in inputs], unknown=0)
+    keys = [key for node in nodes for key in list_distinct_keys(node)]
+    return any(_find_bytes(key, sizes, unknown=0) >= WIDE_ROW_BYTES for key in keys)
 
 
 def _is_large_stream(given: EngineInput, memory_bytes: int) -> bool:
@@ -80,33 +82,40 @@ def _is_large_stream(given: EngineInput, memory_bytes: int) -> bool:
     return row_bytes >= WIDE_ROW_BYTES and 2 * row_bytes * given.row_count >= memory_bytes
 
 
-def _trace_column_bytes(nodes: Sequence[Relation], widths: Sequence[Sequence[int]]) -> dict[int, int | None]:
-    """Return the average size of a value by the id of each column that passes on a column of an input."""
-    sizes: dict[int, int | None] = {}
+def _measure_largest_parts(given: EngineInput) -> list[int]:
+    """Return each column's highest average size of a value in any batch or block, or nothing if it has neither."""
+    if isinstance(given, Series) or given.files is not None:
+        return []
+    parts = [unread.value_bytes() for unread in given.unread]
+    for batch in chain_batches(given.partitions):
+        parts.append([array_bytes(column) // batch.num_rows for column in batch.columns])
+    # Only NULLs and the keys of buffered objects measure 0, and the latter may have any size.
+    return [max(sizes) or WIDE_ROW_BYTES for sizes in zip(*parts, strict=True)]
+
+
+def _trace_column_bytes(nodes: Sequence[Relation], widths: Sequence[Sequence[int]], *, unknown: int) -> dict[int, int]:
+    """Return the size of a value by the id of each column that passes on a column of an input.
+
+    A column that is computed or has not been measured counts as ``unknown`` bytes.
+    """
+    sizes: dict[int, int] = {}
     for node in reversed(nodes):
         match node:
             case ExchangeInput(number, columns):
-                # A sub-column that has not been encoded yet is measured as 0.
-                sizes.update({column.id: width or None for column, width in zip(columns, widths[number], strict=False)})
+                sizes.update(zip((column.id for column in columns), widths[number], strict=False))
             case Project(items=items) | Aggregation(keys=items):
-                sizes.update({item.id: _find_bytes(item.expression, sizes) for item in items})
+                sizes.update({item.id: _find_bytes(item.expression, sizes, unknown=unknown) for item in items})
             case SetOperation():
                 for column, *sources in zip(node.columns, *map(output_columns, node.children), strict=True):
-                    sizes[column.id] = _combine_sizes([sizes.get(source.id) for source in sources])
+                    sizes[column.id] = max(sizes.get(source.id, unknown) for source in sources)
     return sizes
 
 
-def _combine_sizes(sizes: Sequence[int | None]) -> int | None:
-    """Return the largest size among the branches of a set operation, or None if an unknown one could matter."""
-    largest = max(size or 0 for size in sizes)
-    return None if None in sizes and largest < WIDE_ROW_BYTES else largest
-
-
-def _find_bytes(expression: Expression, sizes: Mapping[int, int | None]) -> int | None:
-    """Return the size of a column or of its comparison key, and None if it is unknown, as for any other expression."""
+def _find_bytes(expression: Expression, sizes: Mapping[int, int], *, unknown: int) -> int:
+    """Return the size of a column or of its comparison key, and ``unknown`` for any other expression."""
     match expression:
         case Column() as column:
-            return sizes.get(column.id)
+            return sizes.get(column.id, unknown)
         case Call("_comparison_key", (Column() as column,)):
-            return sizes.get(column.id)
-    return None
+            return sizes.get(column.id, unknown)
+    return unknown

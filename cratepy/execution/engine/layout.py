@@ -20,7 +20,7 @@ from cratepy import limits
 from cratepy.execution.batches import batch_bytes, widest_row_bytes
 from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS, WIDE_ROW_BYTES, limit_batch_rows
 from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, streamed_row_bytes, unread_bytes
-from cratepy.execution.engine.large_keys import groups_large_columns, groups_long_lists, list_distinct_keys
+from cratepy.execution.engine.large_keys import groups_large_columns, has_only_small_keys, list_distinct_keys
 from cratepy.execution.engine.search.searched_shapes import find_unrepeated_shapes
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
 from cratepy.execution.lazy_batches import chain_batches
@@ -36,6 +36,7 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
 )
 from cratepy.model.plan.walk import has_columns, operators, subexpressions
+from cratepy.types.data_types import TypeKind
 from cratepy.types.value_sizes import has_variable_size
 
 #: Inputs with fewer rows run in one partition, because starting threads would cost more than it saves.
@@ -97,7 +98,8 @@ def choose_session_config(
     batch_rows = limit_batch_rows(batch_rows, max(map(streamed_row_bytes, inputs), default=0))
     key_types = [key.type for node in nodes for key in list_distinct_keys(node)]
     if any(map(has_variable_size, key_types)) and (row_bytes := _find_large_wide_rows(inputs, memory_bytes)):
-        has_long_lists = groups_long_lists(nodes, inputs)
+        has_list_keys = any(key.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR) for key in key_types)
+        has_long_lists = has_list_keys and not has_only_small_keys(nodes, inputs)
         if has_long_lists and not has_own_pool:
             memory_bytes, has_own_pool = memory_bytes // _LIST_KEY_COPIES, True
         if has_long_lists or groups_large_columns(nodes, inputs, memory_bytes):

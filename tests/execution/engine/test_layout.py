@@ -47,25 +47,32 @@ TAGS, NOTE = TAGGED = (OutputColumn(1, "tags", array_of(TEXT)), OutputColumn(2, 
 STORED = ExchangeInput(0, TAGGED)
 SPLIT = Project(STORED, (Item(3, "words", Call("string_to_array", (reference(NOTE),), TAGS.type)),))
 WORDS_OF_NOTE = OutputColumn(3, "words", TAGS.type)
+TRIMMED = Project(STORED, (*identity_items((TAGS,)), Item(3, "trimmed", Call("trim", (reference(NOTE),), TEXT))))
+MIXED = SetOperation(kind="union_all", children=(Project(STORED, identity_items((TAGS,))), SPLIT), columns=(TAGS,))
+
+
+def make_tagged(tags):
+    return pa.record_batch({"c1": [tags], "c2": pa.array(["x" * 200_000], pa.string_view())})
+
+
+SHORT_TAGS = [make_tagged(["red", "new"])] * 200
 LIST_CASES = {
-    "short lists": (STORED, (TAGS,), False),
-    "short lists after a join": (Join("cross", STORED, ExchangeInput(1, TAGGED), None), (TAGS,), False),
-    "short lists and a large text": (STORED, (TAGS, NOTE), True),
-    "computed lists": (SPLIT, (WORDS_OF_NOTE,), True),
-    "short lists and computed ones": (
-        SetOperation(kind="union_all", children=(Project(STORED, identity_items((TAGS,))), SPLIT), columns=(TAGS,)),
-        (TAGS,),
-        True,
-    ),
+    "short lists": (STORED, (TAGS,), SHORT_TAGS, False),
+    "short lists after a join": (Join("cross", STORED, ExchangeInput(1, TAGGED), None), (TAGS,), SHORT_TAGS, False),
+    "short lists and a large text": (STORED, (TAGS, NOTE), SHORT_TAGS, True),
+    "short lists and a computed text": (TRIMMED, (TAGS, OutputColumn(3, "trimmed", TEXT)), SHORT_TAGS, True),
+    "computed lists": (SPLIT, (WORDS_OF_NOTE,), SHORT_TAGS, True),
+    "short lists and computed ones": (MIXED, (TAGS,), SHORT_TAGS, True),
+    "many short strings": (STORED, (TAGS,), [make_tagged(["a"] * 300)] * 200, True),
+    "long lists that a sample misses": (STORED, (TAGS,), [*SHORT_TAGS, make_tagged(["a"] * 9_000)], True),
 }
 
 
-@pytest.mark.parametrize(("rows", "keys", "is_shortened"), LIST_CASES.values(), ids=LIST_CASES)
-def test_lists_beside_large_texts_keep_their_batches_and_pool_if_the_keys_are_small(rows, keys, is_shortened):
-    batch = pa.record_batch({"c1": [["red", "new"]], "c2": pa.array(["x" * 200_000], pa.string_view())})
+@pytest.mark.parametrize(("rows", "keys", "batches", "is_shortened"), LIST_CASES.values(), ids=LIST_CASES)
+def test_lists_beside_large_texts_keep_their_batches_and_pool_only_as_small_keys(rows, keys, batches, is_shortened):
     options = choose_session_config(
         Aggregation(rows, identity_items(keys), ()),
-        [FragmentInput(TAGGED, [[batch] * 200], is_streamed=True)] * 2,
+        [FragmentInput(TAGGED, [batches], is_streamed=True)] * 2,
         ExecutionMode.PARALLEL,
         threads=2,
         batch_rows_max=BATCH_ROWS,
