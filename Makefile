@@ -178,7 +178,7 @@ check: lint types layers  ## ruff, mypy, import-linter
 drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdbc, node-postgres and pgx for the tests of logins (needs mvn, npm and go)
 
 .drivers/postgresql.jar:
-	@mvn -q dependency:copy -Dartifact=org.postgresql:postgresql:42.7.7 -DoutputDirectory=$(CURDIR)/.drivers -Dmdep.stripVersion=true
+	@mvn -q dependency:copy -Dartifact=org.postgresql:postgresql:42.7.15 -DoutputDirectory=$(CURDIR)/.drivers -Dmdep.stripVersion=true
 
 .drivers/node_modules/pg:
 	@npm install --silent --no-package-lock --prefix .drivers pg@8
@@ -197,7 +197,7 @@ django-tests: $(COMPILED) .drivers/django-tests/.installed  ## nine suites of Dj
 # Only the source distribution has Django's tests.
 .drivers/django-tests/.installed:
 	@$(PYTHON) -m venv --clear $(@D)
-	@$(@D)/bin/python -m pip download --quiet --disable-pip-version-check --no-deps --no-binary django --dest $(@D) 'django==5.2.*'
+	@$(@D)/bin/python -m pip download --quiet --disable-pip-version-check --no-deps --no-binary django --dest $(@D) 'django==6.1.*'
 	@mkdir $(@D)/source && tar -xf $(@D)/django-*.tar.gz --strip-components=1 -C $(@D)/source
 	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check $(@D)/source 'psycopg[binary]'
 	@touch $@
@@ -277,13 +277,13 @@ JAEGER := github.com/jaegertracing/jaeger@v1.75.0
 	@cd tests/clients/frameworks/gorm && go build -o $(CURDIR)/$@ .
 
 .drivers/clients/.installed: tests/clients/requirements.txt
-	@$(PYTHON) -m venv $(@D)
+	@$(PYTHON) -m venv --clear $(@D)
 	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check -r $<
-	@npm install --silent --no-package-lock --prefix $(@D) pg@8 postgres@3 knex@3 sequelize@6 typeorm@0.3 drizzle-orm@0.45 drizzle-kit@0.31
+	@npm install --silent --no-package-lock --prefix $(@D) pg@8 postgres@4 knex@3 sequelize@6 typeorm@1 drizzle-orm@0.45 drizzle-kit@0.31
 	@touch $@
 
 .drivers/cratedb-%/.installed: tests/clients/cratedb_tools/%.txt
-	@$(PYTHON) -m venv $(@D)
+	@$(PYTHON) -m venv --clear $(@D)
 	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check -r $<
 	@touch $@
 

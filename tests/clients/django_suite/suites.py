@@ -27,9 +27,6 @@ KNOWN_FAILURES = {
         test_unique_with_collation_charfield""",
     "The catalogs show neither operator classes nor collations.": """
         test_relation_to_deterministic_collation_charfield test_unique_with_deterministic_collation_charfield""",
-    "Django skips them, because the server reports version 14.": """
-        test_unique_constraint_index_nulls_distinct test_unique_constraint_nulls_distinct
-        test_unique_constraint_nulls_distinct_condition""",
     "A unique constraint cannot be deferred.": """
         test_initially_deferred_database_constraint test_initially_immediate_database_constraint
         test_add_deferred_unique_constraint test_create_model_with_deferred_unique_constraint
@@ -41,7 +38,7 @@ KNOWN_FAILURES = {
 #: These expect rows in the order of their insertion without ORDER BY, and so pass only by chance.
 UNORDERED = """
     test_or_with_both_slice test_or_with_lhs_slice test_or_with_rhs_slice test_xor_with_both_slice
-    test_xor_with_lhs_slice test_xor_with_rhs_slice test_prune_respect_app_label"""
+    test_xor_with_lhs_slice test_xor_with_rhs_slice test_prune_respect_app_label test_string_agg_filter_outerref"""
 
 pytestmark = [
     pytest.mark.skipif(not is_installed(), reason="Django's source is not installed: make clients"),

@@ -15,7 +15,7 @@ const drivers = {
     await db.query("SELECT pg_sleep(60)").catch(printCode);
   },
   async postgres() {
-    const sql = require("postgres")(process.env.DSN, { max: 1 });
+    const sql = require("postgres").default(process.env.DSN, { max: 1 });
     await sql`CREATE TABLE by_postgres (LIKE every_type)`;
     const rows = await sql`SELECT * FROM every_type`;
     console.log(rows.columns[0].name);

@@ -22,7 +22,7 @@ ROWS = [
     ("ü", datetime.datetime.fromisoformat("2024-01-03"), None, [], None),
 ]
 database.executemany("INSERT INTO crate.doc.attached VALUES (?, ?, ?, ?, ?)", ROWS)
-database.execute("CALL pg_clear_cache()")
+database.execute("CALL postgres_clear_cache()")
 assert ("attached",) in database.sql("SELECT table_name FROM duckdb_tables() WHERE database_name = 'crate'").fetchall()
 assert database.sql("SELECT * FROM crate.doc.attached ORDER BY device").fetchall() == ROWS
 assert database.sql("SELECT count(*) FROM crate.doc.attached").fetchall() == [(2,)]

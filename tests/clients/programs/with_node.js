@@ -16,7 +16,7 @@ const clients = {
     await rejects(db.query("INSERT INTO t (id) VALUES (1)"), { code: "23505" });
   },
   async postgres() {
-    const sql = require("postgres")(url, { max: 1 });
+    const sql = require("postgres").default(url, { max: 1 });
     await sql.unsafe(`CREATE TEMP TABLE t ${columns}`);
     await sql.begin((sql) => sql`INSERT INTO t ${sql(row)}`);
     deepEqual([...(await sql`SELECT * FROM t WHERE data ? ${"tags"}`)], stored);
