@@ -87,8 +87,8 @@ def _measure_largest_parts(given: EngineInput) -> list[int]:
     if isinstance(given, Series) or given.files is not None:
         return []
     parts = [unread.value_bytes() for unread in given.unread]
-    for batch in chain_batches(given.partitions):
-        parts.append([array_bytes(column) // batch.num_rows for column in batch.columns])
+    batches = chain_batches(given.partitions)
+    parts += ([array_bytes(column) // batch.num_rows for column in batch.columns] for batch in batches)
     # Only NULLs and the keys of buffered objects measure 0, and the latter may have any size.
     return [max(sizes) or WIDE_ROW_BYTES for sizes in zip(*parts, strict=True)]
 
