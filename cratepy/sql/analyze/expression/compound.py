@@ -122,7 +122,10 @@ def build_row(a: ExpressionAnalyzer, analyzed: Sequence[Expression]) -> Expressi
 
 def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
     """Analyze an IN list, casting the operand and the items to one type. Constants that fit take the column's type."""
-    operand, *items = align_compared_objects(a.context, a.analyze(node.operand), *map(a.analyze, node.items))
+    operand, *items = a.analyze(node.operand), *map(a.analyze, node.items)
+    if _mixes_typed_and_untyped_keys(operand, items):
+        return _compare_with_each(a, node, operand, items)
+    operand, *items = align_compared_objects(a.context, operand, *items)
     if (names := add_cut_names(a.context, operand, items)) is not None:
         return InList(operand, tuple(names))
     expressions = align_list_with_time(a.context, operand, items)
@@ -131,6 +134,16 @@ def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
         return _compare_with_each(a, node, expressions[0], expressions[1:])
     operand, *items = cast_list_operands(a.context, expressions[0], expressions[1:])
     return InList(operand, tuple(items))
+
+
+def _mixes_typed_and_untyped_keys(operand: Expression, items: Sequence[Expression]) -> bool:
+    """Return True if a common type of objects would convert a string or a parameter by the keys of another item.
+
+    In ``o IN ('{"n": "a"}', {n = 1})``, the first item need not have a number, unless the type of ``o`` says so.
+    """
+    if operand.type.kind != TypeKind.OBJECT or not any(item.type.fields for item in items):
+        return False
+    return any(isinstance(item, Parameter) or (isinstance(item, Literal) and item.type == TEXT) for item in items)
 
 
 def _mixes_paddings(context: Context, operands: Sequence[Expression]) -> bool:
@@ -145,7 +158,7 @@ def _mixes_paddings(context: Context, operands: Sequence[Expression]) -> bool:
 def _compare_with_each(
     a: ExpressionAnalyzer, node: tree.InItems, operand: Expression, items: Sequence[Expression]
 ) -> Expression:
-    """Return an IN list as PostgreSQL's comparisons, in which several constants have the operand's type."""
+    """Return an IN list as separate comparisons. As in PostgreSQL, several constants get the operand's padding."""
     if is_padded(operand) and sum(not has_columns(item) for item in items) > 1:
         items = [item if has_columns(item) else pad(a.context, item, operand.type) for item in items]
 
