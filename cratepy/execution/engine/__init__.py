@@ -19,6 +19,8 @@ DataFusion's behaviour, and then our answer.
   join's names both sides (``rewrite.volatile_conditions``).
 - It treats two volatile columns with the same text as equal, and sorts by either. Each gets a barrier with a number of
   its own.
+- It computes a narrow select list before a filter, or before a sort with a limit, if the list repeats their columns.
+  Below an expression that can fail, those columns pass through ``opaque``.
 - It tests all pairs of a join on a range. Kernels search a sorted side.
 - It has no ASOF join. A kernel searches an index of the right side, or windows run over both sides if that does not
   fit, because their sorts can spill (``rewrite.asof_joins``).

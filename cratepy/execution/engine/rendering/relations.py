@@ -74,7 +74,15 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
-from cratepy.model.plan.walk import column_ids, identity_items, operators, reference, unused_ids
+from cratepy.model.plan.walk import (
+    child_expressions,
+    column_ids,
+    expressions_of,
+    identity_items,
+    operators,
+    reference,
+    unused_ids,
+)
 from cratepy.plan_analysis.row_order import ARRIVAL
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
@@ -166,6 +174,8 @@ class Renderer:
         self._recursion_depth = 0
         #: True while a LIMIT above the current operator may need only its first rows.
         self._may_end_early = False
+        #: The operators above the current one that get its rows one by one, up to the first grouping, join or the like.
+        self._readers: tuple[Relation, ...] = ()
         #: The queries that have to run before the rendered one, in this order (:mod:`cratepy.execution.engine.stages`).
         self.stages: list[Stage] = []
 
@@ -247,6 +257,19 @@ class Renderer:
         )
         return replace(select, source=source, exposes_order=False)
 
+    def _hide_tested_columns(self, select: _Select) -> _Select:
+        """Wrap a filtered SELECT block so that the engine cannot compute a later select list before the filter.
+
+        It does that if the list has fewer columns than the filter's input, and repeats all that the filter tests.
+        ``SELECT s, a / b … WHERE s LIKE 'x%'`` would then divide by the zeros of other rows. A column that has passed
+        through ``opaque`` is no longer recognized.
+        """
+        tested = column_ids(*select.conditions)
+        select = self._wrap(select)
+        shown = (f"{opaque(f'c{kept}')} AS c{kept}" if kept in tested else f"c{kept}" for kept in _list_ids(select))
+        source = f"(SELECT {', '.join(shown) or '1 AS none'} FROM {select.source}) AS {self._new_alias()}"
+        return replace(select, source=source)
+
     def _drop_order(self, select: _Select) -> _Select:
         """Prepare a SELECT block as the input of an operator that does not preserve order.
 
@@ -306,6 +329,8 @@ class Renderer:
         """Build the SELECT block for an operator and everything below it."""
         around = self._may_end_early
         self._may_end_early = may_end_input_early(relation, may_end_early=around)
+        readers = self._readers
+        self._readers = (relation, *readers) if isinstance(relation, Filter | Project | Sort | Limit) else (relation,)
         match relation:
             case ExchangeInput():
                 select = self._table(f"i{relation.phase}", relation.columns)
@@ -313,6 +338,8 @@ class Renderer:
                 select = self._render_recursive_reference(relation)
             case Filter():
                 select = self._add_filter(self._filter_input(relation), relation.predicate)
+                if any(map(self._may_fail_for_a_row, readers)):
+                    select = self._hide_tested_columns(select)
             case Project():
                 select = self._add_projection(self._build_select(relation.child), relation.items)
             case ProjectSet():
@@ -341,8 +368,21 @@ class Renderer:
                 raise AssertionError("PromQL is evaluated before the other operators")
             case _:
                 assert_never(relation)
-        self._may_end_early = around
+        self._may_end_early, self._readers = around, readers
         return select
+
+    def _may_fail_for_a_row(self, relation: Relation) -> bool:
+        """Return True if the operator computes something for each row of its input that can raise an error."""
+        match relation:
+            case Aggregation():
+                computed = [key.expression for key in relation.keys]
+                computed += (part for item in relation.aggregates for part in child_expressions(item.expression))
+                return any(map(self._ctx.may_fail, computed))
+            case Project() | Filter() | Sort() | Join():
+                return any(map(self._ctx.may_fail, expressions_of(relation)))
+            case _:
+                # Windows and set operations hide all columns of their inputs anyway.
+                return isinstance(relation, ProjectSet)
 
     def _sort_input(self, relation: Relation, keys: Iterable[SortKey]) -> _Select:
         """Build the SELECT block for the input of a sort, without an order of its own.
@@ -387,7 +427,9 @@ class Renderer:
     def _add_projection(self, select: _Select, items: tuple[Item, ...]) -> _Select:
         """Set the select list, wrapping the SELECT in a subquery first if needed."""
         # An expression that can fail is computed only for the rows within the limit.
-        if select.items is not None or (select.is_limited and any(self._ctx.may_fail(i.expression) for i in items)):
+        if (select.is_limited or select.exposes_order) and any(self._ctx.may_fail(i.expression) for i in items):
+            select = self._hide_order(select)  # The engine would also move it below a sort whose keys it repeats.
+        if select.items is not None:
             select = self._wrap(select)
         columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
         return replace(select, items=items, columns=columns)
@@ -714,8 +756,13 @@ def _opaque_columns(select: _Select, varying: Container[int] = ()) -> list[str]:
 
     The keys must be columns of its source. For the column ids in ``varying``, also hide whether they are constant.
     """
-    keys = [key.expression.id for key in select.order if isinstance(key.expression, Column)]
-    ids = dict.fromkeys([*(column.id for column in select.columns), *keys])
     return [
-        f"{(_hide_constant if column_id in varying else opaque)(f'c{column_id}')} AS c{column_id}" for column_id in ids
+        f"{(_hide_constant if column_id in varying else opaque)(f'c{column_id}')} AS c{column_id}"
+        for column_id in _list_ids(select)
     ]
+
+
+def _list_ids(select: _Select) -> list[int]:
+    """Return the ids of a block's columns, and of those sort keys that are further columns of its source."""
+    keys = [key.expression.id for key in select.order if isinstance(key.expression, Column)]
+    return list(dict.fromkeys([*(column.id for column in select.columns), *keys]))

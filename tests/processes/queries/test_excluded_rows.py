@@ -1,0 +1,69 @@
+"""A query does not fail because of a row that its WHERE, HAVING or LIMIT has left out.
+
+Each way to exclude rows meets each way to compute something from the others. The table ``mixed`` has excluded rows
+with a divisor of zero, and ``clean`` has the same rows with a harmless one.
+The queries run with the default settings, and as they would on large tables, where the engine does all the work.
+"""
+
+import psycopg
+import pytest
+
+pytestmark = pytest.mark.one_node
+
+ROWS = 3_000
+ONLY_ENGINE = "few_rows, small_batches, row_selection, dictionary_filters, comparisons, leading_rows, code_groups"
+#: Each has the columns ``s``, ``id`` and ``n``, and leaves out all rows whose ``s`` is 'x'.
+SOURCES = {
+    "a pattern": "SELECT * FROM {table} WHERE s LIKE '%%a%%'",
+    "a function": "SELECT * FROM {table} WHERE md5(s) = md5('a')",
+    "a volatile condition": "SELECT * FROM {table} WHERE s = 'a' OR random() < 0",
+    "a false parameter": "SELECT * FROM {table} WHERE current_user = %(user)s",
+    "a false parameter and a column": "SELECT * FROM {table} WHERE current_user = %(user)s AND s LIKE '%%a%%'",
+    "a false subquery": "SELECT * FROM {table} WHERE (SELECT max(id) FROM {table}) < 0",
+    "having": "SELECT max(s) AS s, max(id) AS id, min(n) AS n FROM {table} t GROUP BY t.id HAVING max(s) = 'a'",
+    "an outer join": "SELECT t.s, t.id, t.n FROM clean c LEFT JOIN {table} t USING (id) WHERE coalesce(t.s, 'a') = 'a'",
+    "a window": "SELECT * FROM (SELECT min(s) OVER (PARTITION BY id) AS s, id, n FROM {table}) t WHERE s = 'a'",
+    "a limit": f"SELECT upper(s) AS s, id, n FROM {{table}} ORDER BY 1 LIMIT {ROWS * 2 // 3}",
+}
+READERS = (
+    "SELECT s, id / n FROM ({source}) q",
+    "SELECT s, id / n + 1, id / n + 2 FROM ({source}) q",
+    "SELECT s, sum(id / n), max(id / n) FROM ({source}) q GROUP BY s",
+    "SELECT s, count(DISTINCT id / n) FROM ({source}) q GROUP BY s",
+    "SELECT s, mod(id / n, 5), count(*) FROM ({source}) q GROUP BY 1, 2",
+    "SELECT s FROM ({source}) q ORDER BY id / n LIMIT 2",
+    "SELECT s, unnest([id / n]) FROM ({source}) q",
+    "SELECT DISTINCT s, sum(id / n) OVER (PARTITION BY s) FROM ({source}) q",
+    "SELECT s, id / n FROM ({source}) q UNION ALL SELECT 'b', 1",
+)
+
+
+@pytest.fixture(scope="module")
+def session(cluster):
+    with psycopg.connect(cluster.nodes[0].dsn, dbname="excluded", autocommit=True) as connection:
+        for table, divisor in {"mixed": 0, "clean": 1}.items():
+            connection.execute(f"CREATE TABLE {table} (s text, id int, n int)")
+            connection.execute(
+                f"INSERT INTO {table} SELECT if(g % 3 = 0, 'x', 'a'), g, if(g % 3 = 0, {divisor}, g % 3)"
+                f" FROM generate_series(1, {ROWS}) g"
+            )
+        connection.execute("OPTIMIZE TABLE mixed, clean")
+        yield connection
+        connection.execute("DROP SCHEMA excluded CASCADE")
+
+
+@pytest.mark.parametrize("closed", ["", ONLY_ENGINE], ids=["default", "engine"])
+@pytest.mark.parametrize("source", SOURCES.values(), ids=SOURCES)
+def test_an_expression_is_not_computed_for_excluded_rows(session, source, closed):
+    def ask(reader, table):
+        query = reader.format(source=source.format(table=table))
+        return sorted(session.execute(query, {"user": "nobody"}).fetchall())
+
+    session.execute(f"SET closed_access_paths = '{closed}'")
+    for reader in READERS:
+        assert ask(reader, "mixed") == ask(reader, "clean"), reader
+
+
+def test_it_still_fails_for_a_row_that_is_included(session):
+    with pytest.raises(psycopg.errors.DivisionByZero):
+        session.execute("SELECT s, id / n FROM mixed WHERE s LIKE '%x%'")
