@@ -456,4 +456,6 @@ def test_the_newest_matches_are_found_in_one_short_fragment(session):
 
 @pytest.mark.usefixtures("lines")
 def test_a_top_k_query_with_match_reads_only_the_returned_rows(session):
-    assert figure(session, "SELECT * FROM lines WHERE MATCH(line, 'error') ORDER BY n DESC LIMIT 5", "read") == 5
+    sql = "SELECT * FROM lines WHERE MATCH(line, 'error') ORDER BY n DESC LIMIT 5"
+    session.execute(sql)  # The first query of a table reads a few more, and this test must not rely on the others.
+    assert figure(session, sql, "read") == 5
