@@ -123,8 +123,17 @@ def build_row(a: ExpressionAnalyzer, analyzed: Sequence[Expression]) -> Expressi
 def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
     """Analyze an IN list, casting the operand and the items to one type. Constants that fit take the column's type."""
     operand, *items = a.analyze(node.operand), *map(a.analyze, node.items)
-    if _mixes_typed_and_untyped_keys(operand, items):
-        return _compare_with_each(a, node, operand, items)
+    groups = _separate_untyped_objects(operand, items)
+
+    def build(shared: Sequence[Expression]) -> Expression:
+        return build_balanced_tree("op_or", [_build_in_list(a, node, shared[0], group) for group in groups])
+
+    return share_operands([operand], build, uses=len(groups))
+
+
+def _build_in_list(
+    a: ExpressionAnalyzer, node: tree.InItems, operand: Expression, items: Sequence[Expression]
+) -> Expression:
     operand, *items = align_compared_objects(a.context, operand, *items)
     if (names := add_cut_names(a.context, operand, items)) is not None:
         return InList(operand, tuple(names))
@@ -136,14 +145,17 @@ def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
     return InList(operand, tuple(items))
 
 
-def _mixes_typed_and_untyped_keys(operand: Expression, items: Sequence[Expression]) -> bool:
-    """Return True if a common type of objects would convert a string or a parameter by the keys of another item.
+def _separate_untyped_objects(operand: Expression, items: list[Expression]) -> list[list[Expression]]:
+    """Return the items of an IN list in two groups if only some are objects with typed keys, and otherwise in one.
 
-    In ``o IN ('{"n": "a"}', {n = 1})``, the first item need not have a number, unless the type of ``o`` says so.
+    A common type would convert strings and parameters by the keys of the others. But the first item of
+    ``o IN ('{"n": "a"}', {n = 1})`` need not have a number, unless the type of ``o`` says so.
     """
-    if operand.type.kind != TypeKind.OBJECT or not any(item.type.fields for item in items):
-        return False
-    return any(isinstance(item, Parameter) or (isinstance(item, Literal) and item.type == TEXT) for item in items)
+    if operand.type.kind != TypeKind.OBJECT:
+        return [items]
+    typed = [item for item in items if item.type.fields]
+    untyped = [item for item in items if not item.type.fields]
+    return [typed, untyped] if typed and untyped else [items]
 
 
 def _mixes_paddings(context: Context, operands: Sequence[Expression]) -> bool:
@@ -158,7 +170,7 @@ def _mixes_paddings(context: Context, operands: Sequence[Expression]) -> bool:
 def _compare_with_each(
     a: ExpressionAnalyzer, node: tree.InItems, operand: Expression, items: Sequence[Expression]
 ) -> Expression:
-    """Return an IN list as separate comparisons. As in PostgreSQL, several constants get the operand's padding."""
+    """Return an IN list as PostgreSQL's comparisons, in which several constants have the operand's type."""
     if is_padded(operand) and sum(not has_columns(item) for item in items) > 1:
         items = [item if has_columns(item) else pad(a.context, item, operand.type) for item in items]
 
