@@ -49,7 +49,7 @@ def list_distinct_keys(operator: Relation) -> list[Expression]:
 def has_only_small_keys(nodes: Sequence[Relation], inputs: Sequence[EngineInput]) -> bool:
     """Return True if all keys are known to be small, as for ``GROUP BY tags`` with a document beside the tags.
 
-    A mistake can exhaust a node's memory, so this judges by each column's largest part, and not by a sample. The size
+    A mistake can exhaust a node's memory, so this looks at every batch and block, and judges by the largest. The size
     of a computed text or list is unknown.
     """
     sizes = _trace_column_bytes(nodes, [_measure_largest_parts(given) for given in inputs], unknown=WIDE_ROW_BYTES)

@@ -17,6 +17,9 @@ SOURCES = {
     "a pattern": "SELECT * FROM {table} WHERE s LIKE '%%a%%'",
     "a function": "SELECT * FROM {table} WHERE md5(s) = md5('a')",
     "a volatile condition": "SELECT * FROM {table} WHERE s = 'a' OR random() < 0",
+    "one without columns": "SELECT * FROM {table} WHERE clock_timestamp() < '2000-01-01'",
+    "one beside a column": "SELECT * FROM {table} WHERE s = 'a' AND random() < 0",
+    "a sorted input": "SELECT * FROM (SELECT * FROM {table} ORDER BY -id) t WHERE s = 'a' OR random() < 0",
     "a false parameter": "SELECT * FROM {table} WHERE current_user = %(user)s",
     "a false parameter and a column": "SELECT * FROM {table} WHERE current_user = %(user)s AND s LIKE '%%a%%'",
     "a false subquery": "SELECT * FROM {table} WHERE (SELECT max(id) FROM {table}) < 0",
@@ -67,3 +70,12 @@ def test_an_expression_is_not_computed_for_excluded_rows(session, source, closed
 def test_it_still_fails_for_a_row_that_is_included(session):
     with pytest.raises(psycopg.errors.DivisionByZero):
         session.execute("SELECT s, id / n FROM mixed WHERE s LIKE '%x%'")
+
+
+def test_a_long_chain_of_filters_and_expressions_is_not_too_deep(session):
+    steps = ", ".join(
+        f"t{step + 1} AS (SELECT id + n - n AS id, n FROM t{step} WHERE id + n > 0)" for step in range(120)
+    )
+    session.execute(f"SET closed_access_paths = '{ONLY_ENGINE}'")
+    found = session.execute(f"WITH t0 AS (SELECT id, n FROM clean WHERE id < 9), {steps} SELECT sum(id) FROM t120")
+    assert found.fetchall() == [(36,)]

@@ -84,6 +84,7 @@ from cratepy.model.plan.walk import (
     unused_ids,
 )
 from cratepy.plan_analysis.row_order import ARRIVAL
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
 
@@ -265,10 +266,18 @@ class Renderer:
         through ``opaque`` is no longer recognized.
         """
         tested = column_ids(*select.conditions)
-        select = self._wrap(select)
+        if any(map(is_volatile, select.conditions)):
+            # Such a condition may test no column, like ``clock_timestamp() > $1``, and still cannot be decided at once.
+            tested = frozenset(column.id for column in select.columns)
+            select.checks.append(f"({_mention_columns(f'c{number}' for number in sorted(tested))})")
+        if not all(isinstance(key.expression, Column) for key in select.order):
+            select = self._wrap(select)  # It computes the sort keys.
         shown = (f"{opaque(f'c{kept}')} AS c{kept}" if kept in tested else f"c{kept}" for kept in _list_ids(select))
-        source = f"(SELECT {', '.join(shown) or '1 AS none'} FROM {select.source}) AS {self._new_alias()}"
-        return replace(select, source=source)
+        rows = " ".join([f"SELECT {', '.join(shown) or '1 AS none'} FROM {select.source}", *self._where(select)])
+        source = f"({rows}) AS {self._new_alias()}"
+        if not self._may_end_early and not select.order:
+            source = self._cut_if_deep(source)
+        return _Select(source=source, columns=select.columns, order=select.order)
 
     def _drop_order(self, select: _Select) -> _Select:
         """Prepare a SELECT block as the input of an operator that does not preserve order.
@@ -622,7 +631,7 @@ class Renderer:
             # filter that mentions the condition's columns keeps them, including those that the check has added.
             kept = [f"c{column_id}" for column_id in (*(column.id for column in columns), *checks.added_ids)]
             named = set(re.findall(r"\bc\d+\b", " ".join(conditions))).intersection(kept)
-            always = join_conditions(["random() >= 0", *map(_mention_column, sorted(named))], "OR")
+            always = _mention_columns(sorted(named))
             all_rows = f"SELECT {', '.join(kept) or shown} FROM {source} LIMIT {_ALL_ROWS}"
             joined_rows = f"SELECT {shown} FROM ({all_rows}) AS {self._new_alias()} WHERE {always}"
         # The engine assumes that a constant column of one side is still constant after an outer join has added NULLs.
@@ -734,6 +743,11 @@ def _padded_sides(join: Join) -> tuple[Relation, ...]:
 def _mention_column(column: str) -> str:
     """Return a condition that is always true, and that the engine takes to depend on the column."""
     return f"(CASE WHEN random() < 0 THEN {column} END) IS NULL"
+
+
+def _mention_columns(columns: Iterable[str]) -> str:
+    """Return such a condition for several columns. Only its first term is evaluated, however many they are."""
+    return join_conditions(["random() >= 0", *map(_mention_column, columns)], "OR")
 
 
 def _hide_constant(column: str) -> str:
