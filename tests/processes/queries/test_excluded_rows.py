@@ -72,10 +72,10 @@ def test_it_still_fails_for_a_row_that_is_included(session):
         session.execute("SELECT s, id / n FROM mixed WHERE s LIKE '%x%'")
 
 
-def test_a_long_chain_of_filters_and_expressions_is_not_too_deep(session):
-    steps = ", ".join(
-        f"t{step + 1} AS (SELECT id + n - n AS id, n FROM t{step} WHERE id + n > 0)" for step in range(120)
-    )
+@pytest.mark.parametrize(("length", "limit"), [(120, ""), (80, "LIMIT 900")])
+def test_a_long_chain_of_filters_and_expressions_is_not_too_deep(session, length, limit):
+    step = "SELECT id + n - n AS id, n FROM t{} WHERE id + n > 0"
+    steps = ", ".join(f"t{number + 1} AS ({step.format(number)} {limit})" for number in range(length))
     session.execute(f"SET closed_access_paths = '{ONLY_ENGINE}'")
-    found = session.execute(f"WITH t0 AS (SELECT id, n FROM clean WHERE id < 9), {steps} SELECT sum(id) FROM t120")
-    assert found.fetchall() == [(36,)]
+    query = f"WITH t0 AS (SELECT id, n FROM clean WHERE id < 9), {steps} SELECT sum(id) FROM t{length}"
+    assert session.execute(query).fetchall() == [(36,)]

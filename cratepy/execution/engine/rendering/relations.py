@@ -51,6 +51,7 @@ from cratepy.model.plan.expressions import Aggregate, Column, Expression, SortKe
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
+    Barrier,
     ExchangeInput,
     Filter,
     Item,
@@ -274,10 +275,7 @@ class Renderer:
             select = self._wrap(select)  # It computes the sort keys.
         shown = (f"{opaque(f'c{kept}')} AS c{kept}" if kept in tested else f"c{kept}" for kept in _list_ids(select))
         rows = " ".join([f"SELECT {', '.join(shown) or '1 AS none'} FROM {select.source}", *self._where(select)])
-        source = f"({rows}) AS {self._new_alias()}"
-        if not self._may_end_early and not select.order:
-            source = self._cut_if_deep(source)
-        return _Select(source=source, columns=select.columns, order=select.order)
+        return _Select(source=f"({rows}) AS {self._new_alias()}", columns=select.columns, order=select.order)
 
     def _drop_order(self, select: _Select) -> _Select:
         """Prepare a SELECT block as the input of an operator that does not preserve order.
@@ -346,9 +344,7 @@ class Renderer:
             case RecursiveReference():
                 select = self._render_recursive_reference(relation)
             case Filter():
-                select = self._add_filter(self._filter_input(relation), relation.predicate)
-                if any(map(self._may_fail_for_a_row, readers)):
-                    select = self._hide_tested_columns(select)
+                select = self._render_filter(relation, readers)
             case Project():
                 select = self._add_projection(self._build_select(relation.child), relation.items)
             case ProjectSet():
@@ -408,6 +404,16 @@ class Renderer:
         if self._has_partitions and not isinstance(relation, ExchangeInput | Aggregation):
             select = self._make_opaque(select, column_ids(*(key.expression for key in keys)))
         return self._drop_order(select)
+
+    def _render_filter(self, relation: Filter, readers: Sequence[Relation]) -> _Select:
+        """Build the SELECT block for a filter, so that none of its readers can fail for a row that it removes."""
+        select = self._add_filter(self._filter_input(relation), relation.predicate)
+        if not any(map(self._may_fail_for_a_row, readers)):
+            return select
+        select = self._hide_tested_columns(select)
+        if not select.order and (not self._may_end_early or _is_limited(relation.child)):
+            select.source = self._cut_if_deep(select.source)
+        return select
 
     def _add_filter(self, select: _Select, predicate: Expression) -> _Select:
         """Add a predicate to the WHERE clause, wrapping the SELECT in a subquery first if needed."""
@@ -733,6 +739,13 @@ class Renderer:
         pairs = zip(columns, relation.columns, strict=True)
         shown = ", ".join(f"c{old.id} AS c{new.id}" for old, new in pairs)
         return self._table(f"(SELECT {shown} FROM {name}) AS {self._new_alias()}", relation.columns)
+
+
+def _is_limited(relation: Relation) -> bool:
+    """Return True if a LIMIT bounds the rows of a relation, so that a stage can read them all."""
+    while isinstance(relation, Project):
+        relation = relation.child
+    return isinstance(relation, Limit) and not isinstance(relation, Barrier) and relation.count is not None
 
 
 def _padded_sides(join: Join) -> tuple[Relation, ...]:
