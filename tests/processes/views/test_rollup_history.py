@@ -289,7 +289,9 @@ def test_an_agent_is_warned_of_rows_that_a_rollup_may_have_counted(db, count):
         f"CREATE MATERIALIZED VIEW daily {ONE_SHARD} AS SELECT date_trunc('day', time), count(*) FROM cpu GROUP BY 1",
         set_period("cpu", "30 days", "time"),
     )
-    db.wait("SELECT count(*) FROM cpu", [(0,)])
+    # Until the expired partition is dropped, its rows are deferred, and an agent would send them again.
+    db.wait(f"SELECT count(*) FROM information_schema.table_partitions WHERE table_schema = '{db.schema}'", [(0,)])
+    assert db.run("SELECT count(*) FROM cpu") == [(0,)]
     assert "count twice" in send(10**18)
     assert send("") is None
     db.run("DROP TABLE cpu CASCADE")
