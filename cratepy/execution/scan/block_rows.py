@@ -20,6 +20,7 @@ from cratepy.errors import StaleRouting
 from cratepy.execution.batches import batch_of
 from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn
+from cratepy.resources import bulk
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.buffer.buffered_segment import BufferedBlock
 from cratepy.storage.chunks.column_cache import VIEW_BYTES
@@ -259,6 +260,11 @@ def find_decided(blocks: Sequence[BlockRows]) -> int:
     for block in blocks:
         decided &= block.decided
     return decided
+
+
+def would_fill_memory(blocks: Sequence[BlockRows]) -> bool:
+    """Return True if the selected rows are too large to be read at once, however few they are."""
+    return sum([block.wide_bytes() for block in blocks]) > bulk.run_bytes()
 
 
 def read_all(blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:

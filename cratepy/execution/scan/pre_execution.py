@@ -24,7 +24,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, LazyRows, unread_bytes
 from cratepy.execution.engine.wide_results import choose_result_rows
 from cratepy.execution.local_operators import run_operators
-from cratepy.execution.scan.block_rows import CELL_ROWS_MAX, BlockRows, UnsearchedRows, read_all
+from cratepy.execution.scan.block_rows import CELL_ROWS_MAX, BlockRows, UnsearchedRows, read_all, would_fill_memory
 from cratepy.execution.scan.cutoffs import can_rank_blocks
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
@@ -166,7 +166,7 @@ class PreExecution:
         bytes_left = self.held_bytes_max // 2
         for leaf in list_inputs(relation):
             fragment_input, blocks = self.inputs[leaf.phase], self.blocks(leaf.phase)
-            if blocks and not pays(self.context, fragment_input.row_count > CELL_ROWS_MAX):
+            if blocks and not pays(self.context, fragment_input.row_count > CELL_ROWS_MAX or would_fill_memory(blocks)):
                 fragment_input = FragmentInput(fragment_input.columns, [await self.workers.compute(read_all, blocks)])
             elif (
                 any(part.positions is not None for part in blocks)

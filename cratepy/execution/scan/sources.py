@@ -29,7 +29,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.wide_results import is_wide_result
 from cratepy.execution.local_view import LocalView
-from cratepy.execution.scan.block_rows import BlockRows, column_widened_error, read_all, row_count
+from cratepy.execution.scan.block_rows import BlockRows, column_widened_error, read_all, row_count, would_fill_memory
 from cratepy.execution.scan.block_scan import BlockScan, choose_shards_to_search, narrow_blocks
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader, needs_only_index
 from cratepy.execution.scan.indexes.interface import ScanRequest
@@ -58,7 +58,6 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import referenced_column_ids
 from cratepy.model.settings.access_paths import AccessPath, is_closed, pays
-from cratepy.resources import bulk
 from cratepy.resources.work_budget import leave_event_loop, spend_work
 from cratepy.storage.text.buffered_words import plan_word_test
 from cratepy.storage.text.row_search import FEW_HITS
@@ -296,7 +295,7 @@ def _as_input(
     rows = row_count(blocks)
     if columns:
         is_large = rows > limits.EAGER_SCAN_ROWS_MAX or (is_pipelined and _is_wide(blocks, rows))
-        if pays(context, is_large or sum([block.wide_bytes() for block in blocks]) > bulk.run_bytes()):
+        if pays(context, is_large or would_fill_memory(blocks)):
             return FragmentInput(columns, [], blocks, remaining_scan=remaining_scan)
     return FragmentInput(columns, [read_all(blocks)], remaining_scan=remaining_scan)
 

@@ -100,6 +100,17 @@ def test_a_few_large_rows_are_grouped_in_a_stream_whichever_node_is_asked(tmp_pa
         cluster.discard()
 
 
+def test_a_scan_of_a_few_large_rows_does_not_read_them_all_at_once(tmp_path):
+    with make_cluster(tmp_path, "", SMALL_LIMIT_MIB) as cluster:
+        (node,) = cluster.nodes
+        BulkTable(cluster, SHAPES["documents"], size_mib=300).load()
+        node.sql("OPTIMIZE TABLE t")
+        with peak_memory_mib(node) as peak:
+            assert node.sql("SELECT count(*), max(left(body, 9)::int) FROM t")["rows"] == [[60, 59]]
+            assert peak() < SMALL_LIMIT_MIB
+        cluster.discard()
+
+
 def test_sys_memory_shows_what_buffers_caches_and_the_engine_hold(tmp_path):
     with make_cluster(tmp_path, "") as cluster:
         (node,) = cluster.nodes
