@@ -156,8 +156,8 @@ class PreExecution:
     async def prepare_inputs(self, relation: Relation) -> list[FragmentInput]:
         """Return the inputs for the relation's leaves, in the engine's order.
 
-        Scans that are tiny, or were reduced to selected rows that fit in memory, are read now, unless they make a wide
-        result.
+        Scans of a few small rows, and those that were reduced to selected rows that fit in memory, are read now, unless
+        they make a wide result.
         """
         found = [self.inputs[leaf.phase] for leaf in list_inputs(relation)]
         if choose_result_rows(relation, found, self.context) is not None:

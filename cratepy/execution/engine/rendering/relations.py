@@ -51,7 +51,6 @@ from cratepy.model.plan.expressions import Aggregate, Column, Expression, SortKe
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
-    Barrier,
     ExchangeInput,
     Filter,
     Item,
@@ -111,6 +110,8 @@ _MIRRORED_JOINS = _JOINS | {
 }
 #: A LIMIT that is never reached.
 _ALL_ROWS: Final = 2**63 - 1
+#: A stage may read all rows within a LIMIT of this size, although an outer LIMIT may need only the first.
+_STAGED_LIMIT_MAX: Final = 65_536
 _SET_WORDS = {"union_all": "UNION ALL", "union": "UNION", "intersect": "INTERSECT", "except": "EXCEPT"}
 
 
@@ -411,9 +412,16 @@ class Renderer:
         if not any(map(self._may_fail_for_a_row, readers)):
             return select
         select = self._hide_tested_columns(select)
-        if not select.order and (not self._may_end_early or _is_limited(relation.child)):
+        if not select.order and (not self._may_end_early or self._has_few_rows(relation.child)):
             select.source = self._cut_if_deep(select.source)
         return select
+
+    def _has_few_rows(self, relation: Relation) -> bool:
+        """Return True if a small LIMIT bounds the rows of a relation, so that a stage can read them all."""
+        while isinstance(relation, Project):
+            relation = relation.child
+        count = self._evaluate_limit(relation.count, "LIMIT") if isinstance(relation, Limit) else None
+        return count is not None and count <= _STAGED_LIMIT_MAX
 
     def _add_filter(self, select: _Select, predicate: Expression) -> _Select:
         """Add a predicate to the WHERE clause, wrapping the SELECT in a subquery first if needed."""
@@ -739,13 +747,6 @@ class Renderer:
         pairs = zip(columns, relation.columns, strict=True)
         shown = ", ".join(f"c{old.id} AS c{new.id}" for old, new in pairs)
         return self._table(f"(SELECT {shown} FROM {name}) AS {self._new_alias()}", relation.columns)
-
-
-def _is_limited(relation: Relation) -> bool:
-    """Return True if a LIMIT bounds the rows of a relation, so that a stage can read them all."""
-    while isinstance(relation, Project):
-        relation = relation.child
-    return isinstance(relation, Limit) and not isinstance(relation, Barrier) and relation.count is not None
 
 
 def _padded_sides(join: Join) -> tuple[Relation, ...]:
