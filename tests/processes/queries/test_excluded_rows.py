@@ -79,3 +79,28 @@ def test_a_long_chain_of_filters_and_expressions_is_not_too_deep(session, length
     session.execute(f"SET closed_access_paths = '{ONLY_ENGINE}'")
     query = f"WITH t0 AS (SELECT id, n FROM clean WHERE id < 9), {steps} SELECT sum(id) FROM t{length}"
     assert session.execute(query).fetchall() == [(36,)]
+
+
+def test_a_long_chain_with_large_limits_reads_only_the_start_of_an_endless_input(session):
+    step = "SELECT id + n - n AS id, n FROM t{} WHERE id + n > 0 LIMIT 1000000000"
+    steps = ", ".join(f"t{number + 1} AS ({step.format(number)})" for number in range(20))
+    endless = "t0 (id, n) AS (SELECT 1, 1 UNION ALL SELECT id + 1, n FROM t0)"
+    assert len(session.execute(f"WITH RECURSIVE {endless}, {steps} SELECT id FROM t20 LIMIT 3").fetchall()) == 3
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT r FROM (SELECT *, random() AS r FROM clean) s WHERE r < 0.5 AND id / n >= 0",
+        "SELECT r FROM (SELECT random() AS r FROM clean WHERE md5(s) <> '') s WHERE r < 0.5",
+        "SELECT r FROM (SELECT random() AS r FROM clean WHERE md5(s) <> '') s GROUP BY r HAVING r < 0.5",
+        "SELECT r FROM (SELECT random() AS r FROM clean a JOIN clean b USING (id) WHERE a.n + b.n > 0) s WHERE r < 0.5",
+        "SELECT r FROM clean c LEFT JOIN (SELECT id, random() AS r FROM clean WHERE id / n >= 0) s"
+        " ON s.id = c.id AND r < 0.5 WHERE r IS NOT NULL",
+    ],
+)
+def test_a_condition_tests_the_random_value_that_is_returned(session, query):
+    session.execute(f"SET closed_access_paths = '{ONLY_ENGINE}'")
+    values = [value for (value,) in session.execute(query)]
+    assert 0.4 * ROWS < len(values) < 0.6 * ROWS
+    assert max(values) < 0.5

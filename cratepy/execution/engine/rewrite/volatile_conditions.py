@@ -6,8 +6,9 @@ would sample the rows below a GROUP BY, a window or a join instead of those abov
 - A filter's volatile conditions become a column of a projection. No filter passes the projection that computes it.
 - A join's volatile conditions become one call that also names a column of each side.
 
-Its physical plan does pass a projection if a union below it takes the filter, and then computes the column twice. The
-unions of a tree with a volatile column therefore take no filter.
+Its physical plan does pass a projection if a union or another filter below it takes the filter, and then computes the
+column twice. ``SELECT r FROM (SELECT random() AS r FROM t WHERE …) s WHERE r < 0.5`` would return values above 0.5. So
+the unions of a tree with a volatile column take no filter, and neither does the input of such a column below a filter.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def pin_volatile_conditions(relation: Relation) -> Relation:
             case _:
                 return operator
 
-    pinned = map_relations(relation, change)
+    pinned = map_relations(_protect_filtered_columns(relation), change)
     if not any(isinstance(operator, SetOperation) for operator in operators(pinned)):
         return pinned
     items = (item for operator in operators(pinned) if isinstance(operator, Project) for item in operator.items)
@@ -73,6 +74,28 @@ def pin_volatile_conditions(relation: Relation) -> Relation:
 def block_pushdown(relation: Relation) -> Relation:
     """Return the same rows below a limit, which the engine lets no filter pass."""
     return Limit(relation, ALL_ROWS)
+
+
+def _protect_filtered_columns(relation: Relation) -> Relation:
+    """Block the pushdown below each volatile column that lies between two filters. A join can count as either."""
+
+    def has_volatile_column(operator: Relation) -> bool:
+        return isinstance(operator, Project) and any(
+            is_volatile(item.expression, counts_user_functions=False) for item in operator.items
+        )
+
+    def protect(operator: Relation) -> Relation:
+        if not isinstance(operator, Project) or isinstance(operator.child, Limit) or not has_volatile_column(operator):
+            return operator
+        if not any(isinstance(below, Filter | Join) for below in operators(operator.child)):
+            return operator
+        return msgspec.structs.replace(operator, child=block_pushdown(operator.child))
+
+    if not any(map(has_volatile_column, operators(relation))):
+        return relation
+    return map_relations(
+        relation, lambda operator: map_relations(operator, protect) if isinstance(operator, Filter | Join) else operator
+    )
 
 
 def _pin_filter(operator: Filter, ids: Iterator[int]) -> Relation:
