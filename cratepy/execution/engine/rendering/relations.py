@@ -263,7 +263,7 @@ class Renderer:
     def _hide_tested_columns(self, select: _Select) -> _Select:
         """Wrap a filtered SELECT block so that the engine cannot compute a later select list before the filter.
 
-        It does that if the list has fewer columns than the filter's input, and repeats all that the filter tests.
+        The engine moves a list there if it is narrower than the filter's input and has all columns that are tested.
         ``SELECT s, a / b … WHERE s LIKE 'x%'`` would then divide by the zeros of other rows. A column that has passed
         through ``opaque`` is no longer recognized.
         """
@@ -760,7 +760,7 @@ def _mention_column(column: str) -> str:
 
 
 def _mention_columns(columns: Iterable[str]) -> str:
-    """Return such a condition for several columns. Only its first term is evaluated, however many they are."""
+    """Return an always true condition that the engine takes to depend on all these columns, but that reads none."""
     return join_conditions(["random() >= 0", *map(_mention_column, columns)], "OR")
 
 

@@ -134,6 +134,7 @@ def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
 def _build_in_list(
     a: ExpressionAnalyzer, node: tree.InItems, operand: Expression, items: Sequence[Expression]
 ) -> Expression:
+    """Build an IN list from analyzed items that may share one type."""
     operand, *items = align_compared_objects(a.context, operand, *items)
     if (names := add_cut_names(a.context, operand, items)) is not None:
         return InList(operand, tuple(names))
