@@ -1,17 +1,18 @@
-"""Limits the batches that a load has in flight by the memory that they take.
+"""Holds back the batches of loads, updates and scans until the node has the memory for them.
 
-The memory is reserved in the node's account for bulk writes, ``BATCH_COPIES`` times for each batch, because writing a
-batch copies it several times.
+A load's memory is reserved in the node's account for bulk writes, ``BATCH_COPIES`` times for each batch, because
+writing a batch copies it several times.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import trio
 
 from cratepy.resources.bulk import BATCH_COPIES, batch_bytes, run_bytes
-from cratepy.resources.memory import EVICTION_PRESSURE, LEDGER, Use, make_room
+from cratepy.resources.memory import CRITICAL_PRESSURE, EVICTION_PRESSURE, LEDGER, Use, make_room
 
 #: A large batch can fill a write buffer, which then takes up to this many runs while it becomes a segment.
 _RUNS_PER_WRITE: Final = 3
@@ -102,11 +103,31 @@ class MergeWait:
 async def wait_for_merges() -> bool:
     """Wait while large merges run on this node and it lacks the room to write. Return False if that times out."""
     for _ in range(MERGE_CHECKS_MAX):
-        if LEDGER.accounts[Use.MERGES].reserved_bytes < run_bytes() or _has_room_to_write():
-            return True  # Small merges are ignored, because their end would not make room.
+        if not _are_large_merges_running() or _has_room_to_write():
+            return True
         await trio.to_thread.run_sync(make_room)
         await trio.sleep(_CHECK_INTERVAL_S)
     return False
+
+
+def wait_for_room(needed: int, sleep: Callable[[float], None]) -> bool:
+    """Block a worker thread while large merges run and the node lacks ``needed`` bytes. Return True if it has them.
+
+    ``sleep`` takes seconds, and may raise to end the wait.
+    """
+    for _ in range(MERGE_CHECKS_MAX):
+        if LEDGER.measure_pressure(needed) <= CRITICAL_PRESSURE:
+            return True
+        if not _are_large_merges_running():
+            break
+        sleep(_CHECK_INTERVAL_S)
+        make_room()
+    return False
+
+
+def _are_large_merges_running() -> bool:
+    """Return True if merges or index builds hold so much memory that their end would make room."""
+    return LEDGER.accounts[Use.MERGES].reserved_bytes >= run_bytes()
 
 
 def _has_room_to_write() -> bool:

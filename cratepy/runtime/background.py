@@ -45,6 +45,7 @@ class Task(Enum):
     CERTIFICATE_RELOAD = "Reloads the node's certificate when its files change"
     CLOCK_RECORD = "Saves the reading of the node's clock, so that a start with a wrong date is noticed"
     CLOCK_WATCH = "Looks for jumps of the node's clock, and on the master compares the clocks of all machines"
+    COLUMN_EVICTION = "Evicts cached columns when the node is about to exceed its memory limit"
     DISK_PROBE = "Tests that the disk takes small durable writes"
     DISK_WATERMARKS = "Reports to the master which disk watermarks the node exceeds"
     DUMP_HOLDS = "Tells the master which dumps on the node hold back retention"

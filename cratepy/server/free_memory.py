@@ -19,13 +19,17 @@ from cratepy.resources.memory import (
     CRITICAL_PRESSURE,
     EVICTION_PRESSURE,
     EVICTION_ROUNDS_MAX,
+    HIGH_PRESSURE,
     LEDGER,
     release_free_memory,
 )
-from cratepy.runtime.background import Task, TaskSupervisor
+from cratepy.runtime.background import Pause, Task, TaskSupervisor
 
 #: How often a node sweeps its caches and returns free memory, whatever its load.
 SWEEP_INTERVAL_S: Final = 20.0
+#: How often a node that is filling up looks at its memory. A query that reads its spill files back can take 30 MiB more
+#: each second, so at the usual interval a small node would exceed its limit between two checks.
+_FILLING_CHECK_INTERVAL_S: Final = 0.2
 #: A small node releases memory as soon as its use has changed by its limit divided by this.
 _CHANGE_FRACTION: Final = 16
 #: A node that uses less than this fraction of one processor counts as idle.
@@ -39,14 +43,12 @@ _PURGE_DELAY_S: Final = 0.15
 async def release_memory_periodically(tasks: TaskSupervisor, engine: Engine) -> None:
     """Release unused memory whenever the node's memory usage has changed, and once more when the node becomes idle.
 
-    A node that is about to exceed its limit also evicts cached columns. Runs until cancelled.
+    Runs until cancelled.
     """
     settled, is_due, worked_s = 0, False, 0.0
 
     async def release() -> None:
         nonlocal settled, is_due, worked_s
-        if LEDGER.measure_pressure() > CRITICAL_PRESSURE:
-            await trio.to_thread.run_sync(_evict_columns)
         memory, before_s, worked_s = machine.private_memory_bytes(), worked_s, machine.processor_seconds()[1]
         has_changed = abs(memory - settled) > LEDGER.share(_CHANGE_FRACTION, limits.TRIM_CHANGE_BYTES)
         if has_changed or (is_due and worked_s - before_s < limits.TRIM_INTERVAL_S * _IDLE_SHARE):
@@ -57,6 +59,18 @@ async def release_memory_periodically(tasks: TaskSupervisor, engine: Engine) -> 
                 await trio.sleep(_PURGE_DELAY_S)
 
     await tasks.run_every(Task.MEMORY_RELEASE, limits.TRIM_INTERVAL_S, release)
+
+
+async def evict_columns_when_full(tasks: TaskSupervisor) -> None:
+    """Evict cached columns whenever the node is about to exceed its limit. Runs until cancelled."""
+
+    async def check() -> Pause:
+        pressure = LEDGER.measure_pressure()
+        if pressure > CRITICAL_PRESSURE:
+            await trio.to_thread.run_sync(_evict_columns)
+        return Pause(_FILLING_CHECK_INTERVAL_S if pressure > HIGH_PRESSURE else limits.TRIM_INTERVAL_S)
+
+    await tasks.repeat(Task.COLUMN_EVICTION, check)
 
 
 async def sweep_periodically(cluster: ClusterService, engine: Engine) -> None:
@@ -79,7 +93,7 @@ async def sweep_periodically(cluster: ClusterService, engine: Engine) -> None:
 def _evict_columns() -> None:
     """Make room for work that cannot do so itself, such as the engine while it reads its spill files back.
 
-    It goes well below the critical pressure, because that work has to last until the next check.
+    It goes well below the critical pressure, because that work is likely to go on growing.
     """
     for _ in range(EVICTION_ROUNDS_MAX):
         if LEDGER.measure_pressure() <= EVICTION_PRESSURE or not evict_cached_columns(wanted_bytes=1):

@@ -58,7 +58,7 @@ from cratepy.server.auth.client_tls import ClientCertificates, ClientTls
 from cratepy.server.auth.console_logins import ConsoleLogins
 from cratepy.server.auth.first_user import create_first_user, read_first_user
 from cratepy.server.auth.host_based import Rule, get_exposure_warning, read_rules
-from cratepy.server.free_memory import release_memory_periodically, sweep_periodically
+from cratepy.server.free_memory import evict_columns_when_full, release_memory_periodically, sweep_periodically
 from cratepy.server.http.listener import HttpServer
 from cratepy.server.monitoring.metrics import MachineMetrics, Metrics
 from cratepy.server.monitoring.slow_statements import log_if_slow
@@ -468,6 +468,7 @@ class _Node:
         nursery.start_soon(self._metrics.watch_event_loop)
         nursery.start_soon(self._execution.load_history.run, tasks)
         nursery.start_soon(release_memory_periodically, tasks, self._statements.engine)
+        nursery.start_soon(evict_columns_when_full, tasks)
         nursery.start_soon(sweep_periodically, self._cluster, self._statements.engine)
         nursery.start_soon(tasks.complete, Task.ENGINE_PRELOAD, self._preload_engine)
         nursery.start_soon(tasks.complete, Task.PROMQL_PRELOAD, self._preload_promql)

@@ -25,6 +25,7 @@ from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.rendering.context import opaque
 from cratepy.execution.lazy_batches import chain_batches
 from cratepy.resources import bulk
+from cratepy.resources.batch_gate import wait_for_room
 from cratepy.resources.memory import CRITICAL_PRESSURE, LEDGER, make_room
 from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
@@ -84,21 +85,23 @@ def _read_part(part: LazyRows, status: FragmentStatus, batch_rows: int) -> Itera
         return
     batches = part.read_slices(batch_rows) if _is_oversized(part) else iter([status.call_checked(part.read)])
     while (batch := status.call_checked(next, batches, None)) is not None:
-        status.call_checked(_check_room, bulk.BATCH_COPIES * min(size, bulk.batch_bytes()))
+        status.call_checked(_check_room, bulk.BATCH_COPIES * min(size, bulk.batch_bytes()), status)
         # Empty columns share one array. The pool would count it once, although a sort copies it for each of them.
         is_sparse = sum(column.null_count == len(column) for column in batch.columns) >= limits.EMPTY_COLUMNS_MIN
         yield pa.concat_batches([batch]) if is_sparse else batch
 
 
-def _check_room(needed: int) -> None:
+def _check_room(needed: int, status: FragmentStatus) -> None:
     """Raise CircuitBreaking unless the node has room for the copies of a batch, after all unused memory is released.
 
-    A scan moves from one thread of the engine to another, and each keeps the blocks that it has read.
+    A scan moves from one thread of the engine to another, and each keeps the blocks that it has read. It waits for
+    large merges, because its user can do nothing about their memory.
     """
     make_room()
     if LEDGER.measure_pressure(needed) > CRITICAL_PRESSURE:
         RELEASER.release()
-    LEDGER.check_room("the rows of a scan", needed)
+    if not wait_for_room(needed, status.wait):
+        LEDGER.check_room("the rows of a scan", needed)
 
 
 def _is_oversized(part: LazyRows) -> bool:
