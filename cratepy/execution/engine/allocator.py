@@ -4,19 +4,26 @@ Memory belongs to the thread that allocated it. If another thread frees it, as h
 it back only after up to a hundred further allocations of more than 1 KiB. A thread that has gone to sleep therefore
 keeps its last batches, and 32 threads can keep 200 MiB. The engine does not export the allocator's functions, so the
 only remedy is a query that makes every thread allocate.
+
+The engine has two sets of threads. One runs the tasks that a query starts, and the other reads asynchronous streams,
+which includes all work above the last such task, such as a final aggregation. Each needs its own run of the query.
 """
 
 from __future__ import annotations
 
 import contextlib
+import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import numpy as np
 import pyarrow as pa
 
 from cratepy.execution.engine.sessions import count_engine_threads
+
+if TYPE_CHECKING:
+    from datafusion import DataFrame, RecordBatchStream
 
 #: Each thread computes this many columns, each of which is an allocation of 2 KiB.
 _COLUMNS: Final = 110
@@ -25,6 +32,8 @@ _ROWS: Final = 256
 _HOLD_S: Final = 0.005
 #: How long a thread of the engine waits for the others to release their memory. They may all be busy.
 ENGINE_RELEASE_WAIT_S: Final = 1.0
+#: The threads for streams start on first use and take 15 MiB, so a release must not be what starts them.
+_HAS_STREAMED: Final = threading.Event()
 
 
 class MemoryReleaser:
@@ -47,8 +56,14 @@ class MemoryReleaser:
 RELEASER: Final = MemoryReleaser()
 
 
+def open_stream(query: DataFrame) -> RecordBatchStream:
+    """Start a query that will be read asynchronously, and include the threads for streams in all later releases."""
+    _HAS_STREAMED.set()
+    return query.execute_stream()
+
+
 def release_engine_memory() -> None:
-    """Run a small query with a partition for each thread of the engine. This blocks.
+    """Run a small query on both sets of the engine's threads, with a partition for each thread. This blocks.
 
     It takes about a millisecond of processor time for each thread. A busy machine may not wake them all in one call.
     """
@@ -58,8 +73,21 @@ def release_engine_memory() -> None:
     session = SessionContext(SessionConfig().with_target_partitions(threads).with_batch_size(_ROWS))
     session.register_udf(udf(_hold_thread, [pa.int64()], pa.int64(), "volatile", "hold_thread"))
     session.register_record_batches("zeros", [[pa.record_batch({"zero": np.zeros(_ROWS, np.int64)})]] * threads)
-    columns = ", ".join(f"max(held + {number})" for number in range(_COLUMNS))
-    session.sql(f"SELECT {columns} FROM (SELECT hold_thread(zero) AS held FROM zeros)").collect()
+    columns = ", ".join(f"held + {number}" for number in range(_COLUMNS))
+    query = session.sql(f"SELECT least({columns}) AS one FROM (SELECT hold_thread(zero) AS held FROM zeros)")
+    query.collect()
+    if _HAS_STREAMED.is_set():
+        _read_partitions_as_streams(query)
+
+
+def _read_partitions_as_streams(query: DataFrame) -> None:
+    """Read the first batch of all partitions at the same time, so that each takes one of the threads for streams."""
+    import asyncio  # Only streams need it.
+
+    async def read() -> None:
+        await asyncio.gather(*map(anext, query.execute_stream_partitioned()))
+
+    asyncio.run(read(), loop_factory=asyncio.new_event_loop)
 
 
 def _hold_thread(values: pa.Array) -> pa.Array:

@@ -22,7 +22,7 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError, drop_tracebacks
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.engine import failures
-from cratepy.execution.engine.allocator import release_engine_memory
+from cratepy.execution.engine.allocator import open_stream, release_engine_memory
 from cratepy.execution.engine.batch_sizes import WIDE_ROW_BYTES, BatchTooLarge, limit_batch_rows
 from cratepy.execution.engine.input_tables import register_inputs
 from cratepy.execution.engine.inputs import FragmentInput, Series, bind
@@ -556,7 +556,7 @@ class _TypedStream:
 
     def __init__(self, fragment: _Fragment) -> None:
         frame = fragment.plan_data_frame()
-        self._stream = frame.execute_stream()
+        self._stream = open_stream(frame)
         self.operators = RunningOperators(frame.execution_plan())
         weakref.finalize(self, self.operators.release_plan).atexit = False
         self._has_begun = False

@@ -24,6 +24,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.execution.batches import compact
+from cratepy.execution.engine.allocator import open_stream
 from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.model.plan.expressions import Window
 from cratepy.model.plan.relations import Aggregation, Limit, Relation, Sort, WindowCalculation
@@ -153,7 +154,7 @@ def _pull(frame: Any, status: FragmentStatus) -> Iterator[pa.RecordBatch]:
     """Yield the batches of a query. The engine's blocking calls would not return while it sorts or groups."""
     import asyncio  # Only streams need it.
 
-    stream = status.call_checked(frame.execute_stream)
+    stream = status.call_checked(open_stream, frame)
 
     async def receive() -> Any:
         pending = asyncio.ensure_future(anext(stream, None))

@@ -24,18 +24,26 @@ from tests.execution.engine.tables import CONTEXT
 
 #: The allocator reads its settings when it is loaded, so this needs a process of its own.
 FREES_BATCHES_ON_ANOTHER_THREAD = """
+import asyncio, sys
 from cratepy.server.cli import configure_allocators
 configure_allocators(1 << 30)
 
-from cratepy.execution.engine.allocator import release_engine_memory
+from cratepy.execution.engine.allocator import open_stream, release_engine_memory
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool
 from cratepy.resources.machine import private_memory_bytes
 
-kind = SessionOptions(8, 262_144, ExecutionMode.PARALLEL, False)
+async def read_stream(query):
+    return len([batch async for batch in open_stream(query)])
+
+is_streamed = sys.argv[1] == "streamed"  # The threads that read a stream do all the work of a single partition.
+kind = SessionOptions(1 if is_streamed else 8, 262_144, ExecutionMode.PARALLEL, False)
 session = SessionPool(memory_bytes=1 << 30, spill_path=None).take(kind)
+if is_streamed:
+    asyncio.run(read_stream(session.sql("SELECT 1")))
 release_engine_memory()
 before = private_memory_bytes()
-session.sql("SELECT value * 2, value + 1 FROM generate_series(1, 12000000) WHERE value % 7 <> 0").collect()
+query = session.sql("SELECT value * 2, value + 1 FROM generate_series(1, 12000000) WHERE value % 7 <> 0")
+asyncio.run(read_stream(query)) if is_streamed else len(query.collect())
 kept = [(private_memory_bytes() - before) >> 20]
 while kept[-1] > 16 and len(kept) <= 20:  # A busy machine may not wake every thread in one round.
     release_engine_memory()
@@ -44,8 +52,9 @@ print(kept)
 """
 
 
-def test_sleeping_threads_give_up_the_batches_that_another_thread_has_freed():
-    kept_mib = json.loads(subprocess.check_output([sys.executable, "-c", FREES_BATCHES_ON_ANOTHER_THREAD]))
+@pytest.mark.parametrize("way", ["collected", "streamed"])
+def test_sleeping_threads_give_up_the_batches_that_another_thread_has_freed(way):
+    kept_mib = json.loads(subprocess.check_output([sys.executable, "-c", FREES_BATCHES_ON_ANOTHER_THREAD, way]))
     assert kept_mib[0] > 64, "The allocator no longer keeps this memory, so the remedy may be needless."
     assert kept_mib[-1] <= 16
 
