@@ -93,6 +93,11 @@ def test_a_long_chain_with_large_limits_reads_only_the_start_of_an_endless_input
     [
         "SELECT r FROM (SELECT *, random() AS r FROM clean) s WHERE r < 0.5 AND id / n >= 0",
         "SELECT r FROM (SELECT random() AS r FROM clean WHERE md5(s) <> '') s WHERE r < 0.5",
+        *(
+            f"SELECT r FROM (SELECT random() AS r FROM generate_series(1, {2 * ROWS}) g WHERE g % 2 = 0 {limit}) s"
+            " WHERE r < 0.5"
+            for limit in ("OFFSET 0", f"LIMIT {2**63 - 1}", "LIMIT (SELECT NULL::int)", f"LIMIT {ROWS}")
+        ),
         "SELECT r FROM (SELECT random() AS r FROM clean WHERE md5(s) <> '') s GROUP BY r HAVING r < 0.5",
         "SELECT r FROM (SELECT random() AS r FROM clean a JOIN clean b USING (id) WHERE a.n + b.n > 0) s WHERE r < 0.5",
         "SELECT r FROM clean c LEFT JOIN (SELECT id, random() AS r FROM clean WHERE id / n >= 0) s"

@@ -85,8 +85,10 @@ def _protect_filtered_columns(relation: Relation) -> Relation:
         )
 
     def protect(operator: Relation) -> Relation:
-        if not isinstance(operator, Project) or isinstance(operator.child, Limit) or not has_volatile_column(operator):
+        if not isinstance(operator, Project) or not has_volatile_column(operator):
             return operator
+        if isinstance(operator.child, Limit) and operator.child.count == ALL_ROWS:
+            return operator  # Other limits do not count, because one such as OFFSET 0 is left out of the engine's SQL.
         if not any(isinstance(below, Filter | Join) for below in operators(operator.child)):
             return operator
         return msgspec.structs.replace(operator, child=block_pushdown(operator.child))
