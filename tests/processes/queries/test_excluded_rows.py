@@ -72,7 +72,7 @@ def test_it_still_fails_for_a_row_that_is_included(session):
         session.execute("SELECT s, id / n FROM mixed WHERE s LIKE '%x%'")
 
 
-@pytest.mark.parametrize(("length", "limit"), [(120, ""), (80, "LIMIT 900")])
+@pytest.mark.parametrize(("length", "limit"), [(120, ""), (80, "LIMIT 900"), (80, "LIMIT 1000000")])
 def test_a_long_chain_of_filters_and_expressions_is_not_too_deep(session, length, limit):
     step = "SELECT id + n - n AS id, n FROM t{} WHERE id + n > 0"
     steps = ", ".join(f"t{number + 1} AS ({step.format(number)} {limit})" for number in range(length))

@@ -29,6 +29,7 @@ from cratepy.execution.engine.rendering.aggregates import render_aggregate, rend
 from cratepy.execution.engine.rendering.cancellation import JoinGuard
 from cratepy.execution.engine.rendering.context import RenderContext, opaque
 from cratepy.execution.engine.rendering.expressions import join_conditions, render, render_conditions, render_item
+from cratepy.execution.engine.rendering.repetition import is_nearly_too_deep
 from cratepy.execution.engine.rendering.set_calls import check_unnested, render_set_call
 from cratepy.execution.engine.rendering.set_pieces import render_pieces
 from cratepy.execution.engine.rendering.set_positions import render_positions
@@ -110,8 +111,6 @@ _MIRRORED_JOINS = _JOINS | {
 }
 #: A LIMIT that is never reached.
 _ALL_ROWS: Final = 2**63 - 1
-#: A stage may read all rows within a LIMIT of this size, although an outer LIMIT may need only the first.
-_STAGED_LIMIT_MAX: Final = 65_536
 _SET_WORDS = {"union_all": "UNION ALL", "union": "UNION", "intersect": "INTERSECT", "except": "EXCEPT"}
 
 
@@ -412,16 +411,10 @@ class Renderer:
         if not any(map(self._may_fail_for_a_row, readers)):
             return select
         select = self._hide_tested_columns(select)
-        if not select.order and (not self._may_end_early or self._has_few_rows(relation.child)):
+        # Below a LIMIT, a stage may compute more rows than are needed. That is still better than refusing the query.
+        if not select.order and (not self._may_end_early or is_nearly_too_deep(select.source)):
             select.source = self._cut_if_deep(select.source)
         return select
-
-    def _has_few_rows(self, relation: Relation) -> bool:
-        """Return True if a small LIMIT bounds the rows of a relation, so that a stage can read them all."""
-        while isinstance(relation, Project):
-            relation = relation.child
-        count = self._evaluate_limit(relation.count, "LIMIT") if isinstance(relation, Limit) else None
-        return count is not None and count <= _STAGED_LIMIT_MAX
 
     def _add_filter(self, select: _Select, predicate: Expression) -> _Select:
         """Add a predicate to the WHERE clause, wrapping the SELECT in a subquery first if needed."""
