@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import CircuitBreaking, CrateError, drop_tracebacks
+from cratepy.errors import CircuitBreaking, CrateError, StatementTooComplex, drop_tracebacks
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.engine import failures
 from cratepy.execution.engine.allocator import open_stream, release_engine_memory
@@ -454,15 +454,26 @@ class Engine:
         flat = split_windows(flat, context, prefers_streaming=is_narrow)
         evaluate = partial(self._evaluate_in_kernel, context)
         has_partitions = mode in (ExecutionMode.PARALLEL, ExecutionMode.MERGING)
-        for shares_constants in (False, True):
+
+        def render(
+            *, shares_constants: bool, cuts_below_limits: bool
+        ) -> tuple[RenderContext, JoinGuard, str, list[Stage]]:
             ctx = RenderContext(context, status, memory_bytes, shares_constants=shares_constants)
             guard = JoinGuard(input_rows, ctx)
             renderer = Renderer(
                 ctx, guard, evaluate, gathers_sides=mode is ExecutionMode.MERGING, has_partitions=has_partitions
             )
-            sql, stages = renderer.render_query(flat), renderer.stages
+            sql, stages = renderer.render_query(flat, cuts_below_limits=cuts_below_limits), renderer.stages
             for query in (*(query for stage in stages for query in stage.queries), sql):
                 check_nesting(query)
+            return ctx, guard, sql, stages
+
+        for shares_constants in (False, True):
+            try:
+                ctx, guard, sql, stages = render(shares_constants=shares_constants, cuts_below_limits=False)
+            except StatementTooComplex:
+                # Computing rows that a LIMIT does not need is better than refusing the statement.
+                ctx, guard, sql, stages = render(shares_constants=shares_constants, cuts_below_limits=True)
             try:
                 promise = Promise("the constants of a statement", ENGINE_CONSTANT_COPIES * ctx.parameter_bytes)
                 break

@@ -29,7 +29,6 @@ from cratepy.execution.engine.rendering.aggregates import render_aggregate, rend
 from cratepy.execution.engine.rendering.cancellation import JoinGuard
 from cratepy.execution.engine.rendering.context import RenderContext, opaque
 from cratepy.execution.engine.rendering.expressions import join_conditions, render, render_conditions, render_item
-from cratepy.execution.engine.rendering.repetition import is_nearly_too_deep
 from cratepy.execution.engine.rendering.set_calls import check_unnested, render_set_call
 from cratepy.execution.engine.rendering.set_pieces import render_pieces
 from cratepy.execution.engine.rendering.set_positions import render_positions
@@ -176,13 +175,18 @@ class Renderer:
         self._recursion_depth = 0
         #: True while a LIMIT above the current operator may need only its first rows.
         self._may_end_early = False
+        self._cuts_below_limits = False
         #: The operators above the current one that get its rows one by one, up to the first grouping, join or the like.
         self._readers: tuple[Relation, ...] = ()
         #: The queries that have to run before the rendered one, in this order (:mod:`cratepy.execution.engine.stages`).
         self.stages: list[Stage] = []
 
-    def render_query(self, relation: Relation) -> str:
-        """Render the relation tree as one SQL query."""
+    def render_query(self, relation: Relation, *, cuts_below_limits: bool) -> str:
+        """Render the relation tree as one SQL query.
+
+        ``cuts_below_limits`` also allows stages that may compute more rows than a LIMIT above them needs.
+        """
+        self._cuts_below_limits = cuts_below_limits
         self._column_ids = unused_ids(relation)
         if any(isinstance(node, Join) and _padded_sides(node) for node in operators(relation)):
             self._key_columns = key_columns(relation, merges_joins=self._gathers_sides)
@@ -335,7 +339,7 @@ class Renderer:
     def _build_select(self, relation: Relation) -> _Select:
         """Build the SELECT block for an operator and everything below it."""
         around = self._may_end_early
-        self._may_end_early = may_end_input_early(relation, may_end_early=around)
+        self._may_end_early = not self._cuts_below_limits and may_end_input_early(relation, may_end_early=around)
         readers = self._readers
         self._readers = (relation, *readers) if isinstance(relation, Filter | Project | Sort | Limit) else (relation,)
         match relation:
@@ -411,8 +415,7 @@ class Renderer:
         if not any(map(self._may_fail_for_a_row, readers)):
             return select
         select = self._hide_tested_columns(select)
-        # Below a LIMIT, a stage may compute more rows than are needed. That is still better than refusing the query.
-        if not select.order and (not self._may_end_early or is_nearly_too_deep(select.source)):
+        if not select.order and not self._may_end_early:
             select.source = self._cut_if_deep(select.source)
         return select
 

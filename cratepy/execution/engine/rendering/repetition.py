@@ -128,29 +128,18 @@ def with_barrier(sql: str, data_type: DataType, *, number: int = 1) -> str:
 
 def check_nesting(sql: str) -> None:
     """Raise StatementTooComplex if the SQL is nested too deeply for the engine's stack."""
-    if _is_deeper_than(sql, limits.RENDERED_NESTING_MAX):
-        raise StatementTooComplex(
-            f"Statement is nested too deeply: its plan has more than {limits.RENDERED_NESTING_MAX} levels"
-        )
-
-
-def is_nearly_too_deep(sql: str) -> bool:
-    """Return True if a few more SELECTs around some SQL could make ``check_nesting`` refuse it."""
-    return _is_deeper_than(sql, limits.RENDERED_NESTING_MAX * 3 // 4)
-
-
-def _is_deeper_than(sql: str, levels: int) -> bool:
-    if 2 * sql.count("(") + sql.count("CASE ") <= levels:
-        return False
+    if 2 * sql.count("(") + sql.count("CASE ") <= limits.RENDERED_NESTING_MAX:
+        return
     depths = [0]
     for word in _NESTING_WORDS.findall(sql):
         if word in (")", " END"):
             depths.pop()
         else:
             depths.append(depths[-1] + (2 if word == "(SELECT " else 1))
-        if depths[-1] > levels:
-            return True
-    return False
+        if depths[-1] > limits.RENDERED_NESTING_MAX:
+            raise StatementTooComplex(
+                f"Statement is nested too deeply: its plan has more than {limits.RENDERED_NESTING_MAX} levels"
+            )
 
 
 def compared_constants(body: Expression) -> list[Literal] | None:
