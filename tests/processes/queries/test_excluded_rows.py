@@ -81,11 +81,13 @@ def test_a_long_chain_of_filters_and_expressions_is_not_too_deep(session, length
     assert session.execute(query).fetchall() == [(36,)]
 
 
-def test_a_long_chain_with_large_limits_reads_only_the_start_of_an_endless_input(session):
-    step = "SELECT id + n - n AS id, n FROM t{} WHERE id + n > 0 LIMIT 1000000000"
-    steps = ", ".join(f"t{number + 1} AS ({step.format(number)})" for number in range(60))
+@pytest.mark.parametrize("counts", [[10**9] * 60, [10**9] * 15 + [900] * 55], ids=["large", "large and small"])
+def test_a_long_chain_with_large_limits_reads_only_the_start_of_an_endless_input(session, counts):
+    step = "SELECT id + n - n AS id, n FROM t{} WHERE id + n > 0 LIMIT {}"
+    steps = ", ".join(f"t{number + 1} AS ({step.format(number, count)})" for number, count in enumerate(counts))
     endless = "t0 (id, n) AS (SELECT 1, 1 UNION ALL SELECT id + 1, n FROM t0)"
-    assert len(session.execute(f"WITH RECURSIVE {endless}, {steps} SELECT id FROM t60 LIMIT 3").fetchall()) == 3
+    query = f"WITH RECURSIVE {endless}, {steps} SELECT id FROM t{len(counts)} LIMIT 3"
+    assert len(session.execute(query).fetchall()) == 3
 
 
 @pytest.mark.parametrize(

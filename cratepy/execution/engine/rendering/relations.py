@@ -110,6 +110,8 @@ _MIRRORED_JOINS = _JOINS | {
 }
 #: A LIMIT that is never reached.
 _ALL_ROWS: Final = 2**63 - 1
+#: A stage may read all rows within a LIMIT of this size, although an outer LIMIT may need only the first.
+_STAGED_LIMIT_MAX: Final = 65_536
 _SET_WORDS = {"union_all": "UNION ALL", "union": "UNION", "intersect": "INTERSECT", "except": "EXCEPT"}
 
 
@@ -184,7 +186,7 @@ class Renderer:
     def render_query(self, relation: Relation, *, cuts_below_limits: bool) -> str:
         """Render the relation tree as one SQL query.
 
-        ``cuts_below_limits`` also allows stages that may compute more rows than a LIMIT above them needs.
+        ``cuts_below_limits`` also allows stages that may compute far more rows than a LIMIT above them needs.
         """
         self._cuts_below_limits = cuts_below_limits
         self._column_ids = unused_ids(relation)
@@ -415,9 +417,16 @@ class Renderer:
         if not any(map(self._may_fail_for_a_row, readers)):
             return select
         select = self._hide_tested_columns(select)
-        if not select.order and not self._may_end_early:
+        if not select.order and (not self._may_end_early or self._has_few_rows(relation.child)):
             select.source = self._cut_if_deep(select.source)
         return select
+
+    def _has_few_rows(self, relation: Relation) -> bool:
+        """Return True if a small LIMIT bounds the rows of a relation, so that a stage can read them all."""
+        while isinstance(relation, Project):
+            relation = relation.child
+        count = self._evaluate_limit(relation.count, "LIMIT") if isinstance(relation, Limit) else None
+        return count is not None and count <= _STAGED_LIMIT_MAX
 
     def _add_filter(self, select: _Select, predicate: Expression) -> _Select:
         """Add a predicate to the WHERE clause, wrapping the SELECT in a subquery first if needed."""
