@@ -121,7 +121,11 @@ def comparable(value: Any) -> Any:
     if isinstance(value, datetime):
         return value.isoformat()
     if isinstance(value, Decimal | float):
-        return int(value) if math.isfinite(value) and value == int(value) else f"{float(value):.10g}"
+        if math.isfinite(value) and value == int(value):
+            return int(value)
+        rounded = f"{float(value):.10g}"
+        # PostgreSQL adds three thirds up to 0.99999999999999999999, and floats give exactly 1.
+        return int(rounded) if rounded.removeprefix("-").isdigit() else rounded
     return value
 
 
