@@ -1,5 +1,7 @@
 """Interleaves the blocks of several sessions, whose waits, errors and rows must be PostgreSQL's (`tests.isolation`)."""
 
+from dataclasses import replace
+
 import pytest
 
 from harness.processes import Cluster
@@ -7,6 +9,7 @@ from tests import effort
 from tests.isolation.classics import CLASSICS, REFERRING_CLASSICS, parse
 from tests.isolation.comparison import compare
 from tests.isolation.mutants import MUTANTS
+from tests.isolation.schedules import Step
 from tests.isolation.search import GENERATORS, Search
 from tests.isolation.sessions import Cratepy, Postgres
 
@@ -30,6 +33,21 @@ def test_a_classic_schedule_runs_as_in_postgres(postgres, cluster, name):
     entries, difference = compare(postgres, Cratepy([node.dsn for node in cluster.nodes]), schedule)
     assert tuple(entry.step for entry in entries[: len(schedule.steps)]) == schedule.steps
     assert [entry.step for entry in entries if entry.has_waited] == waiters
+    assert difference is None, str(difference)
+
+
+@pytest.mark.parametrize("ending", ["COMMIT", "ROLLBACK"])
+@pytest.mark.parametrize("last_id", [6, 3], ids=["new keys", "a later duplicate"])
+@pytest.mark.parametrize(
+    "statement", ["COPY t FROM STDIN", "INSERT INTO t VALUES ($1, $2)", "INSERT INTO t VALUES ($1, $2) RETURNING n"]
+)
+def test_a_batch_goes_on_after_a_key_whose_delete_it_has_waited_for(postgres, cluster, statement, last_id, ending):
+    schedule, _ = parse("a waiter skips a deleted row")
+    batch = Step("b", statement, items=((4, 40), (1, 11), (5, 50), (last_id, 60)))
+    begun = (Step("a", "BEGIN"), Step("b", "BEGIN"), Step("a", "DELETE FROM t WHERE id = 1"))
+    schedule = replace(schedule, steps=(*begun, batch, Step("a", ending), Step("b", "COMMIT")))
+    entries, difference = compare(postgres, Cratepy([node.dsn for node in cluster.nodes]), schedule)
+    assert [entry.step for entry in entries if entry.has_waited] == [batch]
     assert difference is None, str(difference)
 
 

@@ -5,14 +5,17 @@ of executions before one. The rows after the first statement that will fail are 
 written.
 
 Keys are checked for existence before anything is written. If another client inserts the same key in between, that
-statement still fails correctly, but the later ones will have run.
+statement still fails correctly, but the later ones will have run. If another client deletes the key in between, or
+commits a delete that the write has waited for, the statement succeeds, and the later ones have to run after all.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from cratepy.errors import InternalError
+from cratepy.execution.results import BulkItem
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.execution.writes.updater import split_first_occurrences
@@ -36,6 +39,14 @@ async def skip_rows_after_failure(
     first_left_out = (failing // rows_per_statement + 1) * rows_per_statement
     for row in range(first_left_out, block.count):
         block.errors[row] = _NOT_RUN
+
+
+def find_wrongly_skipped(items: Sequence[BulkItem]) -> int | None:
+    """Return the position of the first skipped item if none before it has failed, and otherwise None."""
+    if not items or items[-1].error is not _NOT_RUN:
+        return None
+    first = next(position for position, item in enumerate(items) if item.error is not None)
+    return first if items[first].error is _NOT_RUN else None
 
 
 async def _first_duplicate(block: RowBlock, count: int, reader: RowReader) -> int:
