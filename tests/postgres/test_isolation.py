@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from cratepy.execution.writes.in_order import BATCH_RERUNS_MAX
 from harness.processes import Cluster
 from tests import effort
 from tests.isolation.classics import CLASSICS, REFERRING_CLASSICS, parse
@@ -47,6 +48,20 @@ def test_a_batch_goes_on_after_a_key_whose_delete_it_has_waited_for(postgres, cl
     begun = (Step("a", "BEGIN"), Step("b", "BEGIN"), Step("a", "DELETE FROM t WHERE id = 1"))
     schedule = replace(schedule, steps=(*begun, batch, Step("a", ending), Step("b", "COMMIT")))
     entries, difference = compare(postgres, Cratepy([node.dsn for node in cluster.nodes]), schedule)
+    assert [entry.step for entry in entries if entry.has_waited] == [batch]
+    assert difference is None, str(difference)
+
+
+def test_a_batch_waits_for_the_deletes_of_more_transactions_than_it_has_reruns(postgres, cluster):
+    schedule, _ = parse("a waiter skips a deleted row")
+    deleters = dict(zip(range(10, 10 + BATCH_RERUNS_MAX + 2), "cdefghij", strict=False))
+    steps = [Step("z", f"INSERT INTO t VALUES ({key}, 0)") for key in deleters]
+    for key, session in deleters.items():
+        steps += [Step(session, "BEGIN"), Step(session, f"DELETE FROM t WHERE id = {key}")]
+    batch = Step("b", "COPY t FROM STDIN", items=tuple((key, 1) for key in (*deleters, 98, 99)))
+    steps += [batch, *(Step(session, "COMMIT") for session in deleters.values())]
+    ours = Cratepy([node.dsn for node in cluster.nodes])
+    entries, difference = compare(postgres, ours, replace(schedule, steps=tuple(steps)))
     assert [entry.step for entry in entries if entry.has_waited] == [batch]
     assert difference is None, str(difference)
 

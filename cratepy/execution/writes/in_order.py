@@ -23,6 +23,9 @@ from cratepy.storage.rows.ids import ids_at
 
 #: The error of rows after the failed statement. No client sees it, because the first error ends the reply.
 _NOT_RUN: Final = InternalError("A statement before this one has failed")
+#: How often the wrongly skipped rest of a batch is written as a batch again. Each time checks all of its keys, so after
+#: that its statements run one by one.
+BATCH_RERUNS_MAX: Final = 3
 
 
 async def skip_rows_after_failure(

@@ -37,7 +37,7 @@ from cratepy.execution.writes.bulk_rows import bulk_columns, cast_elements
 from cratepy.execution.writes.bulk_upserts import bind_update_parameters, can_update_fail, has_update_parameters
 from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_combine, may_join
 from cratepy.execution.writes.few_rows import FewRowsWriter, StartedRows
-from cratepy.execution.writes.in_order import find_wrongly_skipped, skip_rows_after_failure
+from cratepy.execution.writes.in_order import BATCH_RERUNS_MAX, find_wrongly_skipped, skip_rows_after_failure
 from cratepy.execution.writes.progress import RunWriteQuery, WriteProgress, add_row_count, mention_written
 from cratepy.execution.writes.query_batches import regroup_for_writing
 from cratepy.execution.writes.refused_rows import has_refusing_partition
@@ -288,6 +288,26 @@ class InsertExecutor:
         after the first error are meaningless or omitted. Without it, an unconvertible value or a NULL primary key in a
         one-pass write raises an error before anything is written.
         """
+        items = await self._write_bulk(plan, context, parameter_rows, stops_at_error)
+        for reruns in range(BATCH_RERUNS_MAX + 1):
+            if (first := find_wrongly_skipped(items)) is None:
+                break
+            done, rest = items[:first], parameter_rows[first:]
+            try:
+                if reruns < BATCH_RERUNS_MAX:
+                    items = done + await self._write_bulk(plan, context, rest, stops_at_error)
+                else:
+                    items = done + await execute_one_by_one(self.insert, plan, context, rest, stops_at_error=True)
+            except StaleRouting as stale:
+                raise StaleInBulk(str(stale), done + (stale.items if isinstance(stale, StaleInBulk) else [])) from stale
+            except CrateError as error:
+                items = [*done, BulkItem(0, error)]
+        return items
+
+    async def _write_bulk(
+        self, plan: InsertPlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]], stops_at_error: bool
+    ) -> list[BulkItem]:
+        """Do the work of ``insert_bulk``, but skip the items after a duplicate key even if that key is then deleted."""
         has_query = plan.query is not None or (plan.conflict is not None and plan.conflict.query is not None)
         # Only the write finds that a partition refuses an item, and by then the later ones have been sent too.
         may_be_refused = plan.returning and has_refusing_partition(
@@ -301,8 +321,7 @@ class InsertExecutor:
         ):
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
         if plan.returning and stops_at_error:
-            returned = await self._insert_returning(plan, context, parameter_rows)
-            return await self._run_wrongly_skipped(plan, context, parameter_rows, returned)
+            return await self._insert_returning(plan, context, parameter_rows)
         layout = self._services.layout_of(plan)
         if len(parameter_rows) == 1:
             single = context.with_parameters(parameter_rows[0])
@@ -327,20 +346,7 @@ class InsertExecutor:
             if may_join(parameter_rows, context, is_combinable=derive(plan, can_combine, layout)):
                 return await self._combiner.insert(plan, context, parameter_rows, build)
         finish = await build(parameter_rows)
-        return await self._run_wrongly_skipped(plan, context, parameter_rows, await finish())
-
-    async def _run_wrongly_skipped(
-        self,
-        plan: InsertPlan,
-        context: StatementContext,
-        parameter_rows: Sequence[Sequence[Any]],
-        items: list[BulkItem],
-    ) -> list[BulkItem]:
-        """Return the items, after running those that were skipped for a duplicate key which has since been deleted."""
-        if (first := find_wrongly_skipped(items)) is None:
-            return items
-        done, rest = items[:first], parameter_rows[first:]
-        return done + await execute_one_by_one(self.insert, plan, context, rest, stops_at_error=True, done=done)
+        return await finish()
 
     async def _insert_returning(
         self, plan: InsertPlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]]
