@@ -52,6 +52,19 @@ def test_a_batch_goes_on_after_a_key_whose_delete_it_has_waited_for(postgres, cl
     assert difference is None, str(difference)
 
 
+@pytest.mark.parametrize("ending", ["COMMIT", "ROLLBACK"])
+@pytest.mark.parametrize("change", ["DELETE FROM t WHERE id = 1", "UPDATE t SET n = 50 WHERE id = 1"])
+def test_a_batch_of_upserts_waits_for_a_row_that_would_fail_its_check(postgres, cluster, change, ending):
+    schedule, _ = parse("a waiter skips a deleted row")
+    upsert = "INSERT INTO t VALUES ($1, $2) ON CONFLICT (id) DO UPDATE SET n = t.n - excluded.n"
+    batch = Step("b", upsert, items=((4, 40), (1, 11), (5, 50), (2, 5)))
+    steps = (Step("a", "BEGIN"), Step("b", "BEGIN"), Step("a", change), batch, Step("a", ending), Step("b", "COMMIT"))
+    ours = Cratepy([node.dsn for node in cluster.nodes])
+    entries, difference = compare(postgres, ours, replace(schedule, steps=steps))
+    assert [entry.step for entry in entries if entry.has_waited] == [batch]
+    assert difference is None, str(difference)
+
+
 def test_a_batch_waits_for_the_deletes_of_more_transactions_than_it_has_reruns(postgres, cluster):
     schedule, _ = parse("a waiter skips a deleted row")
     deleters = dict(zip(range(10, 10 + BATCH_RERUNS_MAX + 2), "cdefghij", strict=False))

@@ -446,13 +446,16 @@ class BlockWriter:
         if (row := await self._updater.find_first_missing(candidates, rows)) is not None:
             raise block.returning_errors[row]
 
-    async def rehearse_upserts(self, program: WriteProgram, block: RowBlock, context: StatementContext) -> None:
-        """Give the first row whose DO UPDATE would fail its error, before any row of the block is written."""
+    async def rehearse_upserts(self, program: WriteProgram, block: RowBlock, context: StatementContext) -> int | None:
+        """Return the first row whose DO UPDATE would fail on the rows that are stored now, or None. Nothing is written.
+
+        Only the write can say whether it does fail, because it first waits for a transaction that is changing the row.
+        """
         assert program.conflict is not None
         await self._assign_shards(block)
         count = min(block.errors, default=block.count)
         if not count:
-            return
+            return None
         candidates = Candidates(
             definition=block.layout.definition,
             ids=list(ids_at(block.ids, range(count))),
@@ -460,9 +463,7 @@ class BlockWriter:
             computed=dict(program.conflict.parameters),
         )
         proposed = _excluded_columns(program, block.layout, block.batch())
-        if failure := await self._updater.find_first_failure(candidates, program.conflict, context, proposed):
-            row, error = failure
-            block.errors[row] = error
+        return await self._updater.find_first_failure(candidates, program.conflict, context, proposed)
 
     def _is_dropped(self, error: CrateError, writes: RowWrites, row: int) -> bool:
         """Return True if a row's error is due to its partition having been dropped."""

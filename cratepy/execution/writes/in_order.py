@@ -7,6 +7,7 @@ written.
 Keys are checked for existence before anything is written. If another client inserts the same key in between, that
 statement still fails correctly, but the later ones will have run. If another client deletes the key in between, or
 commits a delete that the write has waited for, the statement succeeds, and the later ones have to run after all.
+The same holds for an upsert that is expected to fail, if another client changes its row.
 """
 
 from __future__ import annotations
@@ -29,14 +30,20 @@ BATCH_RERUNS_MAX: Final = 3
 
 
 async def skip_rows_after_failure(
-    block: RowBlock, reader: RowReader, *, rows_per_statement: int, refuses_duplicates: bool
+    block: RowBlock,
+    reader: RowReader,
+    *,
+    rows_per_statement: int,
+    refuses_duplicates: bool,
+    failing_update: int | None = None,
 ) -> None:
     """Mark as failed the rows of all statements after the first one that has an error.
 
-    With ``refuses_duplicates``, a key that exists in the table or in an earlier row counts as an error too. Each
-    statement has ``rows_per_statement`` consecutive rows of the block.
+    With ``refuses_duplicates``, a key that exists in the table or in an earlier row counts as an error too. So does
+    the row ``failing_update``, whose DO UPDATE is expected to fail. Each statement has ``rows_per_statement``
+    consecutive rows of the block.
     """
-    failing = min(block.errors, default=block.count)
+    failing = min(block.errors, default=block.count) if failing_update is None else failing_update
     if refuses_duplicates and block.layout.key and failing:
         failing = await _first_duplicate(block, failing, reader)
     first_left_out = (failing // rows_per_statement + 1) * rows_per_statement

@@ -307,7 +307,7 @@ class InsertExecutor:
     async def _write_bulk(
         self, plan: InsertPlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]], stops_at_error: bool
     ) -> list[BulkItem]:
-        """Do the work of ``insert_bulk``, but skip the items after a duplicate key even if that key is then deleted."""
+        """Do the work of ``insert_bulk``, but skip the items after an expected failure even if that does not happen."""
         has_query = plan.query is not None or (plan.conflict is not None and plan.conflict.query is not None)
         # Only the write finds that a partition refuses an item, and by then the later ones have been sent too.
         may_be_refused = plan.returning and has_refusing_partition(
@@ -423,10 +423,13 @@ class InsertExecutor:
         if width > 1:
             _fail_whole_items(block, width)
         if stops_at_error and started is None:
-            if may_fail_update:
-                await self._blocks.rehearse_upserts(program, block, context)
+            failing_update = await self._blocks.rehearse_upserts(program, block, context) if may_fail_update else None
             await skip_rows_after_failure(
-                block, self._services.reader, rows_per_statement=width, refuses_duplicates=refuses_duplicates
+                block,
+                self._services.reader,
+                rows_per_statement=width,
+                refuses_duplicates=refuses_duplicates,
+                failing_update=failing_update,
             )
         for row in () if stops_at_error else sorted(block.errors):
             if block.errors[row].fault is Fault.NULL_KEY:

@@ -396,8 +396,8 @@ class Updater:
 
     async def find_first_failure(
         self, candidates: Candidates, changes: Changes, context: StatementContext, proposed: Mapping[int, pa.Array]
-    ) -> tuple[int, CrateError] | None:
-        """Rehearse upserts in their order without writing, and return the position and error of the first that fails.
+    ) -> int | None:
+        """Rehearse upserts in their order without writing, and return the position of the first that fails, or None.
 
         ``proposed`` has the rows to insert, one for each candidate. Keys do not affect each other, so they are
         rehearsed in groups whose stored rows fit in memory.
@@ -414,7 +414,7 @@ class Updater:
             errors |= await self._rehearse(
                 candidates, changes, context, proposed, stored, firsts=firsts, repeats=repeats
             )
-        return min(errors.items(), default=None)
+        return min(errors, default=None)
 
     async def _rehearse(
         self,
