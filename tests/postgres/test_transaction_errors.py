@@ -83,6 +83,26 @@ def test_a_failed_write_names_its_cause_and_leaves_nothing(connect, session, sql
         session.execute("ROLLBACK")
 
 
+def test_a_batch_without_a_transaction_counts_the_items_that_it_has_written_after_its_error(connect, session):
+    session.execute("INSERT INTO stock VALUES (1, 10), (2, 10)")
+    upsert = "INSERT INTO stock VALUES (%s, %s) ON CONFLICT (id) DO UPDATE SET v = stock.v - excluded.v"
+    plain = connect(options="-c transactions=off")
+    with pytest.raises(psycopg.errors.CheckViolation) as raised:
+        plain.cursor().executemany(upsert, [(2, 11), (4, 4), (1, 1)])
+    assert "applied" not in str(raised.value)
+
+    session.execute("BEGIN; UPDATE stock SET v = 0 WHERE id = 2")
+    with ThreadPoolExecutor(1) as pool:
+        batch = pool.submit(plain.cursor().executemany, upsert, [(2, 1), (4, 4), (1, 1), (5, 5)])
+        while not (wait([batch], 0.01).done or is_any_waiting(session)):
+            pass
+        session.execute("COMMIT")
+        with pytest.raises(psycopg.errors.CheckViolation) as raised:
+            batch.result()
+    written = set(session.execute("SELECT * FROM stock")) - {(1, 10), (2, 0)}
+    assert f"({len(written)} later statements of the batch were applied)" in str(raised.value)
+
+
 @pytest.mark.parametrize("change", ["ADD twice AS 2 * v", "ADD n SERIAL", """SET ("translog.durability" = 'ASYNC')"""])
 def test_rows_do_not_commit_into_a_table_that_they_no_longer_fit(connect, session, change):
     session.execute("BEGIN; INSERT INTO stock VALUES (1, 1)")

@@ -436,8 +436,9 @@ class InsertExecutor:
                 raise block.errors[row]
 
         async def finish() -> list[BulkItem]:
-            items = _list_bulk_items(await self._blocks.write(program, block, context, started=started), width)
-            return _report_later_writes(items) if stops_at_error and block.layout.unique_keys else items
+            outcome = await self._blocks.write(program, block, context, started=started)
+            items = _list_bulk_items(outcome, width)
+            return _report_later_writes(items) if stops_at_error and outcome.errors else items
 
         return finish
 

@@ -137,7 +137,7 @@ def test_a_key_that_is_inserted_between_the_check_and_the_write_is_still_refused
             monkeypatch.setattr(Shard, "are_all_new", check_and_insert)
             plan = parameters_plan(cluster.definition, ["id", "a", "n"])
             results = await run_batched(cluster, plan, [[key, "a", 1] for key in range(200)])
-            assert results == [1] * 5 + [DUPLICATE_KEY_MESSAGE]
+            assert results == [1] * 5 + [f"{DUPLICATE_KEY_MESSAGE} (194 later statements of the batch were applied)"]
             assert len(cluster.rows()) == 200
 
     trio.run(main)
