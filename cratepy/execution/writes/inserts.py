@@ -569,7 +569,7 @@ def _report_later_writes(items: list[BulkItem]) -> list[BulkItem]:
     """Make the first error say so if later items were written, which the client would otherwise take for skipped."""
     for index, item in enumerate(items):
         if item.error is not None:
-            if written := sum(later.rowcount for later in items[index + 1 :]):
+            if written := sum(later.rowcount > 0 for later in items[index + 1 :]):
                 remark = f"{written} later statements of the batch were applied"
                 items[index] = BulkItem(0, mention_written(item.error, remark))
             break
