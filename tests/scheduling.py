@@ -22,7 +22,7 @@ from tests.shares import parse_share, select_share
 PROCESS_FOLDERS: Final = ("chaos", "clients", "postgres", "processes", "stress")
 #: ``make test`` has to take less than ten minutes on two cores. It has all tests of the first folders, none of the
 #: next ones, which start many nodes or install packages, and the quick tests of any other.
-CORE_FOLDERS: Final = ("chaos", "corpus", "crash")
+CORE_FOLDERS: Final = ("chaos", "corpus", "crash", "soak")
 REST_FOLDERS: Final = (
     "background",
     "costs",
