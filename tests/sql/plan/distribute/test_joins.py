@@ -220,7 +220,9 @@ def _name_rules(plan):
 @pytest.mark.parametrize("first_seed", [100 * number for number in effort.seeds(short=1, long=30)])
 def test_random_joins_return_the_rows_of_one_node(first_seed):
     used = Counter()
-    for seed in range(first_seed, first_seed + 100):
+    for seed in range(first_seed, first_seed + 500):
+        if seed >= first_seed + 100 and len(used) == 6:  # A hundred cases sometimes lack the rarest rule.
+            break
         sql, state, sizes = _draw_case(seed)
         cluster, plan = Cluster(state, ROWS), _plan(sql, state, **sizes)
         wanted = multiset(cluster.answer(analyze(sql).relation))
