@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import gc
 import itertools
+import linecache
 import signal
 import threading
 import time
@@ -80,7 +81,12 @@ class _Enough(BaseException):
 
 
 def _interrupt(_signal: int, frame: FrameType | None) -> None:
-    """End the call, unless that would break an import or a finalizer. The timer then fires again."""
+    """End the call, unless that would break an import, a finalizer or a lock. The timer then fires again.
+
+    Python 3.14 can run a signal handler after ``with`` has taken a lock, and before its block would release it again.
+    """
+    if frame is not None and linecache.getline(frame.f_code.co_filename, frame.f_lineno).lstrip().startswith("with "):
+        return
     for caller, _ in traceback.walk_stack(frame):
         if caller.f_code is _run_for.__code__:
             signal.setitimer(signal.ITIMER_VIRTUAL, 0)

@@ -44,7 +44,7 @@ from cratepy.types.data_types import INTEGER, JSONB, NUMERIC, TEXT, DataType
 from cratepy.types.normal_forms import normalize
 from tests import effort
 from tests.costs.calls import calls_of
-from tests.costs.lock_holds import NUMERICS, SIZE, TEXTS, holds_lock_too_long, list_hard_values
+from tests.costs.lock_holds import NUMERICS, SIZE, TEXTS, _run_for, holds_lock_too_long, list_hard_values
 from tests.costs.test_function_sizes import PLANNED, cast_targets
 from tests.named_limits import limits
 
@@ -70,6 +70,19 @@ def list_overloads(name: str, find: Callable[..., Any]) -> Iterator[Any]:
         except CrateError:
             continue
         yield found
+
+
+def test_an_interrupted_call_leaves_no_lock_held() -> None:
+    lock = threading.Lock()
+
+    def take_turns() -> None:
+        for _ in range(10_000_000):
+            with lock:
+                (lambda: None)()
+
+    for _ in range(30):
+        _run_for(take_turns, 0.002)
+        assert not lock.locked()
 
 
 def test_the_measure_tells_one_long_call_from_many_short_ones() -> None:
