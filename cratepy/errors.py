@@ -873,8 +873,7 @@ class TemporaryRelationLost(CrateError):
 
 
 #: The message for a client that requests a change while there is no master.
-NO_MASTER_BLOCK: Final = "Master is not discovered: blocked by [SERVICE_UNAVAILABLE/2/no master]"
-NO_MASTER: Final = f"{NO_MASTER_BLOCK}, reads go on"
+NO_MASTER: Final = "Master is not discovered: blocked by [SERVICE_UNAVAILABLE/2/no master]"
 
 
 class NoMaster(CrateError):

@@ -416,6 +416,8 @@ CONFIRMED_WAIT_S: Final = 5.0
 #: A shard that has had no query for this long is not refreshed until the next one; CrateDB's
 #: ``index.search.idle.after``.
 SEARCH_IDLE_S: Final = 30.0
+#: The shards that one statement may refresh on the event loop, at about a tenth of a millisecond each.
+INLINE_REFRESHES_MAX: Final = 16
 #: A flushed shard copy that is not used for ``SHARD_INACTIVE_S`` becomes idle and releases its files. While a node has
 #: more active copies than this, the shorter time applies, and a copy that has just been opened is idle from the start.
 ACTIVE_SHARDS_SOFT_MAX: Final = 500

@@ -58,8 +58,7 @@ class ClusterOptions:
     seeds: SeedOptions = field(default_factory=SeedOptions)
     #: None means plaintext.
     security: TransportSecurity | None = None
-    #: cluster.no_master_block: what is refused while there is no master, ``write`` or ``all``. If it is not set, writes
-    #: are refused, and so are reads by key from shards that have replicas.
+    #: cluster.no_master_block: what is refused while there is no master, ``write`` or ``all``. Empty means ``all``.
     no_master_block: str = ""
     #: discovery.find_peers_interval, discovery.request_peers_timeout.
     find_peers_interval_s: float = 1.0

@@ -40,7 +40,7 @@ from cratepy.cluster.state.tools import RECOVERY_FILE, recover_from_file
 from cratepy.cluster.transport.coordination_actions import LEAVE_ACTION
 from cratepy.cluster.transport.network import Network
 from cratepy.cluster.transport.transport import Transport
-from cratepy.errors import NO_MASTER, NO_MASTER_BLOCK, Condition, CrateError, NoMaster, RequestTimeout
+from cratepy.errors import NO_MASTER, Condition, CrateError, NoMaster, RequestTimeout
 from cratepy.model.catalog.inferred_changes import InferredChange
 from cratepy.model.cluster.commands import Command, ReportMirrors
 from cratepy.model.cluster.new_types import refuse_new_types
@@ -53,11 +53,8 @@ from cratepy.storage.io.filesystem import FileSystem
 
 logger = logging.getLogger(__name__)
 
-#: How long a key lookup waits for its node to renew an expired lease.
+#: How long a read waits for its node to renew an expired lease.
 LEASE_WAIT_S: Final = 5.0
-#: For this time after the end of a lease, other queries wait for its renewal instead of warning of old rows. A master
-#: that is silent for longer is replaced.
-LEASE_RENEWAL_S: Final = 2.0
 #: How long a stopping node tries to notify the master.
 LEAVE_TIMEOUT_S: Final = 1.0
 replace = msgspec.structs.replace
@@ -540,21 +537,12 @@ class ClusterService:
 
     def _make_outside_error(self) -> NoMaster:
         assert self.health.impairment is not None
-        return NoMaster(f"{NO_MASTER_BLOCK}: {self.health.impairment.value}. Use another node")
+        return NoMaster(f"{NO_MASTER}: {self.health.impairment.value}. Use another node")
 
     @property
     def refuses_reads(self) -> bool:
-        """True if the node refuses all reads, or knows that its rows are outdated and may not serve stale ones."""
-        if self._master.id is not None:
-            return False
-        return self.refuses_exports or (self.health.is_outdated and not self._allows_stale_reads)
-
-    @property
-    def refuses_exports(self) -> bool:
-        """True if there is no master and ``cluster.no_master_block`` is ``all``. Otherwise rows can be rescued."""
-        if self._master.id is not None:
-            return False
-        return (self._state.setting("cluster.no_master_block") or self._options.no_master_block) == "all"
+        """True if the node has no master, and is not set to answer queries of tables without one."""
+        return self._master.id is None and not self.allows_stale_reads
 
     @property
     def has_lease(self) -> bool:
@@ -568,21 +556,12 @@ class ClusterService:
     def may_read_by_key(self) -> bool:
         """True if this node has a lease, or has no master and is configured to allow stale reads.
 
-        Only then may local primaries that have replicas serve reads by key. Safe on any thread.
+        Only then may it return rows of tables. Safe on any thread.
         """
-        return self.has_lease or self._allows_stale_reads
-
-    async def wait_for_renewal(self) -> None:
-        """Give a lease that has just ended the time to be renewed, as it is after a stall or a quick election."""
-        if self._driver is None or self._health is None:
-            return
-        with trio.move_on_after(LEASE_RENEWAL_S):
-            while not (self.has_lease or self.is_cut_off) and self._health.without_lease_s < LEASE_RENEWAL_S:
-                with trio.move_on_after(limits.ISOLATION_WATCH_S):
-                    await self._driver.lease_changed.wait()
+        return self.has_lease or self.allows_stale_reads
 
     async def wait_lease(self) -> None:
-        """Wait until this node may serve reads by key.
+        """Wait until this node may return rows of tables.
 
         Raise NoMaster if it may not in time, since another node may have newer rows.
         """
@@ -596,13 +575,12 @@ class ClusterService:
         if self.health.is_outside:
             raise self._make_outside_error()
         raise NoMaster(
-            f"{NO_MASTER}, but not by key: another node may have newer rows. With cluster.no_master_block: "
-            "write in its "
-            "configuration this node answers all the same"
+            f"{NO_MASTER}: another node may have newer rows. With cluster.no_master_block: write in its "
+            "configuration, this node answers all the same"
         )
 
     @property
-    def _allows_stale_reads(self) -> bool:
+    def allows_stale_reads(self) -> bool:
         """True if there is no master and ``cluster.no_master_block`` is ``write``, which allows reads that may be
         stale.
         """

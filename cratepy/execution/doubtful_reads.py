@@ -1,20 +1,13 @@
 """Warns a client if the state of the cluster may make the result of its query wrong.
 
-For example, a node that is cut off answers from its own copies, while the others may have newer rows. They may go on
-without it once its lease has ended. A short stall ends a lease too, so a query first waits a little for the renewal. In
-a healthy cluster, no plan is examined.
-
-A node's *lease* is the time for which its last contact with the master lets it count on being a member. The three
-warnings below are the three doubts: a node that is cut off, a primary that may be an old copy, and a moving primary.
+There are three such doubts: a node without a master that is set to answer all the same, a primary that may be an old
+copy, and a moving primary. In a healthy cluster, no plan is examined.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
-
-import trio
 
 from cratepy.cluster.allocation.shard_copies import UNCOMPARED
 from cratepy.model.catalog.names import RelationName
@@ -51,25 +44,15 @@ class DoubtfulReads:
         self._uncompared_names: set[RelationName] = set()
         self._is_moving = False
 
-    async def wait_if_in_doubt(self, plan: Plan, timeout_s: float | None) -> None:
-        """Wait briefly for the renewal of the lease if the statement would otherwise warn that its node is cut off."""
-        if not self._cluster.has_lease and CUT_OFF in self.list_warnings(plan):
-            with trio.move_on_after(timeout_s or math.inf):
-                await self._cluster.wait_for_renewal()
-
-    def list_warnings(self, plan: Plan, *, has_begun: bool = False) -> list[str]:
-        """Return the warnings for a statement that runs now. They name no table, because a view may hide it.
-
-        Only the start of a statement needs the lease, because it has to see only the writes that came before.
-        """
+    def list_warnings(self, plan: Plan) -> list[str]:
+        """Return the warnings for a statement that runs now. They name no table, because a view may hide it."""
         if (state := self._cluster.state) is not self._state:
             self._state = state
             self._uncompared_names = {
                 state.tables[uuid].definition.name for uuid in self._uncompared.update(state.tables)
             }
             self._is_moving = bool(self._moving.update(state.tables))
-        lacks_lease = not has_begun and not self._cluster.has_lease
-        is_cut_off = lacks_lease or self._cluster.is_cut_off
+        is_cut_off = self._cluster.allows_stale_reads
         if not (self._uncompared_names or self._is_moving or is_cut_off):
             return []
         return [warning for query in list_queries(plan) for warning in self._check(query, state, is_cut_off=is_cut_off)]

@@ -50,7 +50,7 @@ from cratepy.shards.transactions.service import Transactions
 #: Runs a statement within its job, retrying while its routing is stale. The caller finishes the job.
 RunStatement = Callable[[Job, CompiledStatement, StatementContext], Awaitable[Result]]
 
-_NOT_READY: Final = Declined("the node has no master, or too many jobs")
+_NOT_READY: Final = Declined("the node has no lease, or too many jobs")
 _NOT_ADMITTED: Final = Declined("the write has to wait, or its plan is outdated")
 _STALE: Final = Declined("the table or its routing is changing")
 
@@ -147,7 +147,7 @@ class FastPath:
 
     def _send_read(self, plan: QueryPlan, context: StatementContext) -> Future[Rows | None] | Declined | None:
         """Send a read of one key to the node of its row. Return None for any other read."""
-        if not (self._cluster.has_master and self._jobs.has_capacity):
+        if not (self._cluster.has_lease and self._jobs.has_capacity):
             return _NOT_READY
         try:
             return self._key_reads.start_remote_read(plan, context)
@@ -274,7 +274,7 @@ class FastPath:
         kind = bind_statement(plan).kind
         if kind is StatementKind.CONSTANT:
             answer = partial(_answer_on_event_loop, _compute_constant_row)
-        elif self._cluster.refuses_reads:
+        elif not self._cluster.may_read_by_key:
             return None
         elif kind is StatementKind.KEY_READ:
             answer = partial(_answer_on_event_loop, self._key_reads.read_nowait)

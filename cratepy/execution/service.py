@@ -108,7 +108,6 @@ from cratepy.model.plan.plans import (
     RefreshPlan,
     StatementContext,
     UpdatePlan,
-    direct_leaf,
 )
 from cratepy.model.plan.relations import RowCount
 from cratepy.outbound.access_policy import ExternalAccessPolicy
@@ -118,7 +117,6 @@ from cratepy.resources.scheduler import CURRENT_USER
 from cratepy.runtime.background import Task
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_in_thread
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.service import ShardServices
 
 if TYPE_CHECKING:
@@ -250,7 +248,7 @@ class ExecutionService:
             jobs=self._jobs,
             clock=clock,
             key_reads=key_reads,
-            searches=InlineSearches(SearchableCopies(cluster=cluster, store=store), node_id=cluster.node_id),
+            searches=InlineSearches(self._queries.copies, node_id=cluster.node_id),
             doubts=self._doubts,
             phases=self._queries.inline,
             writes=self._writes,
@@ -361,8 +359,7 @@ class ExecutionService:
         """
         if compiled.literals:
             context = context.with_parameters(compiled.literals)
-        await self._doubts.wait_if_in_doubt(compiled.plan, timeout_s)
-        self._warn_of_doubts(compiled.plan, context, has_begun=False)
+        self._warn_of_doubts(compiled.plan, context)
         with self.transactions.enter(context):
             rows = await self._fast_path.answer_in_turn(compiled.plan, context)
         if isinstance(rows, list):
@@ -407,7 +404,7 @@ class ExecutionService:
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
         result = await self._run_job(job, compiled, context, partial(self._dispatch, job, context))
         # The statement may have waited for a shard to be opened.
-        self._warn_of_doubts(compiled.plan, context, has_begun=True)
+        self._warn_of_doubts(compiled.plan, context)
         result.late_warnings = job.list_file_warnings
         if isinstance(compiled.plan, QueryPlan):
             result.late_warnings = lambda: (*job.list_file_warnings(), *context.warnings)
@@ -434,8 +431,8 @@ class ExecutionService:
             self._jobs.discard(job)
             self.transactions.unpin(context.job_id)
 
-    def _warn_of_doubts(self, plan: Plan, context: StatementContext, *, has_begun: bool) -> None:
-        for warning in self._doubts.list_warnings(plan, has_begun=has_begun):
+    def _warn_of_doubts(self, plan: Plan, context: StatementContext) -> None:
+        for warning in self._doubts.list_warnings(plan):
             context.warnings[warning] = None
 
     def _copy_in_background(self, compiled: CompiledStatement, context: StatementContext) -> Result:
@@ -752,26 +749,14 @@ class ExecutionService:
         return None if is_gone else plan.insert.table
 
     async def _check_master(self, plan: Plan) -> None:
-        """Require an elected master if the plan writes, or if it reads tables while the node refuses reads. Raises
-        NoMaster.
+        """Require an elected master if the plan writes. Raises NoMaster.
 
         Without a master, a node cannot know whether its writes would be lost.
         """
-        if self._cluster.has_master:
-            return
-        match plan:
-            case InsertPlan() | UpdatePlan() | KeyUpdatePlan() | DeletePlan() | CopyFromPlan() | MultiStepPlan():
-                await self._cluster.require_master()
-            case CopyToPlan() if self._cluster.refuses_exports:
-                await self._cluster.require_master()
-            case QueryPlan() if self._cluster.refuses_reads and _reads_tables(plan):
-                await self._cluster.require_master()
-            case _:
-                pass
-
-    def refresh_nowait(self, tables: Collection[str]) -> bool:
-        """Make all acknowledged writes to some tables visible and return True, or return False if that must wait."""
-        return self._writes.refresh_nowait(tables)
+        if not self._cluster.has_master and isinstance(
+            plan, InsertPlan | UpdatePlan | KeyUpdatePlan | DeletePlan | CopyFromPlan | MultiStepPlan
+        ):
+            await self._cluster.require_master()
 
     async def _refresh(self, plan: RefreshPlan) -> Result:
         return await self._writes.refresh(plan)
@@ -1016,8 +1001,3 @@ def _skips_rows(compiled: CompiledStatement, context: StatementContext) -> bool:
     if not context.transaction_id or plan.returns_summary:
         return True
     return parse_copy_options(plan.options, plan.format).ignore_errors
-
-
-def _reads_tables(plan: QueryPlan) -> bool:
-    """Return True if the plan scans shards, looks up rows by key or reads a table's row count."""
-    return any(phase.shards for phase in plan.phases) or direct_leaf(plan) is not None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 import trio
 
@@ -24,6 +25,7 @@ from cratepy.shards.mirroring.change_requests import ConvertRows
 from cratepy.shards.mirroring.mirror_service import MirrorService
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.readers import ShardReaders
+from cratepy.shards.replication.checkpoint_requests import CHECKPOINTS, CheckpointRequest, report_checkpoints
 from cratepy.shards.replication.history_guard import HistoryGuard
 from cratepy.shards.replication.replicator import Replicator
 from cratepy.shards.snapshots.locations import RepositoryLocations
@@ -108,6 +110,7 @@ class ShardServices:
     def start(self, nursery: trio.Nursery) -> None:
         """Start the background tasks of all services in ``nursery``."""
         self.build_problems.start()
+        self._cluster.transport.register(CHECKPOINTS, CheckpointRequest, partial(report_checkpoints, self.store))
         self.transactions.register()
         self._commit_barrier.register()
         self._drained.register()

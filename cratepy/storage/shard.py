@@ -92,7 +92,6 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.shard_stats import measure_segments, shard_metrics, shard_stats
 from cratepy.storage.summary.summary_file import CopySummary
 from cratepy.storage.text.buffered_words import find_rows, has_searchable_lines, plan_word_test
-from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.row_search import RowSearch
 from cratepy.storage.text.shard_text import ShardText
@@ -424,6 +423,11 @@ class Shard:
         """Return spans of a timestamp column with all rows that drafts add to a pinned view or hide in it."""
         return cover_bounds(self.bounds(source)) if self._pinned is not None and self._pinned.has_drafts else ()
 
+    @property
+    def is_fixed(self) -> bool:
+        """Return True if this object reads a pinned view or a snapshot, which no refresh changes."""
+        return self._pinned is not None or self._snapshot is not None
+
     def without_view(self) -> Shard:
         """Return the object that the store has for this copy."""
         return self._origin or self
@@ -497,6 +501,32 @@ class Shard:
         Replay has already put those operations into segments, so searches must wait until they are replicated.
         """
         return self._core.role.in_doubt_seq_no
+
+    @property
+    def has_unapplied_operations(self) -> bool:
+        """Return True for a replica with logged operations of which it does not know yet that they are replicated."""
+        return self.replication.logged_seq_no > self._core.history.max_seq_no
+
+    def find_acknowledged_checkpoint(self) -> tuple[int, int] | None:
+        """Return the primary term and global checkpoint of a primary whose checkpoint covers all acknowledged writes.
+
+        Return None for any other copy, such as a new primary whose replicas have yet to confirm its predecessor's.
+        """
+        core = self._core
+        if not core.role.is_primary or (tracker := core.role.global_checkpoint) is None:
+            return None
+        seq_no = min(tracker.seq_no, self.durable_seq_no)
+        return (core.history.primary_term, seq_no) if seq_no >= core.visibility.required_seq_no else None
+
+    @property
+    def acknowledged_seq_no(self) -> int:
+        """Return the last applied operation that a client may know of, from an acknowledgement or from a query."""
+        core = self._core
+        seq_no = core.history.max_seq_no
+        if core.role.is_primary:
+            known = self.replication.limit_to_global_checkpoint(self.durable_seq_no)
+            return min(seq_no, max(known, core.visibility.required_seq_no))
+        return seq_no
 
     @property
     def visible_seq_no(self) -> int:
@@ -607,8 +637,7 @@ class Shard:
         """Return the live rows of the columns ``sources``, one batch per block, in execution representation.
 
         ``sources`` are storage names, such as ``c3``, and name the batches' columns. The rows are as of the last
-        refresh; a search-idle shard is refreshed first (see :meth:`prepare_for_search`). Blocks whose statistics rule
-        out ``ranges`` are skipped. The caller filters the rows of the others.
+        refresh. Blocks whose statistics rule out ``ranges`` are skipped. The caller filters the rows of the others.
         """
         return [block.batch(sources) for block in self.blocks(ranges)]
 
@@ -637,6 +666,15 @@ class Shard:
         """
         self.prepare_for_search()
         return self._search_indexed(ShardText.search, request)
+
+    def list_candidates(self, request: SearchRequest) -> list[pa.RecordBatch]:
+        """Return the rows of segments that match queries, and all rows of the buffer, for the caller to filter.
+
+        Unlike :meth:`search`, this never builds a segment.
+        """
+        self.prepare_for_search()
+        batches, ranges = self._search_with_retry(ShardText.search, request)
+        return [*batches, *(block.batch(request.sources) for block in self._live_blocks(ranges, request.ranges))]
 
     def matches(self, request: SearchRequest) -> Matches:
         """Return which rows match a full-text search, without reading them.
@@ -685,7 +723,7 @@ class Shard:
         core = self._core
         if not core.health.is_usable or core.is_idle or core.cold is not None or self.in_doubt_seq_no is not None:
             return None
-        if (state := self._get_searched_state()).ranges or (core.has_unrefreshed_changes and self.is_search_idle):
+        if (state := self._get_searched_state()).ranges or self.needs_refresh:
             return None
         self.record_search()
         core.visibility.record_index_use()
@@ -710,13 +748,13 @@ class Shard:
     ) -> T:
         """Call ``ask`` on text indexes that have all refreshed rows. Raises SegmentBuildFailed and DiskFull.
 
-        Refreshed rows of the write buffer become a segment first, and so do those of the next refreshes. While a full
-        disk or a slow replica prevents that, they are indexed in memory.
+        Refreshed rows of the write buffer become a segment first. They are indexed in memory instead while a full disk
+        or a slow replica prevents that, and if other queries have refreshed further rows before the search begins.
         """
         core = self._core
-        for _ in range(_STATE_ATTEMPTS):
+        for attempt in range(_STATE_ATTEMPTS):
             core.visibility.record_index_use()
-            if self._pinned is not None:
+            if self._pinned is not None or (attempt and not core.has_had_head):
                 return self._search_with_retry(ask, question, includes_ranges=True)[0]
             if core.state.ranges:
                 core.builds.raise_if_backing_off()
@@ -752,6 +790,7 @@ class Shard:
         The call is repeated if a merge removes segments before they are opened.
         """
         core = self._core
+        scores_together = self._pinned is not None or not self.is_maintenance_deferred
         for attempt in range(_STATE_ATTEMPTS):
             core.raise_if_unusable()
             core.check_sizes()
@@ -759,7 +798,7 @@ class Shard:
             try:
                 if includes_ranges and state.ranges:
                     text, extended = core.text.include_ranges(
-                        segments, state.ranges, core.layout, core.cache, scores_together=self._pinned is not None
+                        segments, state.ranges, core.layout, core.cache, scores_together=scores_together
                     )
                     return ask(text, extended, question, core.layout), ()
                 return ask(core.text, segments, question, core.layout), state.ranges
@@ -1090,33 +1129,21 @@ class Shard:
         return self._core.visibility.was_searched_recently
 
     @property
+    def may_lag(self) -> bool:
+        """Return True if the table sets its own ``refresh_interval``, so that queries read its last refresh."""
+        return self._core.layout.may_lag
+
+    @property
     def is_search_idle(self) -> bool:
-        """Return True if a search must refresh first, because periodic refreshes stopped for lack of searches or the
-        copy lags another.
-
-        An explicit ``refresh_interval`` keeps periodic refreshes running.
-        """
-        core = self._core
-        return core.visibility.needs_refresh or (
-            not self.was_searched_recently and "refresh_interval" not in core.layout.definition.settings
-        )
-
-    def leave_refresh_to_first_search(self) -> None:
-        """Make a copy with a text index search-idle now if it has never been searched.
-
-        Its refreshes may each build a segment. Loading old data creates many partitions that are written for less than
-        ``SEARCH_IDLE_S``.
-        """
-        visibility = self._core.visibility
-        if visibility.is_unsearched and text_fields(self.definition):
-            visibility.forget_opening()
+        """Return True if periodic refreshes have stopped for lack of searches. Those of a table that may lag go on."""
+        return not self.was_searched_recently and not self.may_lag
 
     def record_search(self) -> None:
         """Record a search on this or another copy of the shard, so that it keeps refreshing."""
         self._core.visibility.record_search()
 
     def prepare_for_search(self) -> None:
-        """Record a search, refreshing first if the shard is search-idle. That ends an attempt on the event loop.
+        """Record a search, and first show what another search may have seen. That ends an attempt on the event loop.
 
         Raises the errors of :meth:`catch_up`.
         """
@@ -1126,9 +1153,6 @@ class Shard:
         if core.visibility.needs_refresh:
             spend_bytes(TOO_SLOW)
             self.catch_up()
-        elif core.has_unrefreshed_changes and self.is_search_idle:
-            spend_bytes(TOO_SLOW)
-            self._maintainer.refresh_for_search()
         core.visibility.record_search()
 
     def is_older_than(self, age_s: float) -> bool:
@@ -1136,14 +1160,34 @@ class Shard:
         core = self._core
         return core.has_unrefreshed_changes and core.clock.monotonic() - core.visibility.refreshed_at > age_s
 
-    def refresh_if_older(self, age_s: float) -> None:
-        """Refresh if scans may lack a row that was written this long ago. That ends an attempt on the event loop.
+    @property
+    def needs_refresh_for_query(self) -> bool:
+        """Return True if scans lack an operation that the next query has to see."""
+        core = self._core
+        if not core.has_unrefreshed_changes:
+            return False
+        return self.needs_refresh if core.layout.may_lag else core.visibility.seq_no < self.acknowledged_seq_no
 
-        A full disk is no error. Raises the errors of :meth:`show_rows` if acknowledged rows stay invisible.
+    def refresh_for_query(self) -> None:
+        """Show the operations that the next query has to see. Call on a worker thread.
+
+        A full disk is no error, and neither is a silent replica that holds back only unacknowledged operations. Raises
+        the errors of :meth:`show_rows` otherwise.
         """
-        if self.is_older_than(age_s):
-            spend_bytes(TOO_SLOW)
-            self._maintainer.refresh_for_search()
+        if self.may_lag:
+            self.catch_up()
+            return
+        seq_no = self.acknowledged_seq_no
+        try:
+            self._maintainer.show_rows(indexes_texts=False)
+        except CopiesBehind:
+            if self.visible_seq_no < seq_no:
+                raise
+        self._merger.enforce_segment_limit()
+
+    def refresh_for_query_nowait(self) -> bool:
+        """Do what :meth:`refresh_for_query` does and return True, or return False if that needs a worker thread."""
+        return self._maintainer.show_rows_nowait(indexes_texts=self.may_lag)
 
     def catch_up(self) -> None:
         """Make visible the rows that searches on another copy, or before a restart, may already have seen.
@@ -1160,9 +1204,10 @@ class Shard:
             return
         try:
             if core.has_unrefreshed_changes and self.is_replica:
-                self._maintainer.refresh()  # A replica without space gives way to a copy that has some.
+                # A replica without space gives way to a copy that has some.
+                self._maintainer.refresh(indexes_texts=self._indexes_texts_early)
             elif core.has_unrefreshed_changes:
-                self._maintainer.show_rows()
+                self._maintainer.show_rows(indexes_texts=self._indexes_texts_early)
         except DEFERRABLE_ERRORS as error:
             if core.visibility.seq_no >= must_show:
                 return  # Only newer rows are still buffered.
@@ -1223,18 +1268,29 @@ class Shard:
         A segment is built only if one is due. Afterwards, merge segments if the shard has too many. Raises DiskFull, in
         which case the rows wait for the next refresh. Call on a worker thread.
         """
-        is_changed = self._maintainer.refresh()
+        is_changed = self._maintainer.refresh(indexes_texts=True)
         self._merger.enforce_segment_limit()
         return is_changed
 
     def show_rows(self) -> None:
-        """Do what :meth:`refresh` does, but from memory on a full disk. Raises CopiesBehind and SegmentBuildFailed."""
-        self._maintainer.show_rows()
+        """Do what :meth:`refresh` does, but from memory on a full disk, and with a text index only if one is in use.
+
+        Raises CopiesBehind and SegmentBuildFailed.
+        """
+        self._maintainer.show_rows(indexes_texts=self._indexes_texts_early)
         self._merger.enforce_segment_limit()
 
     def show_rows_nowait(self) -> bool:
         """Do what :meth:`show_rows` does and return True, or return False if that needs a worker thread."""
-        return self._maintainer.show_rows_nowait()
+        return self._maintainer.show_rows_nowait(indexes_texts=self._indexes_texts_early)
+
+    @property
+    def _indexes_texts_early(self) -> bool:
+        """Return True if a refresh is to build the text index that a search is likely to wait for otherwise.
+
+        A search of a table that may lag must not build it, because that would show later rows too.
+        """
+        return self.may_lag or self._core.visibility.needs_text_index
 
     def build_segment(self) -> bool:
         """Refresh, and write all buffered rows as a segment. Return False if nothing was buffered.

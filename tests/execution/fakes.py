@@ -142,7 +142,8 @@ class FakeCluster:
     def __init__(self, node_id: str, transport: Transport | None = None) -> None:
         self.node_id = node_id
         self.transport = transport
-        self.is_cut_off = False
+        self.is_cut_off = self.allows_stale_reads = False
+        self.has_lease = self.may_read_by_key = True
         self.tasks = make_supervisor()
         self.time = SimpleNamespace(expiry_ms=lambda: 0, find_problems=ClockProblems)
         self.state = ClusterState()

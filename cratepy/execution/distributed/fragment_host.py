@@ -59,7 +59,8 @@ class FragmentHost:
         plan = replace(request.plan, phases=(phase,))
         if (shards := self._find_shards(plan, request.state_version)) is None:
             return _DECLINED
-        if (result := self._inline.run_phase(phase, shards, plan.context)) is None:
+        is_prepared = self._copies.prepare_nowait(shards.values())
+        if not is_prepared or (result := self._inline.run_phase(phase, shards, plan.context)) is None:
             return self._run_in_task(source, request.run_id, plan, request.state_version)
         return self._reply(list_batches(result, phase), plan)
 
@@ -80,7 +81,7 @@ class FragmentHost:
         # The shards are looked up here, because a copy can be closed before the task starts.
         if self._registry.has_ended(execution_id) or (shards := self._find_shards(plan, state_version)) is None:
             return _DECLINED
-        await self._copies.wait_until_replicated(shards.values())
+        await self._copies.prepare(shards.values())
         query = QueryContext(id=execution_id, handler_id=source, plan=plan, shards=shards)
         self._registry.add(query)
         try:

@@ -1,33 +1,29 @@
-"""Makes acknowledged writes visible to a statement that has to see them, by reads by key or by a refresh.
+"""Refreshes the tables that set their own ``refresh_interval`` for a statement that has to see their latest writes.
 
-If neither is possible, a query goes on with the last refresh and warns, because a lost node must not block reads. A
-statement that stores its result fails, because a later refresh would not make up for a row that it has missed.
+Such a table *may lag*: its scans see its last refresh. All other tables need nothing from this module, because each
+query brings the copies that it reads up to date (:mod:`cratepy.shards.lifecycle.searchable_copies`).
 
-A scan sees a table as of its last *refresh*, whereas a read by primary key always sees the newest row. So
-``WHERE id = 1`` needs no refresh, unless the query has to fall back to a scan.
-
-A plan has up to two forms: ``by_key`` fetches rows by key and then runs its ``rest``, and the ``phases`` scan instead.
-``tables_to_refresh`` names the tables that must be refreshed before such a scan. A node is *cut off* if it has lost the
-cluster or its master. ``note_path`` records the choice for EXPLAIN ANALYZE.
+A read by primary key always sees the newest row. So ``WHERE id = 1`` needs no refresh, unless the query has to fall
+back to a scan. A plan has up to two forms: ``by_key`` fetches rows by key and then runs its ``rest``, and the
+``phases`` scan instead. ``tables_to_refresh`` names the tables that must be current for such a scan. ``note_path``
+records the choice for EXPLAIN ANALYZE.
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Set
 from typing import TYPE_CHECKING, Final
 
-from cratepy.errors import NO_MASTER, CrateError, NoMaster, OutcomeUnknown, ShardUnavailable
-from cratepy.execution.bound_statement import BoundStatement, bind_statement
-from cratepy.execution.jobs import Job
+from cratepy.errors import CrateError, OutcomeUnknown, ShardUnavailable
+from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.model.plan.plans import KeyedQuery, QueryPlan, RefreshPlan, StatementContext
 from cratepy.model.settings.access_paths import TAKEN, AccessPath, note_path
+from cratepy.model.settings.table_values import may_lag
 from cratepy.plan_analysis.shard_pruning import prune_phases
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
-
-log = logging.getLogger(__name__)
 
 _NEEDS_SCAN: Final = "there are too many keys, or their primaries cannot be read"
 
@@ -38,26 +34,39 @@ class Freshness:
     def __init__(self, *, cluster: ClusterService, refresh: Callable[[RefreshPlan], Awaitable[object]]) -> None:
         self._cluster = cluster
         self._refresh = refresh
+        self._findings = TableFindings(_list_if_lagging)
+        self._state: ClusterState | None = None
+        self._lagging: Set[str] = frozenset()
 
-    async def refresh(self, tables: Collection[str], *, is_required: bool = False) -> str | None:
-        """Refresh tables and partitions, and wait for that. Return None, or the warning for a query if it fails.
+    @property
+    def lagging_tables(self) -> Set[str]:
+        """The uuids of the tables and partitions that may lag, and of the tables that have such a partition."""
+        if (state := self._cluster.state) is not self._state:
+            self._state = state
+            self._lagging = {uuid for found in self._findings.update(state.tables).values() for uuid in found}
+        return self._lagging
 
-        With ``is_required``, raise a CrateError instead.
-        """
-        if is_required and not self._cluster.has_master:
-            await self._cluster.require_master()
+    async def refresh(self, tables: Collection[str]) -> None:
+        """Refresh those of some tables and partitions that may lag, and wait for that. Raises CrateError."""
+        lagging = tuple(
+            sorted(uuid for uuid in tables if self._cluster.state.current_uuid(uuid) in self.lagging_tables)
+        )
+        if not lagging or self._cluster.allows_stale_reads:
+            return
+        await self._cluster.require_master()
         failure: BaseException | None = None
         try:
-            await self._refresh(RefreshPlan(tables=tuple(sorted(tables)), is_implicit=True))
+            await self._refresh(RefreshPlan(tables=lagging, is_implicit=True))
         except* CrateError as errors:  # Shards refresh concurrently, so their errors come as groups.
             failure = errors
         while isinstance(failure, BaseExceptionGroup):
             failure = failure.exceptions[0]
-        return _report(failure, is_required=is_required) if isinstance(failure, CrateError) else None
+        if isinstance(failure, CrateError):
+            message = f"The statement would miss the latest writes, which cannot be made visible: {failure.message}"
+            raise ShardUnavailable(message) if isinstance(failure, OutcomeUnknown) else failure.with_message(message)
 
     async def prepare_query(
         self,
-        job: Job,
         plan: QueryPlan,
         context: StatementContext,
         fetch_inputs: Callable[[KeyedQuery, StatementContext], Awaitable[object | None]],
@@ -67,26 +76,13 @@ class Freshness:
             is_fetched = not self._cluster.is_cut_off and await fetch_inputs(plan.by_key, context) is not None
             note_path(AccessPath.KEY_READS, context, TAKEN if is_fetched else _NEEDS_SCAN)
             plan = plan.by_key.rest if is_fetched else plan
-        if not (scanned := self._list_stale_tables(plan, context)):
-            return plan
-        is_required = job.statement is not None and self.is_required(bind_statement(job.statement.plan))
-        if self._cluster.is_cut_off:
-            context.warnings[_report(NoMaster(NO_MASTER), is_required=is_required)] = None
-        elif warning := await self.refresh(scanned, is_required=is_required):
-            context.warnings[warning] = None
+        await self.refresh(self._list_stale_tables(plan, context))
         return plan
-
-    def is_required(self, bound: BoundStatement, *, is_export: bool = False) -> bool:
-        """Return True if a statement has to fail when its refresh does.
-
-        An export only warns while there is no master, because it may be the last way to rescue the rows.
-        """
-        return bool(bound.writes) or ((bound.stores_result or is_export) and self._cluster.has_master)
 
     def _list_stale_tables(self, plan: QueryPlan, context: StatementContext) -> set[str]:
         """Return the tables and partitions of ``tables_to_refresh`` that this execution of the plan scans."""
         # A transaction has refreshed its tables already, when it fixed the snapshots that it reads.
-        if not plan.tables_to_refresh or context.transaction_id:
+        if not plan.tables_to_refresh or context.transaction_id or not self.lagging_tables:
             return set()
         # `uncut_phases` may run in place of the phases, and then scan more, so they decide if there are any.
         phases = plan.uncut_phases or plan.phases
@@ -97,10 +93,9 @@ class Freshness:
         return {source.table_uuid for source in sources if source.scanned_uuid in plan.tables_to_refresh}
 
 
-def _report(error: CrateError, *, is_required: bool) -> str:
-    """Return the warning about a refresh that has failed, or raise its error if the refresh is required."""
-    if is_required:
-        message = f"The statement would miss the latest writes, which cannot be made visible: {error.message}"
-        raise ShardUnavailable(message) if isinstance(error, OutcomeUnknown) else error.with_message(message)
-    log.info("could not refresh before a query, which may miss the latest writes: %r", error)
-    return f"The result may lack the latest writes, which cannot be made visible: {error.message}"
+def _list_if_lagging(table: TableState) -> tuple[str, ...]:
+    """Return the uuid of a table that may lag, or those of such a partition and its table."""
+    definition = table.definition
+    if not may_lag(definition.settings):
+        return ()
+    return (definition.uuid,) if definition.partition is None else (definition.uuid, definition.partition.table_uuid)

@@ -21,7 +21,6 @@ from cratepy.execution.distributed.partition_rounds import plan_rounds
 from cratepy.execution.distributed.phases import NodeServices, read_local_inputs
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.local_operators import OperatorResult
-from cratepy.execution.promql.fragments import list_stale_shards
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.programs import FragmentProgram, Pace, find_program
@@ -31,7 +30,7 @@ from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import Phase, QueryPlan, StatementContext, key_read
 from cratepy.model.settings.access_paths import AccessPath, is_closed, is_forced, note_path
 from cratepy.plan_analysis.shard_pruning import prune_phases
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies, is_replicated
+from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.support.backoff import Backoff
 
 if TYPE_CHECKING:
@@ -142,7 +141,7 @@ class InlinePhases:
             phases = next(iter(rounds), phases)
 
         shards, missing_shards = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots, context)
-        if missing_shards:
+        if missing_shards or not self._copies.prepare_nowait(shards.values()):
             return None
         result = self.run_phase(phases[0], shards, context, materialized=materialized, rows_max=rows_max)
         if result is None:
@@ -163,15 +162,14 @@ class InlinePhases:
     ) -> OperatorResult | None:
         """Return the complete result of a phase, or None if it needs a task.
 
-        The phase either scans the local ``shards``, or merges the rows that it has ``received`` from other phases.
+        The phase either scans the local ``shards``, which have been prepared, or merges the rows that it has
+        ``received`` from other phases.
         """
         program = _find_short_program(phase)
         if program is None or _needs_task(context):
             return None
         if program.reply_rows > rows_max:
             return None  # The latest result was too large, so this one would probably be computed in vain.
-        if _must_wait_for_shards(phase, program, shards):
-            return None
 
         started_ms, rows_read = self._services.clock.wall_ms(), context.tally.rows_read
         result = self._try_program(phase, program, shards, materialized, received, context)
@@ -243,10 +241,3 @@ def _find_short_program(phase: Phase) -> FragmentProgram | None:
 def _needs_task(context: StatementContext) -> bool:
     """Return True for EXPLAIN ANALYZE, for background work, and if the session forces the paths of large inputs."""
     return context.is_profiled or context.is_background or is_forced(context)
-
-
-def _must_wait_for_shards(phase: Phase, program: FragmentProgram, shards: Shards) -> bool:
-    """Return True if a shard may show rows that are not replicated yet, or if PromQL needs it refreshed first."""
-    if not all(map(is_replicated, shards.values())):
-        return True
-    return program.has_series and bool(list_stale_shards(phase.relation, shards.values()))

@@ -71,7 +71,7 @@ from cratepy.execution.jobs import JobRegistry, Operation
 from cratepy.execution.local_operators import OperatorResult, run_operators
 from cratepy.execution.local_view import LocalView, LockReport
 from cratepy.execution.lock_reports import LockReports
-from cratepy.execution.promql.fragments import SeriesFragment, list_stale_shards, read_series_leaf, refresh_stale_shards
+from cratepy.execution.promql.fragments import SeriesFragment, read_series_leaf
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.programs import Leaf, has_series, leaves
 from cratepy.execution.scan.reduction import reduce_scans
@@ -282,9 +282,6 @@ class PhaseExecution:
         if not (self._leaves or self._has_series):
             return await run_operators(relation, (), context, engine=services.engine, workers=services.workers)
         self._count_rows_read(received)
-        if self._has_series and not received:
-            if stale := list_stale_shards(relation, self._list_sources().shards.values()):
-                await services.workers.compute(refresh_stale_shards, stale)
         await self._fetch_reports()
         read = (lambda: received) if received else self._read_local
         return await services.short_fragments.run(relation, read, context)

@@ -101,28 +101,28 @@ class QueryRunner:
     ) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
-        self._copies = SearchableCopies(cluster=cluster, store=store)
+        self.copies = SearchableCopies(cluster=cluster, store=store)
         if pins is not None:
-            self._copies.find_view = pins.find_view
+            self.copies.find_view = pins.find_view
         self._services = services
         self._registry = registry
         self._key_reads = key_reads
         self._freshness = freshness
         #: It is set once the service for writes exists, which itself needs queries.
         self.lock_services: LockServices | None = None
-        self._counts = TableCounts(cluster=cluster, store=store)
+        self._counts = TableCounts(cluster=cluster, copies=self.copies)
         self._nursery: trio.Nursery | None = None
         self._remote_nodes = RemoteNodes(cluster=cluster, registry=registry, name_of=services.name_of)
         kept = KeptFragments()
         self._remote_execution = RemoteExecution(
-            cluster=cluster, copies=self._copies, services=services, registry=registry, kept=kept
+            cluster=cluster, copies=self.copies, services=services, registry=registry, kept=kept
         )
-        self.inline = InlinePhases(cluster=cluster, copies=self._copies, services=services, key_reads=key_reads)
+        self.inline = InlinePhases(cluster=cluster, copies=self.copies, services=services, key_reads=key_reads)
         self._short_queries = ShortQueries(cluster=cluster, services=services, registry=registry, inline=self.inline)
         self._fragment_host = FragmentHost(
-            cluster=cluster, copies=self._copies, services=services, registry=registry, inline=self.inline, kept=kept
+            cluster=cluster, copies=self.copies, services=services, registry=registry, inline=self.inline, kept=kept
         )
-        self.rollup_reads = RollupReads(cluster=cluster, copies=self._copies, services=services)
+        self.rollup_reads = RollupReads(cluster=cluster, copies=self.copies, services=services)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Register the handlers for other nodes' requests. Query tasks run in ``nursery``."""
@@ -163,6 +163,8 @@ class QueryRunner:
         columns = plan.columns
         try:
             with job.scope():
+                if plan.tables and not self._cluster.may_read_by_key:
+                    await self._wait_lease()
                 materialized = {} if materialized is None else materialized
                 may_refresh = bool(plan.tables_to_refresh)
                 if plan.subplans or may_refresh or plan.lookups:
@@ -215,9 +217,16 @@ class QueryRunner:
             return Result(columns=columns)
         return Result(columns=columns, batches=[first], source=stream)
 
+    async def _wait_lease(self) -> None:
+        """Wait until this node may return rows. Raise NoMaster, or StaleRouting if it had missed a cluster state."""
+        version = self._cluster.state.version
+        await self._cluster.wait_lease()
+        if self._cluster.state.version != version:
+            raise StaleRouting("the statement was planned while its node had no lease")
+
     async def _try_short(self, job: Job, query: QueryContext, state_version: int) -> OperatorResult | None:
         """Return the complete result of an execution, or None if it must run with streams."""
-        await self._copies.wait_until_replicated(query.shards.values())
+        await self.copies.prepare(query.shards.values())
         return await self._short_queries.try_run(job, query, state_version)
 
     def _start_stream(
@@ -291,7 +300,7 @@ class QueryRunner:
             materialized.clear()
             return await self._run_subplans(job, plan.subplans[-1].plan, context, state_version, materialized)
         fetch = partial(self._fetch_inputs, execute, materialized, state_version=state_version)
-        plan = await self._freshness.prepare_query(job, plan, context, fetch)
+        plan = await self._freshness.prepare_query(plan, context, fetch)
         if plan.lookups is not None:
             if plan.tables_to_refresh:
                 # The lookups follow the refresh, so they need the cluster state that this node has now.
@@ -367,7 +376,7 @@ class QueryRunner:
                 return None
 
     async def count(self, table: RowCount) -> int:
-        """Return the table's row count as of its last refresh. Raise RelationUnknown or ShardUnavailable."""
+        """Return the table's row count. Raise RelationUnknown or ShardUnavailable."""
         return await self._counts.count(table)
 
     def _to_client_error(self, raised: Exception, job: Job) -> Exception:
@@ -388,7 +397,7 @@ class QueryRunner:
         """Create the state for one execution of the pruned phases: look up the local shards, and adapt the plan to the
         oldest node.
         """
-        shards, missing = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots, context)
+        shards, missing = resolve_shards(self.copies, phases, self._services.node_id, plan.snapshots, context)
         if missing:
             raise missing_shards_error(self._services.name_of(self._services.node_id), missing, self._cluster.state)
         oldest = min(self._transport.message_version(node_id) for phase in phases for node_id in phase.nodes)
@@ -443,6 +452,7 @@ class QueryRunner:
         phases = prune_phases(plan.fallback_phases, self._cluster.state, context)
         again = self._new_execution(job, plan, phases, context, query.materialized)
         again.write = query.write
+        await self.copies.prepare(again.shards.values())
         await self._execute(again, state_version, stream)
 
     async def _execute(self, query: QueryContext, state_version: int, stream: QueryStream) -> None:

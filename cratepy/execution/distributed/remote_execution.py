@@ -96,7 +96,7 @@ class RemoteExecution:
         )
         if not missing:
             try:
-                await self._copies.wait_until_replicated(shards.values())
+                await self._copies.prepare(shards.values())
             except StaleRouting:
                 missing = [f"{uuid}/{number}" for uuid, number in shards]
         if self._registry.has_ended(request.run_id):

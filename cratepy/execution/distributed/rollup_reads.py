@@ -58,7 +58,6 @@ from cratepy.model.plan.walk import (
 from cratepy.plan_analysis.bucket_boundaries import Bucketing, as_bucketing
 from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.plan_analysis.span_conditions import build_span_condition
-from cratepy.shards.lifecycle.refresh import prepare_for_search
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.support.records import dataclass
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, END, NULL_TIME, Span, Spans, cover, intersect, subtract, unite
@@ -66,6 +65,7 @@ from cratepy.types.time_spans import ALL_TIMES, EARLIEST, END, NULL_TIME, Span, 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
     from cratepy.execution.distributed.phases import NodeServices
+    from cratepy.storage.shard import Shard
 
 FIND_CHANGES: Final = "rollup/changes"
 
@@ -229,13 +229,17 @@ class RollupReads:
                 )
             except RequestTimeout as error:
                 raise StaleRouting("a node has not received the latest cluster state") from error
-        found = FoundChanges({}, [])
+        copies: dict[str, Shard] = {}
         for asked in request.shards:
             key, copy = shard_key(asked.table_uuid, asked.shard), self._copies.get(asked.table_uuid, asked.shard)
             if copy is None:
                 raise missing_shards_error(self._services.name_of(self._cluster.node_id), [key], self._cluster.state)
-            await self._copies.wait_until_replicated((copy,))
-            await prepare_for_search(copy)
+            copies[key] = copy
+        await self._copies.prepare(copies.values())
+        found = FoundChanges({}, [])
+        for asked in request.shards:
+            copy = copies[key := shard_key(asked.table_uuid, asked.shard)]
+            copy.record_search()
             snapshot = copy.pin([question.source for question in asked.questions])
             # The view is older than the snapshot, so the changes up to that include those up to the view.
             pinned = self._copies.find_view(request.pinned_job, (asked.table_uuid, asked.shard))

@@ -14,7 +14,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import itertools
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -56,10 +56,7 @@ from cratepy.types.memory_checks import reserve
 
 if TYPE_CHECKING:
     from cratepy.functions.promql.series import Context
-    from cratepy.storage.shard import Shard
 
-#: A query refreshes a shard first if that has rows which were written this long ago and which scans do not see yet.
-PROMQL_STALENESS_S: Final = 0.5
 #: The time in nanoseconds that the calls of NumPy and Arrow between two checks take, however few their values are.
 _STEP_NS: Final = 30_000
 
@@ -74,36 +71,16 @@ class Fragment(NamedTuple):
 def read_series_leaf(
     leaf: Scan | SystemScan, phase: Phase, context: StatementContext, sources: LocalSources
 ) -> FragmentInput:
-    """Return the input for a leaf of a fragment that evaluates PromQL.
-
-    The shards of a table with samples are refreshed first, unless they just were.
-    """
+    """Return the input for a leaf of a fragment that evaluates PromQL."""
     from cratepy.execution.promql.selectors import bind_selectors
 
     selectors = derive(phase.relation, bind_selectors)
     if isinstance(leaf, Scan) and id(leaf) in selectors:
         shards = local_shards(leaf, phase, sources)
-        refresh_stale_shards(shards)
         selector = selectors[id(leaf)]
         if selector is not None and (selected := selector.read(shards, context, _check_progress)) is not None:
             return selected
     return read_leaf(leaf, phase, context, sources)
-
-
-def list_stale_shards(relation: Relation, shards: Iterable[Shard]) -> list[Shard]:
-    """Return the shards that a fragment would refresh before it reads them, if it is just a PromQL query.
-
-    Only a thread may refresh. If that is done first, the query itself can still run on the event loop.
-    """
-    if _find_evaluation(relation) is None:
-        return []
-    return [shard for shard in shards if shard.is_older_than(PROMQL_STALENESS_S)]
-
-
-def refresh_stale_shards(shards: Iterable[Shard]) -> None:
-    """Refresh those of some shards that no other query has refreshed meanwhile."""
-    for shard in shards:
-        shard.refresh_if_older(PROMQL_STALENESS_S)
 
 
 def _check_progress() -> None:

@@ -111,7 +111,7 @@ def build_scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[Co
         selective = selective_in(shard)
         if not selective:
             return shard.scan(names, ranges=ranges)
-        return shard.search(
+        return shard.list_candidates(
             SearchRequest(queries=selective, required=len(selective), sources=names, ranges=tuple(ranges), scored=())
         )
 

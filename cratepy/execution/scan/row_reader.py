@@ -379,7 +379,7 @@ class RowReader:
             drop_tracebacks(last)
             await wait_until_opened(self._cluster, state.version, pending, timeout_s=limits.WRITE_RETRY_MAX_S)
             if self._cluster.is_cut_off:
-                raise NoMaster(f"{NO_MASTER}, but not by key from [{definition.name}][{shard}]: {last}") from last
+                raise NoMaster(f"{NO_MASTER}: [{definition.name}][{shard}] cannot be read: {last}") from last
         raise ShardUnavailable(f"[{definition.name}][{shard}] cannot be read: {last}") from last
 
     async def _wait_unsealed(self, definition: TableDefinition) -> ClusterState:

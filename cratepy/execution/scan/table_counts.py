@@ -1,11 +1,11 @@
 """Counts the rows of a whole table from shard metadata, without reading any rows.
 
-The result of a :class:`RowCount` is the sum, across nodes, of each shard's row count as of its last refresh.
+The result of a :class:`RowCount` is the sum, across nodes, of each shard's row count.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Set
+from collections.abc import Collection, Sequence, Set
 
 import msgspec
 import trio
@@ -25,19 +25,17 @@ from cratepy.model.cluster.copy_selection import choose_copies_to_read
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.relations import RowCount
-from cratepy.shards.lifecycle.refresh import prepare_for_search
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.primary.primary_routing import any_opening, wait_until_opened
 from cratepy.shards.primary.write_requests import COUNT, Counted, ShardsOf
-from cratepy.storage.store import ShardStore
 
 
 class TableCounts:
     """Counts table rows for this node's statements, and answers other nodes' count requests."""
 
-    def __init__(self, *, cluster: ClusterService, store: ShardStore) -> None:
+    def __init__(self, *, cluster: ClusterService, copies: SearchableCopies) -> None:
         self._cluster = cluster
-        self._copies = SearchableCopies(cluster=cluster, store=store)
+        self._copies = copies
 
     def register(self) -> None:
         """Register the transport handler for other nodes' count requests."""
@@ -86,20 +84,13 @@ class TableCounts:
         """Make one attempt to count the rows of this table or these partitions, avoiding the ``unreachable`` nodes."""
         if leaf.table_uuid not in state.tables:
             raise RelationUnknown(f"Relation '{leaf.table}' unknown")
-        total = 0
         near, nodes = self._cluster.node_id, state.nodes.keys() - unreachable
         by_node: dict[str, list[tuple[str, int]]] = {}
         for uuid in uuids:
             chosen = choose_copies_to_read(state.tables[uuid], nodes, near=near, is_large=False)
             for node_id, numbers in chosen.items():
                 by_node.setdefault(node_id, []).extend((uuid, number) for number in numbers)
-        for uuid, shard in by_node.pop(near, []):
-            copy = self._copies.get(uuid, shard)
-            if copy is None:
-                raise StaleRouting(f"[{leaf.table}][{shard}] is not open here yet")
-            await self._copies.wait_until_replicated((copy,))
-            await prepare_for_search(copy)
-            total += copy.row_count()
+        total = await self._count_local(by_node.pop(near, []))
         if not by_node:
             return total
         counts: list[int] = []
@@ -113,8 +104,6 @@ class TableCounts:
             except (PeerUnavailable, RequestTimeout, StaleRouting, CrateError) as error:
                 failures.append(error)
                 return
-            if reply.missing:
-                failures.append(StaleRouting(f"[{leaf.table}] {reply.missing} are not at {node_id}"))
             counts.append(reply.count)
 
         async with trio.open_nursery() as nursery:
@@ -125,21 +114,17 @@ class TableCounts:
         return total + sum(counts)
 
     async def _on_count(self, _source: str, request: ShardsOf) -> Counted:
-        """Sum the row counts of the requested shards on this node, and list those that it cannot serve."""
-        total = 0
-        missing = []
-        for table_uuid, shard in request.shards:
-            copy = self._copies.get(table_uuid, shard)
-            try:
-                if copy is None:
-                    raise StaleRouting(f"[{table_uuid}][{shard}] is not here")
-                await self._copies.wait_until_replicated((copy,))
-            except StaleRouting:
-                missing.append((table_uuid, shard))
-            else:
-                await prepare_for_search(copy)
-                total += copy.row_count()
-        return Counted(count=total, missing=missing)
+        return Counted(count=await self._count_local(request.shards))
+
+    async def _count_local(self, shards: Sequence[tuple[str, int]]) -> int:
+        """Sum the row counts of some shards on this node. Raise StaleRouting if it cannot serve one of them."""
+        copies = [copy for shard in shards if (copy := self._copies.get(*shard)) is not None]
+        if len(copies) < len(shards):
+            raise StaleRouting("a node has not opened one of its shards")
+        await self._copies.prepare(copies)
+        for copy in copies:
+            copy.record_search()
+        return sum(copy.row_count() for copy in copies)
 
 
 def _readable_uuids(state: ClusterState, leaf: RowCount) -> list[str]:

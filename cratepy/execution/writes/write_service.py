@@ -73,6 +73,7 @@ from cratepy.resources.scheduler import TableThreads, limit_threads
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_concurrently, run_in_thread, run_in_turns, run_stoppable
 from cratepy.shards.lifecycle.invalid_indexes import record_failures, retry_unrecordable
+from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.key_guard import KeyGuard
 from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing, wait_until_reopened
@@ -104,10 +105,6 @@ OPTIMIZE_TIMEOUT_S: Final = 6 * 3600.0
 INDEX_BUILDS_MAX: Final = 3
 #: A refresh waits for the replicas of this many shards at once. After the loss of a node, each waits for the master.
 REFRESH_WAITS_MAX: Final = 32
-#: The shards that one statement may refresh on the event loop, at about a tenth of a millisecond each.
-INLINE_REFRESHES_MAX: Final = 16
-#: The refresh of a statement with more shards than this is a job, which can be stopped.
-INLINE_CHECKED_SHARDS_MAX: Final = 256
 #: Asks a node to perform an action on shards, and returns the shards that it does not have.
 _Ask = Callable[[str, list[tuple[str, int]]], Awaitable[list[tuple[str, int]]]]
 
@@ -168,7 +165,7 @@ class WriteService:
         self.objects = ObjectCache()
         self.few_rows = FewRowsWriter(services, self.blocks)
         self._inserter = InsertExecutor(services, self.blocks, self.few_rows, self._singles, self.objects, run_query)
-        counts = TableCounts(cluster=cluster, store=store)
+        counts = TableCounts(cluster=cluster, copies=SearchableCopies(cluster=cluster, store=store))
         self._update_delete = UpdateDeleteExecutor(services, updater, self._singles, counts, run_query)
         self.find_shards = self._update_delete.find_shards
         self.follow_rows = self._update_delete.follow_rows
@@ -287,25 +284,6 @@ class WriteService:
             return await self._ask(node_id, REFRESH, self._on_refresh, request, limits.REQUEST_TIMEOUT_S)
 
         return await self._on_all_shards(plan.tables, ask, is_implicit=plan.is_implicit)
-
-    def refresh_nowait(self, tables: Collection[str]) -> bool:
-        """Make the tables' writes visible to scans without waiting. Return False if :meth:`refresh` is needed instead.
-
-        This works only for a few shards, each of which has its only copy on this node.
-        """
-        state, shards = self._cluster.state, list[tuple[str, int]]()
-        for uuid in tables:
-            table = state.tables.get(uuid)
-            if table is None or table.definition.partitioned_by or len(shards) > INLINE_CHECKED_SHARDS_MAX:
-                return False
-            for routing in table.routing:
-                copy = self._store.shard(uuid, routing.shard)
-                if copy is None or copy.is_sealed or copy.global_checkpoint is not None or not copy.is_primary:
-                    return False
-                if self._list_started_copies(uuid, routing.shard) != [copy.allocation_id]:
-                    return False
-                shards.append((uuid, routing.shard))
-        return self._cluster.has_master and not self._refresh_inline(shards)
 
     async def optimize(self, plan: OptimizePlan) -> Result:
         """Refresh the tables, then merge the segments of all started copies of their shards, and wait for that.
@@ -534,7 +512,7 @@ class WriteService:
                 stale.append(shard)
             elif copy.has_unrefreshed_changes:
                 attempts += 1
-                if attempts > INLINE_REFRESHES_MAX or not copy.show_rows_nowait():
+                if attempts > limits.INLINE_REFRESHES_MAX or not copy.show_rows_nowait():
                     stale.append(shard)
         return stale
 

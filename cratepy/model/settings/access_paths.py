@@ -97,7 +97,7 @@ class AccessPath(StrEnum):
     KEY_READS = (
         "key_reads", _READS, _ANY_SESSION, "sql.plan.direct_reads, sql.plan.key_leaves, execution.scan.key_reads",
         "Rows by primary key, alone or within any query",
-        "The table is scanned, and **a scan sees only the last refresh**.",
+        "The table is scanned.",
     )
     PLAN_TEMPLATES = (
         "plan_templates", _BOTH, _ANY_SESSION,

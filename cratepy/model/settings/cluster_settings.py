@@ -110,9 +110,9 @@ _DECLARATIONS: Final = (
         "The largest number of shard copies, primaries and replicas, of each schema. -1 is no limit.", minimum=-1,
     ),
     _declare(
-        "cluster.no_master_block", ("write", "all"), "write",
-        "What a node refuses while it has no master: writes, or reads too. Until this is set, it also refuses reads "
-        "by key on tables with replicas.",
+        "cluster.no_master_block", ("write", "all"), "all",
+        "What a node refuses while it has no master: all statements on tables, or only writes. With write, it answers "
+        "queries from its own copies, whose rows may be out of date.",
     ),
     _declare(
         "cluster.materialized_views.refresh_timeout", "time", "1h",

@@ -661,8 +661,8 @@ _DECLARATIONS: Final = (
     ),
     _declare(
         "cluster.no_master_block", "cluster_no_master_block", _parse_no_master_block, None,
-        "What the node refuses while it has no master: writes, or reads too. Unset, it refuses writes, and reads by "
-        "key on tables with replicas. SET GLOBAL overrides it.",
+        "What the node refuses while it has no master: all statements on tables, which is the default, or only "
+        "writes. SET GLOBAL overrides it.",
     ),
     _declare(
         "discovery.zen.no_master_block", "cluster_no_master_block", _parse_no_master_block, None,

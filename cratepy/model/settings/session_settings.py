@@ -270,7 +270,8 @@ _SILENT: Final = (
     ),
     _declare(
         READ_OWN_WRITES, "text", "on",
-        "Whether the queries of a PostgreSQL session see the writes of its connection pool without a REFRESH.",
+        "Whether the queries of a PostgreSQL session see the writes of its connection pool in a table that sets "
+        "refresh_interval.",
     ),
     _declare(
         ROLE, "text", NO_ROLE,

@@ -92,8 +92,8 @@ _DECLARATIONS: Final = (
     ),
     _declare(
         "refresh_interval", "time", "1000ms",
-        "How often new writes become visible to queries that do not read by primary key. 0 turns periodic refreshes "
-        "off.",
+        "If a table sets this, queries that do not read by primary key see its last refresh, which runs this often. 0 "
+        "turns those refreshes off. Otherwise every query sees every acknowledged write.",
     ),
     _declare(
         "retention.cold_after", "text", None,

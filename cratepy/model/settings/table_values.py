@@ -31,6 +31,11 @@ def read_table_setting(settings: Mapping[str, SettingValue], name: str) -> Setti
     return None if value is None else read_table_value(name, value)
 
 
+def may_lag(settings: Mapping[str, SettingValue]) -> bool:
+    """Return True if a table sets its own ``refresh_interval``, so that its scans see only its last refresh."""
+    return read_table_setting(settings, "refresh_interval") is not None
+
+
 @functools.lru_cache(maxsize=limits.PARSED_SETTINGS_MAX, typed=True)
 def read_table_value(name: str, stored: SettingValue) -> SettingValue:
     """Return a stored value in canonical form, or None if it is invalid."""

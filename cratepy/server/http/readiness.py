@@ -3,8 +3,8 @@ operator asks for.
 
 Each level includes the ones before it:
 
-- ``joined`` (default): the node serves reads. It has applied a committed state since it started, and it has a master if
-  ``cluster.no_master_block`` refuses reads without one.
+- ``joined`` (default): the node serves reads. It has applied a committed state since it started, and it has a master
+  unless ``cluster.no_master_block`` allows reads without one.
 - ``master``: it knows a master, so it accepts writes and schema changes.
 - ``primaries``: every shard has a started primary, so every row can be read.
 - ``green``: every table has all its replicas, so ``sys.health`` has nothing YELLOW or RED.
@@ -12,8 +12,7 @@ Each level includes the ones before it:
 The level ``recovered`` stands beside these. It includes ``master``, and adds that the cluster has recovered from the
 node's own restart (:mod:`cratepy.cluster.recovery_watch`).
 
-An unhealthy node is ready at no level, except that the mere loss of its master leaves it ``joined``. All nodes may have
-lost theirs, and then still serve reads.
+An unhealthy node is ready at no level, except that one which serves reads without a master stays ``joined``.
 
 The check needs no login, and a proxy makes every caller look local, so a reason never names a table.
 """

@@ -4,10 +4,10 @@
 store's committer. A node without writes only does an in-memory check once a second. The rules are CrateDB's (docs:
 general/refresh, sql/statements/create-table "WITH"):
 
-- ``refresh_interval`` (1,000 ms): refresh this often if something was written; 0 or less means never. If the table does
-  not set it, a shard that was not searched for ``SEARCH_IDLE_S`` is left alone, and the next search refreshes it
-  first. So is one with a text index that has never been searched. Replicas are refreshed when their primary was, so
-  that queries see the same rows on every copy.
+- A table that sets ``refresh_interval`` is refreshed that often if something was written; 0 or less means never. Its
+  replicas are refreshed when their primary was, so that queries see the same rows on every copy.
+- The copies of any other table are refreshed by the queries that read them. For ``SEARCH_IDLE_S`` after a query, they
+  are also refreshed after a second without one, so that the next query finds little to do.
 - A shard above its quota of the write buffer builds a segment in any case. The quotas shrink when further shards open,
   so this also happens to shards that are no longer written. With so many shards that their least quotas add up to too
   much, the largest buffers are built.
@@ -51,7 +51,6 @@ from cratepy.runtime.tasks import run_in_thread, run_stoppable
 from cratepy.shards.lifecycle.aging import PartitionAges
 from cratepy.shards.lifecycle.backfills import NewPartitions, RetirementBacklog
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.storage.text.fields import text_fields
 from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
@@ -66,7 +65,7 @@ _MASS_DELETE_ROWS: Final = 4_096
 _MASS_DELETE_WAIT_S: Final = 2.0
 #: A head that nobody searches is still refreshed this often, so that the first dashboard finds its samples sorted.
 UNSEARCHED_HEAD_REFRESH_S: Final = 60.0
-#: Setting ``refresh_interval``; CrateDB's default.
+#: How often a searched table without a ``refresh_interval`` is refreshed; CrateDB's default for that setting.
 REFRESH_INTERVAL_MS: Final = 1_000
 #: Setting ``translog.sync_interval``; CrateDB's default.
 TRANSLOG_SYNC_INTERVAL_MS: Final = 5_000
@@ -299,8 +298,8 @@ class Schedule:
                 due.refresh.append(shard)
 
     def _check_refresh(self, shard: Shard, seen: _ShardTimes, now: float, due: DueWork) -> float:
-        """Add a primary's periodic refresh if it is due, and return the seconds until the shard's next check."""
-        if shard.is_replica:
+        """Add the shard's periodic refresh if it is due, and return the seconds until its next check."""
+        if shard.is_replica and shard.may_lag:
             is_written = shard.has_unrefreshed_changes or now - seen.written_at < _REPLICA_WRITTEN_S
             return _REPLICA_TICK_S if is_written and shard.was_searched_recently else _TICK_S_MAX
         interval_s = refresh_interval_ms(shard.definition.settings) / 1000
@@ -311,10 +310,9 @@ class Schedule:
             return _TICK_S_MAX
         if now - seen.refreshed_at >= interval_s:
             seen.refreshed_at = now
-            if shard.has_unrefreshed_changes:
-                shard.leave_refresh_to_first_search()  # This may make the shard search-idle.
-                if not shard.is_search_idle:
-                    due.refresh.append(shard)
+            # Queries may have refreshed the shard meanwhile.
+            if shard.has_unrefreshed_changes and (shard.may_lag or shard.is_older_than(interval_s)):
+                due.refresh.append(shard)
         if not shard.has_unrefreshed_changes:
             # Any check within the interval is early enough for the next write. If each such shard asked for the end
             # of its own interval, twenty tables that were created at different times would cause twenty checks.
@@ -324,9 +322,7 @@ class Schedule:
 
 def _has_unsorted_head(shard: Shard) -> bool:
     """Return True if the next query would first have to sort many samples, because nobody has searched for long."""
-    if not shard.has_head or not shard.is_search_idle or not shard.is_older_than(UNSEARCHED_HEAD_REFRESH_S):
-        return False
-    return "refresh_interval" not in shard.definition.settings and not text_fields(shard.definition)
+    return shard.has_head and shard.is_search_idle and shard.is_older_than(UNSEARCHED_HEAD_REFRESH_S)
 
 
 class Refresher:
@@ -552,14 +548,3 @@ def describe_shard(shard: Shard) -> str:
 
 def _ignore(failure: BaseException | None) -> None:
     """Ignore the result of a sync. The shard records a failure itself, and the next round detects it."""
-
-
-async def prepare_for_search(shard: Shard) -> None:
-    """Prepare a shard for a query: record the activity, and refresh the shard first if it is search-idle.
-
-    Call on the event loop.
-    """
-    if shard.is_search_idle and not shard.is_idle:
-        await run_in_thread(shard.prepare_for_search)
-    else:
-        shard.prepare_for_search()

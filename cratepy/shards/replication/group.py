@@ -40,6 +40,8 @@ class ReplicationGroup:
         self.in_sync: frozenset[str] = frozenset()
         #: Replicas that have caught up, or are about to, but that the cluster state does not list as in-sync yet.
         self._joining: set[str] = set()
+        #: The last operation that somebody has asked to be visible on all copies, as REFRESH TABLE does.
+        self.requested_visible_seq_no = -1
         shard.replication.set_global_checkpoint(self.confirmation)
 
     def end(self, failure: BaseException) -> None:
@@ -109,6 +111,15 @@ class ReplicationGroup:
     def global_checkpoint(self) -> int:
         """The global checkpoint: the last operation that is durable on every in-sync copy, including the primary."""
         return min(self.confirmation.seq_no, self.shard.durable_seq_no)
+
+    @property
+    def shown_seq_no(self) -> int:
+        """The last operation that the replicas have to show even if their queries do not ask for the latest writes.
+
+        Only the replicas of a table that may lag follow every refresh of their primary.
+        """
+        seq_no = self.shard.visible_seq_no if self.shard.may_lag else self.requested_visible_seq_no
+        return min(seq_no, self.global_checkpoint)
 
     def find_lagging_replicas(self) -> list[str]:
         """Return the tracked replicas that a pending write is still waiting for."""

@@ -217,7 +217,7 @@ class ReplicaLink:
         self._sent_checkpoint, self._is_sending, self._failure, self._unsent = -1, False, None, None
         if self._transport.message_version(self.node_id) >= Capability.SERIES_REFERENCES:
             reader.references_after = reader.after
-        # A refresh sends the checkpoint at once. Only PromQL, and the first query of an idle copy, depend on the delay.
+        # No query waits for this delay, because the replica asks for the checkpoint if a query needs it.
         delay_s = REPLICA_LOG_NEWS_S if holds_logs(self.group.shard.definition) else REPLICA_NEWS_S
         while True:
             self._wakeup = trio.Event()
@@ -237,8 +237,8 @@ class ReplicaLink:
 
     @property
     def _is_visibility_behind(self) -> bool:
-        """True if queries on the replica see fewer operations than queries on the primary."""
-        return self.visible_seq_no < min(self.group.shard.visible_seq_no, self.group.global_checkpoint)
+        """True if the replica has not been told yet of all operations that it has to show."""
+        return self.visible_seq_no < self.group.shown_seq_no
 
     def _send_nowait(self, frame: LogBatch | None, reader: LogReader) -> bool:
         """Send operations without waiting, and let the reply's callback send the next ones.
@@ -295,9 +295,8 @@ class ReplicaLink:
         """Build a request with the log batch and current checkpoints. None sends the checkpoints alone."""
         confirmed = self.group.global_checkpoint
         self.group.shard.replication.record_checkpoint(confirmed, may_buffer=frame is not None)
-        return ReplicateOperations(
-            self._make_replica_id(), confirmed, frame, min(self.group.shard.visible_seq_no, confirmed), ends_recovery
-        )
+        shown = min(self.group.shown_seq_no, confirmed)
+        return ReplicateOperations(self._make_replica_id(), confirmed, frame, shown, ends_recovery)
 
     def _handle_reply(self, request: ReplicateOperations, reply: Reply, reader: LogReader) -> None:
         """Record the progress that a reply acknowledges, or have the reader repeat what the replica has refused."""

@@ -371,7 +371,8 @@ class Replicator:
         key, seq_no = (copy.table_uuid, copy.shard), copy.visible_seq_no
         wait = ReplicaWait(seq_no, self._clock.monotonic(), self._cluster.find_extra_patience_s)
         while (primary_state := self._primaries.get(key)) is not None and primary_state.group.shard is copy:
-            links = primary_state.links
+            links, group = primary_state.links, primary_state.group
+            group.requested_visible_seq_no = max(group.requested_visible_seq_no, seq_no)
             late = [
                 name
                 for name in sorted(primary_state.group.tracked)

@@ -31,7 +31,6 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
 
 import trio
 
@@ -50,9 +49,6 @@ from cratepy.shards.transactions.primaries import describe_shard, find_local_pri
 from cratepy.storage.drafts.draft import Draft
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
-
-#: The shards that one pin may refresh on the event loop, at about a tenth of a millisecond each.
-INLINE_REFRESHES_MAX: Final = 16
 
 
 @dataclass(slots=True, eq=False)
@@ -205,8 +201,8 @@ class LocalPins:
     async def _refresh(self, copies: Collection[Shard]) -> None:
         """Make the latest writes visible. Each refresh that cannot finish at once on the event loop gets a thread."""
         stale = [copy for copy in copies if copy.has_unrefreshed_changes]
-        slow = [copy for copy in stale[:INLINE_REFRESHES_MAX] if not copy.show_rows_nowait()]
-        slow += stale[INLINE_REFRESHES_MAX:]
+        slow = [copy for copy in stale[: limits.INLINE_REFRESHES_MAX] if not copy.show_rows_nowait()]
+        slow += stale[limits.INLINE_REFRESHES_MAX :]
         if slow:
             await run_concurrently(
                 slow, lambda copy: run_in_thread(copy.show_rows, limiter=self._threads, abandon_on_cancel=True)

@@ -64,8 +64,8 @@ def admit(
 ) -> Preparation | None:
     """Return None if the statement may run at once, or else what to await first. Raise a CrateError to refuse it.
 
-    This changes nothing, apart from a refresh that needs no waiting, so a caller that cannot wait may leave the
-    statement to one that can. With ``is_refreshed``, the statement has to see the earlier writes of all clients.
+    This changes nothing, so a caller that cannot wait may leave the statement to one that can. With ``is_refreshed``,
+    the statement has to see the earlier writes of all clients even in tables that set a ``refresh_interval``.
     ``is_export`` marks the query of COPY TO STDOUT.
     """
     session.check_temporary_relations()
@@ -83,23 +83,17 @@ def admit(
         raise ReadOnlyTransaction(f"cannot execute {compiled.tag.removesuffix(' 0')} in a read-only transaction")
     if settings.is_read_only and bound.locks_rows:
         raise ReadOnlyTransaction("cannot execute SELECT FOR UPDATE or FOR SHARE in a read-only transaction")
-    needs_refresh = bool(bound.scanned_tables)
+    lagging = session.services.execution.freshness.lagging_tables if bound.scanned_tables else ()
+    needs_refresh = bool(lagging)
     if session.transaction.is_enabled and type(compiled.plan) is not plans.TransactionPlan:
         _check_transaction(session, compiled, bound)
         needs_refresh &= not is_transactional(bound)  # Pinning refreshes by itself.
     unseen = _find_unseen_writes(session, bound, is_refreshed=is_refreshed) if needs_refresh else []
     if needs_refresh and (bound.stores_result or is_export) and session.serves_client:
         unseen += [(set(), uuid) for uuid in _list_refreshing_tables(session.services.cluster.state, bound)]
-    if (
-        unseen
-        and settings.refreshes_inline
-        and session.services.execution.refresh_nowait(dict.fromkeys([uuid for _, uuid in unseen]))
-    ):
-        for refreshed, uuid in unseen:
-            refreshed.add(uuid)
-        unseen = []
+    unseen = [(refreshed, uuid) for refreshed, uuid in unseen if uuid in lagging]
     if unseen or settings.dump_mode == DUMP or (settings.unmet_isolation and _needs_warning(session, compiled)):
-        return partial(_prepare, session, compiled, bound, unseen, is_export=is_export)
+        return partial(_prepare, session, compiled, unseen)
     return None
 
 
@@ -224,29 +218,20 @@ def _list_refreshing_tables(state: ClusterState, bound: BoundStatement) -> list[
     ]
 
 
-async def _prepare(
-    session: Session,
-    compiled: CompiledStatement,
-    bound: BoundStatement,
-    unseen: list[tuple[set[str], str]],
-    *,
-    is_export: bool,
-) -> str | None:
+async def _prepare(session: Session, compiled: CompiledStatement, unseen: list[tuple[set[str], str]]) -> str | None:
     """Refresh what the statement has to see, and hold back retention if it belongs to a dump.
 
-    Return a warning if a query has to do without its refresh, or if a dump has not been told what it leaves out.
+    Return a warning if a dump has not been told what it leaves out, or an isolation level is not provided.
     """
     warning = None
     if session.settings.dump_mode == DUMP and (refresh := plan_refresh(compiled)):
         await session.execute(refresh)
     elif unseen:
-        freshness = session.services.execution.freshness
-        is_required = freshness.is_required(bound, is_export=is_export)
-        show = partial(freshness.refresh, {uuid for _, uuid in unseen}, is_required=is_required)
-        warning = await session.prepare_as_job(compiled.text, show)
-        for refreshed, uuid in unseen if warning is None else ():
+        refresh_unseen = partial(session.services.execution.freshness.refresh, {uuid for _, uuid in unseen})
+        await session.prepare_as_job(compiled.text, refresh_unseen)
+        for refreshed, uuid in unseen:
             refreshed.add(uuid)
-    if session.settings.dump_mode == DUMP and not session.has_warned_of_dump and warning is None:
+    if session.settings.dump_mode == DUMP and not session.has_warned_of_dump:
         session.has_warned_of_dump = True
         warning = next(iter(warn_of_omissions(session.services.cluster.state, session.user)), None)
     if warning is None and _needs_warning(session, compiled):

@@ -12,7 +12,7 @@ success of a request, and ``fail`` for every error (``open_transaction``).
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from dataclasses import field
 from functools import partial
@@ -228,9 +228,6 @@ class Execution(Protocol):
         has_timeout: bool,
     ) -> Answer | Unanswered:
         """Answer or start a statement inline on the event loop, or return why there is no answer yet."""
-
-    def refresh_nowait(self, tables: Collection[str]) -> bool:
-        """Make all acknowledged writes to some tables visible and return True, or return False if that must wait."""
 
     async def execute(
         self, compiled: CompiledStatement, context: StatementContext, *, timeout_s: float | None

@@ -222,11 +222,6 @@ class SessionSettings:
                 self.set(name, value)
 
     @property
-    def refreshes_inline(self) -> bool:
-        """Return True unless the session has closed the access path ``event_loop``."""
-        return AccessPath.EVENT_LOOP not in self._values.get(CLOSED_PATHS, "").split(", ")
-
-    @property
     def server_version(self) -> str:
         """The version of PostgreSQL that the session reports, which depends on its profile."""
         return self._effective.get(SERVER_VERSION, POSTGRES_VERSION)

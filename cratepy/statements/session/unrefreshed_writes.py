@@ -1,6 +1,6 @@
 """Provides read-your-writes: remembers the tables that were written, so that the next query refreshes them first.
 
-Writers pay nothing for it.
+Only tables that set their own ``refresh_interval`` need this. Writers pay nothing for it.
 """
 
 from __future__ import annotations

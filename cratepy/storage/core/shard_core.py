@@ -348,6 +348,9 @@ class ShardCore:
             if definition.version >= self.layout.definition.version:
                 before, self.layout = self.layout, Layout(definition)
                 self.health.name = str(self)
+                if self.layout.is_synchronous and not before.is_synchronous:
+                    # The writes so far were acknowledged without a sync.
+                    self.visibility.required_seq_no = max(self.visibility.required_seq_no, self.history.max_seq_no)
                 self.update_tombstone_retention()
                 if not self.is_idle or self.cold is not None:
                     return

@@ -11,15 +11,7 @@ from cratepy.runtime.clock import Clock
 class SearchVisibility:
     """What searches see on one shard copy. A search must not see less than an earlier one saw on any copy."""
 
-    __slots__ = (
-        "_clock",
-        "_index_used_at",
-        "_searched_at",
-        "is_unsearched",
-        "refreshed_at",
-        "required_seq_no",
-        "seq_no",
-    )
+    __slots__ = ("_clock", "_index_used_at", "_searched_at", "refreshed_at", "required_seq_no", "seq_no")
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -29,8 +21,6 @@ class SearchVisibility:
         self.required_seq_no = -1
         self._searched_at = clock.monotonic()
         self._index_used_at = -math.inf
-        #: True until the first search, while the time of opening stands for that of the last one.
-        self.is_unsearched = True
         #: Searches see all operations that were applied before this time.
         self.refreshed_at = -math.inf
 
@@ -55,8 +45,4 @@ class SearchVisibility:
 
     def record_search(self) -> None:
         """Record the current time as that of the last search."""
-        self._searched_at, self.is_unsearched = self._clock.monotonic(), False
-
-    def forget_opening(self) -> None:
-        """Stop counting the opening of the copy as a search."""
-        self._searched_at, self.is_unsearched = -math.inf, False
+        self._searched_at = self._clock.monotonic()

@@ -30,7 +30,7 @@ from typing import Final
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.errors import CircuitBreaking, CopiesBehind, CrateError, DiskFull, SegmentBuildFailed, StaleRouting
+from cratepy.errors import CircuitBreaking, CrateError, DiskFull, SegmentBuildFailed, StaleRouting
 from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.storage import recovery
 from cratepy.storage.buffer.buffered_segment import LiveRange
@@ -123,22 +123,24 @@ class ShardMaintainer:
                 if is_long:
                     self.flush()
 
-    def refresh(self) -> bool:
+    def refresh(self, *, indexes_texts: bool) -> bool:
         """Make all rows written before the call visible to scans. Return False if there was nothing new.
 
-        Raises DiskFull if a segment is due and cannot be written.
+        ``indexes_texts`` asks for a segment if searches need one to find the rows. Raises DiskFull if a segment is due
+        and cannot be written.
         """
         core = self._core
         started = core.clock.monotonic()
+        refresh_locked = partial(self._refresh_locked, indexes_texts=indexes_texts)
         with self._turn_lock:
             if not core.is_writing_buffer:
                 with core.maintenance_lock:
-                    return bool(self._run_refresh(self._refresh_locked, started))
+                    return bool(self._run_refresh(refresh_locked, started))
             is_changed = self._run_refresh(partial(self._publish_buffers, may_delete=False), started)
         if is_changed is not None:
             return is_changed
         with self._take_turn():
-            return bool(self._run_refresh(self._refresh_locked, started))
+            return bool(self._run_refresh(refresh_locked, started))
 
     @contextmanager
     def _take_turn(self) -> Iterator[None]:
@@ -173,7 +175,7 @@ class ShardMaintainer:
         with self._take_turn():
             return bool(self._run_refresh(lambda: self._build_locked(on_frozen=on_frozen), started))
 
-    def show_rows(self) -> None:
+    def show_rows(self, *, indexes_texts: bool) -> None:
         """Refresh, and show the rows from memory if the disk has no space for a segment that is due.
 
         Raises CopiesBehind and SegmentBuildFailed.
@@ -183,7 +185,7 @@ class ShardMaintainer:
         try:
             if not core.health.is_waiting_for_space:
                 with suppress(DiskFull):
-                    self.refresh()
+                    self.refresh(indexes_texts=indexes_texts)
                     return
             with self._take_turn():
                 self._run_refresh(self._publish_buffers, started)
@@ -192,7 +194,7 @@ class ShardMaintainer:
             core.visibility.required_seq_no = max(core.visibility.required_seq_no, core.history.max_seq_no)
             raise
 
-    def show_rows_nowait(self) -> bool:
+    def show_rows_nowait(self, *, indexes_texts: bool) -> bool:
         """Do what :meth:`show_rows` does and return True, or return False if that would wait or take long."""
         core = self._core
         with ExitStack() as held:
@@ -203,7 +205,7 @@ class ShardMaintainer:
             if not core.write_lock.try_acquire():
                 return False
             held.callback(core.write_lock.release)
-            if not self._is_refresh_short():
+            if not self._is_refresh_short(indexes_texts=indexes_texts):
                 return False
             try:
                 self._run_refresh(partial(self._publish_buffers, has_write_lock=True), core.clock.monotonic())
@@ -211,7 +213,7 @@ class ShardMaintainer:
                 return False  # The caller repeats the refresh on a thread, and handles its error there.
         return True
 
-    def _is_refresh_short(self) -> bool:
+    def _is_refresh_short(self, *, indexes_texts: bool) -> bool:
         """Return True if a refresh would read no row, and wait for no disk or replica. Call with all locks."""
         core = self._core
         if core.is_idle or not core.health.is_open or core.builds.problem is not None:
@@ -224,27 +226,9 @@ class ShardMaintainer:
             and state.frozen is None
             and state.active.head is None
             and len(state.segments) <= limits.SEGMENTS_MAX
-            and not (state.active.is_empty or self._is_segment_due(state))
+            and not (state.active.is_empty or self._is_segment_due(state, indexes_texts=indexes_texts))
             and not (core.change_tracker.logs_removals or core.publisher.has_slow_work)
         )
-
-    def refresh_for_search(self) -> None:
-        """Show all acknowledged rows to a search, or raise the errors of :meth:`show_rows`.
-
-        A replica that does not answer is no error if it holds back only rows that are not acknowledged yet.
-        """
-        if self._core.health.is_maintenance_deferred and self._shows_replicated_rows():
-            return
-        try:
-            self.show_rows()
-        except CopiesBehind:
-            if not self._shows_replicated_rows():
-                raise
-
-    def _shows_replicated_rows(self) -> bool:
-        """Return True for a primary with replicas whose searches see all that those have confirmed."""
-        checkpoint = self._core.role.global_checkpoint
-        return checkpoint is not None and checkpoint.seq_no <= self._core.visibility.seq_no
 
     def build_if_possible(self, *, on_frozen: Callable[[], None] = lambda: None) -> None:
         """Build a segment unless maintenance is deferred, ignoring errors that only defer it.
@@ -273,14 +257,15 @@ class ShardMaintainer:
             core.counters.refresh_s += core.clock.monotonic() - started
         return is_changed
 
-    def _refresh_locked(self) -> bool | None:
+    def _refresh_locked(self, *, indexes_texts: bool) -> bool | None:
         """Publish the buffer as it is now, or build a segment if one is due. Return True if there was anything new."""
         core = self._core
         with core.write_lock:
             state = core.state
             if state.frozen is None and core.visibility.seq_no == core.history.max_seq_no:
                 return False
-            is_due = state.frozen is not None or state.active.is_empty or self._is_segment_due(state)
+            is_due = state.frozen is not None or state.active.is_empty
+            is_due = is_due or self._is_segment_due(state, indexes_texts=indexes_texts)
         if is_due and not core.builds.is_backing_off:
             with suppress(SegmentBuildFailed):
                 return self._build_locked()
@@ -326,12 +311,13 @@ class ShardMaintainer:
         self._after_publishing(state.ranges, ranges)
         return True
 
-    def _is_segment_due(self, state: ShardState) -> bool:
-        """Return True if the buffer is large or old, or if searches need a text index, which only a segment has."""
+    def _is_segment_due(self, state: ShardState, *, indexes_texts: bool) -> bool:
+        """Return True if the buffer is large or old, or is to get a text index, which only a segment has."""
         core, buffer = self._core, state.active
+        needs_index = indexes_texts and bool(text_fields(core.layout.definition))
         if buffer.head is not None:
             # A query may be waiting for this refresh, so a full head is left to the background.
-            return bool(text_fields(core.layout.definition))
+            return needs_index
         if self._are_lines_searched_in_buffer:
             # The same holds for indexing many lines.
             return buffer.row_count > limits.REFRESHED_BUFFER_ROWS_MAX
@@ -342,7 +328,7 @@ class ShardMaintainer:
             or buffer.row_count > limits.REFRESHED_BUFFER_ROWS_MAX
             or core.buffered_bytes > core.buffer_bytes_max
             or (since is not None and core.clock.monotonic() - since > REFRESHED_BUFFER_AGE_S)
-            or bool(text_fields(core.layout.definition))
+            or needs_index
         )
 
     @property
@@ -430,9 +416,9 @@ class ShardMaintainer:
         core.visibility.seq_no = seq_no
 
     def _after_publishing(self, before: Sequence[LiveRange], after: Sequence[LiveRange]) -> None:
-        """Tell the replicas of a refresh, and release what is cached of the ranges that it has replaced."""
+        """Release what is cached of the ranges that a refresh has replaced, and tell the replicas that follow it."""
         core = self._core
-        if (checkpoint := core.role.global_checkpoint) is not None:
+        if core.layout.may_lag and (checkpoint := core.role.global_checkpoint) is not None:
             checkpoint.notify_refresh()
         if keys := core.publisher.replace(before, after):
             core.evict_columns(keys)

@@ -77,7 +77,10 @@ class ShardFollower:
     @property
     def last_seq_no(self) -> int:
         """Return the seq_no of the last operation logged on this copy."""
-        return self._unapplied[-1].last_seq_no if self._unapplied else self._core.history.max_seq_no
+        try:
+            return self._unapplied[-1].last_seq_no
+        except IndexError:  # Testing first would not be safe, because another thread may be applying the operations.
+            return self._core.history.max_seq_no
 
     @property
     def global_checkpoint(self) -> int:
@@ -166,6 +169,19 @@ class ShardFollower:
             self._record_checkpoint(global_checkpoint)
             core.visibility.required_seq_no = max(core.visibility.required_seq_no, visible_seq_no)
             return core.log.position
+
+    def apply_checkpoint(self, primary_term: int, global_checkpoint: int) -> bool:
+        """Apply the logged operations up to a checkpoint of the primary with this term. Call under the write lock.
+
+        Return False, doing nothing, unless the copy follows that primary. Its log could differ from any other's.
+        """
+        core = self._core
+        core.raise_if_unusable()
+        if primary_term != core.history.primary_term or core.role.is_primary:
+            return False
+        self._apply_up_to(global_checkpoint)
+        self._record_checkpoint(global_checkpoint)
+        return True
 
     def _resolve_references(self, operation: LoggedOperation) -> LoggedOperation:
         """Return an operation that can read its series, even after the head that has them has been written."""

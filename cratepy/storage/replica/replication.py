@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pyarrow as pa
 
 from cratepy.errors import StaleRouting
+from cratepy.resources.work_budget import run_if_warm
 from cratepy.storage.copy_history import CopyHistory
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.core.shard_core import ShardCore
@@ -168,6 +169,22 @@ class ShardReplication:
         )
         self.record_checkpoint(global_checkpoint, may_buffer=frame is not None)
         return position
+
+    def apply_checkpoint(self, primary_term: int, global_checkpoint: int) -> bool:
+        """Do what :meth:`ShardFollower.apply_checkpoint` does. Call on a worker thread."""
+        assert self._follower is not None
+        with self._core.write_lock:
+            return self._follower.apply_checkpoint(primary_term, global_checkpoint)
+
+    def apply_checkpoint_nowait(self, primary_term: int, global_checkpoint: int) -> bool:
+        """Do what :meth:`apply_checkpoint` does, but also return False if that would wait or take long."""
+        assert self._follower is not None
+        if not self._core.write_lock.try_acquire():
+            return False
+        try:
+            return bool(run_if_warm(self._follower.apply_checkpoint, primary_term, global_checkpoint))
+        finally:
+            self._core.write_lock.release()
 
     @property
     def was_fully_replicated(self) -> bool:

@@ -30,6 +30,7 @@ from cratepy.model.catalog.subcolumns import (
     subcolumns_of,
 )
 from cratepy.model.cluster.routing import clustered_position
+from cratepy.model.settings.table_values import may_lag
 from cratepy.protocols.decoding.batches import PARTITION_COLUMN
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.rows.missing_values import fill_missing, repeat_value, stored_field
@@ -146,6 +147,7 @@ class Layout:
         "is_sealed",
         "is_synchronous",
         "key_recipe",
+        "may_lag",
         "missing",
         "refuses_writes",
         "subcolumns",
@@ -163,6 +165,7 @@ class Layout:
         #: True if ``translog.durability`` is REQUEST (the default), so writes are acknowledged and visible only once
         #: they are on disk. ASYNC does not wait.
         self.is_synchronous = has_synchronous_log(definition)
+        self.may_lag = may_lag(definition.settings)
         shared = _COLUMN_LAYOUTS.get(id(definition.columns))
         if shared is None:
             shared = _COLUMN_LAYOUTS[id(definition.columns)] = _ColumnLayout(definition)

@@ -109,7 +109,6 @@ class Evaluation:
         self._query_ms = now_ms - (group.options.query_offset_ms or 0)
         self._profiles = profiles
         self._rules = {key: profile.rule for key, profile in profiles.items()}
-        self._refreshed: set[RelationName] = set()
         #: By the key of each rule, the samples that are yet to be written.
         self._unwritten: dict[str, Values] = {}
         #: The tables that the current rule and its templates have read.
@@ -182,7 +181,7 @@ class Evaluation:
         if is_in_future(old.answered_ms, self._wall_ms):
             redate = partial(redate_alerts, old.alerts, wall_ms=self._wall_ms, now_ms=self._now_ms)
             old = replace(old, alerts=await trio.to_thread.run_sync(redate), ahead_ms=0, seen_ahead=())
-        answer = await self._query(profile, old, scheduled)
+        answer = await self._query(profile, old)
         checksum = zlib.crc32(repr((rule.query, self._group.sources)).encode())
         # PromQL leaves out a table that is dropped, closed or forbidden, where SQL fails.
         is_comparable = rule.language == "promql" and checksum == old.query_checksum
@@ -260,19 +259,10 @@ class Evaluation:
         self.transitions.resolved += changes.resolved
         return _Outcome(alerts, size_bytes, dropped, changes.has_held)
 
-    async def _query(self, profile: Profile, old: RuleState, scheduled: ScheduledEvaluation) -> Answer:
+    async def _query(self, profile: Profile, old: RuleState) -> Answer:
         rule = profile.rule
         self._rule_tables.clear()
-        # The samples of agents have long been visible, but rows and recorded series may have been written just now.
-        reads_other_groups = any(recorder.group.id != self._group.id for recorder in profile.recorders)
-        is_catching_up = scheduled.ready_ms - self._now_ms >= self._group.options.interval_ms
-        needs_refresh = rule.language == "sql" or reads_other_groups or is_catching_up
-        is_refreshed = needs_refresh and not self._refreshed.issuperset(profile.tables)
-        answer = await run_query(
-            self._session, self._group, rule, profile.scope, time_ms=self._query_ms, is_refreshed=is_refreshed
-        )
-        if is_refreshed and rule.language == "promql":  # SQL refreshes only the partitions that it scans.
-            self._refreshed.update(profile.tables)
+        answer = await run_query(self._session, self._group, rule, profile.scope, time_ms=self._query_ms)
         is_shown = rule.kind == "alerting" and bool(answer.samples or old.alerts)
         await self._note_tables(rule, answer, self._query_ms, is_shown=is_shown)
         return answer
@@ -285,7 +275,7 @@ class Evaluation:
         old = self.states[key]
         self.states[key] = replace(old, ahead_ms=self._now_ms, seen_ahead=())
         with suppress(CrateError, Condition):  # The rule reports its errors when it gets to this time itself.
-            answer = await self._query(profile, old, scheduled)
+            answer = await self._query(profile, old)
             if not answer.samples:
                 return
             # An alert continues one that was seen ahead, even if a count among its labels has changed.

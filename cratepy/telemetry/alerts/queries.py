@@ -105,9 +105,7 @@ async def compile_rule(session: Session, group: RuleGroup, rule: Rule, scope: Ru
     return compiled
 
 
-async def run_query(
-    session: Session, group: RuleGroup, rule: Rule, scope: RuleScope, *, time_ms: int, is_refreshed: bool = False
-) -> Answer:
+async def run_query(session: Session, group: RuleGroup, rule: Rule, scope: RuleScope, *, time_ms: int) -> Answer:
     """Return all that a rule's query finds. PromQL is evaluated at ``time_ms``. Raises CrateError."""
     compiled = await compile_rule(session, group, rule, scope)
     plan = compiled.plan
@@ -116,7 +114,7 @@ async def run_query(
     names = {known[uuid].definition.name for uuid in plan.tables if uuid in known}
     arguments = (time_ms,) if rule.language == "promql" else ()
     with _use_dialect(session, rule):
-        async with aclosing(await session.execute(compiled, arguments, is_refreshed=is_refreshed)) as result:
+        async with aclosing(await session.execute(compiled, arguments, is_refreshed=True)) as result:
             samples, is_cut = await _read_samples(group, rule, result)
             warnings = _list_warnings(result)
     # A table that was dropped meanwhile is missing from a query that had to be compiled again.

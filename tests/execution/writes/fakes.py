@@ -45,6 +45,7 @@ from cratepy.model.plan.relations import Item
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.runtime.future import Future
+from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.storage.io.filesystem import AppendFile, FileSystem, RealFileSystem
@@ -240,7 +241,7 @@ class FakeCluster:
         self.node_id = node_id
         self.transport = transport
         self.has_master = True
-        self.is_cut_off = False
+        self.is_cut_off = self.allows_stale_reads = False
         self.has_lease = True
         self.on_inferred_change: list[Callable[[Any], None]] = []
         self._shared = shared
@@ -323,7 +324,7 @@ class Node:
             clock=self.clock,
         )
         self.copies = LocalCopy(cluster=self.cluster, blocks=self.writes.blocks, outside=ExternalAccessPolicy())
-        self.counts = TableCounts(cluster=self.cluster, store=self.store)  # type: ignore[arg-type]
+        self.counts = TableCounts(cluster=self.cluster, copies=SearchableCopies(cluster=self.cluster, store=self.store))
         self.writes.register()
         self.key_reads.register()
         self.counts.register()

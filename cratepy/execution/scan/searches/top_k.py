@@ -240,8 +240,9 @@ class InlineSearches:
         cost = 0
         for number in search.shards:
             shard = self._copies.get(search.table_uuid, number)
-            short = None if shard is None else shard.short_search(request)
-            if short is None:
+            if shard is None or not self._copies.prepare_nowait((shard,)):
+                return None
+            if (short := shard.short_search(request)) is None:
                 return None
             cost += short.cost
             if cost > SEARCH_INLINE_ENTRIES:
