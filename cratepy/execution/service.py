@@ -195,12 +195,11 @@ class ExecutionService:
         self.freshness = Freshness(cluster=cluster, refresh=self._refresh)
         self._queries = QueryRunner(
             cluster=cluster,
-            store=store,
+            copies=shards.copies,
             services=self._parts,
             registry=self._running_queries,
             key_reads=key_reads,
             freshness=self.freshness,
-            pins=transactions.pins,
         )
         self.rollup_reads = self._queries.rollup_reads
         self._missing_nodes = MissingNodeTracker(clock)
@@ -226,6 +225,7 @@ class ExecutionService:
             reader=reader,
             key_reads=key_reads,
             sequences=sequences,
+            counts=self._queries.counts,
             run_query=self.run_query,
             show_everywhere=shards.replicator.wait_visible_on_replicas,
             clock=clock,
@@ -248,7 +248,7 @@ class ExecutionService:
             jobs=self._jobs,
             clock=clock,
             key_reads=key_reads,
-            searches=InlineSearches(self._queries.copies, node_id=cluster.node_id),
+            searches=InlineSearches(shards.copies, node_id=cluster.node_id),
             doubts=self._doubts,
             phases=self._queries.inline,
             writes=self._writes,

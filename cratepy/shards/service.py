@@ -19,6 +19,7 @@ from cratepy.shards.lifecycle.invalid_indexes import keep_recording_failures
 from cratepy.shards.lifecycle.lifecycle import ShardLifecycle
 from cratepy.shards.lifecycle.refresh import Refresher
 from cratepy.shards.lifecycle.scrubbing import Scrubber
+from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.lifecycle.summarizing import summarize_idle_copies
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.mirroring.change_requests import ConvertRows
@@ -58,6 +59,8 @@ class ShardServices:
         self.workers = workers = Workers(scheduler)
         self.durability = durability = Durability(store)
         self.transactions = Transactions(cluster=cluster, store=store, durability=durability, clock=clock)
+        self.copies = SearchableCopies(cluster=cluster, store=store)
+        self.copies.find_view = self.transactions.pins.find_view
         drafts = self.transactions.drafts
         self._commit_barrier = CommitBarrier(cluster=cluster, store=store, durability=durability, drafts=drafts)
         self._drained = DrainedShards(cluster, drafts)
@@ -86,6 +89,7 @@ class ShardServices:
         self.mirrors = MirrorService(
             cluster=cluster,
             store=store,
+            copies=self.copies,
             durability=durability,
             clock=clock,
             outside=outside,

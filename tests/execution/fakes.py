@@ -55,6 +55,7 @@ from cratepy.model.plan.plans import (
 from cratepy.model.plan.relations import ExchangeInput, OutputColumn, Relation, Scan, ScanColumn, output_columns
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.runtime.clock import SystemClock
+from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.service import ShardServices
@@ -403,7 +404,12 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
     key_reads = KeyReads(cluster=cluster, reader=reader, engine=engine, workers=parts.workers)
     freshness = Freshness(cluster=cluster, refresh=None)  # These queries name no keys.
     queries = QueryRunner(
-        cluster=cluster, store=store, services=parts, registry=registry, key_reads=key_reads, freshness=freshness
+        cluster=cluster,
+        copies=SearchableCopies(cluster=cluster, store=store),
+        services=parts,
+        registry=registry,
+        key_reads=key_reads,
+        freshness=freshness,
     )
     scope, work = trio.CancelScope(), trio.CancelScope()
 

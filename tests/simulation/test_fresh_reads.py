@@ -105,7 +105,7 @@ def test_a_key_is_fresh_in_any_plan(nodes: int) -> None:
 
         await living[0].sql("SET read_own_writes = off")
         needless = mock.Mock(side_effect=AssertionError("a needless refresh"))
-        with mock.patch.multiple(WriteService, refresh=needless, refresh_nowait=needless):
+        with mock.patch.object(WriteService, "refresh", needless):
             assert await list_stale(READS_BY_KEY) == []
         assert await list_stale(SCANS_FOR_KEYS) == []
 

@@ -14,6 +14,7 @@ from cratepy.execution.system.background_work import list_subscriptions
 from cratepy.model.catalog.mirrors import HashRange
 from cratepy.model.cluster.publications import PublishedTables
 from cratepy.model.cluster.state import ClusterState
+from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
 from cratepy.shards.mirroring.publisher import ListTables, _list_published_tables
 from cratepy.shards.mirroring.subscriber import Subscriber
@@ -29,7 +30,9 @@ class ForgetfulPublisher:
 
     def __init__(self, node: LocalNode) -> None:
         self._node = node
-        self._changes = ChangeRequests(cluster=node.cluster, store=node.statements.store, convert=mock.Mock())
+        store = node.statements.store
+        copies = SearchableCopies(cluster=node.cluster, store=store)
+        self._changes = ChangeRequests(cluster=node.cluster, store=store, copies=copies, convert=mock.Mock())
         self.has_forgotten = False
         self.is_stalled, self.may_go_on, self._starts = trio.Event(), trio.Event(), 0
 

@@ -77,12 +77,10 @@ from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
-from cratepy.shards.transactions.pins import LocalPins
 from cratepy.support.backoff import Backoff
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
-    from cratepy.storage.store import ShardStore
 
 
 class QueryRunner:
@@ -92,43 +90,40 @@ class QueryRunner:
         self,
         *,
         cluster: ClusterService,
-        store: ShardStore,
+        copies: SearchableCopies,
         services: NodeServices,
         registry: QueryRegistry,
         key_reads: KeyReads,
         freshness: Freshness,
-        pins: LocalPins | None = None,
     ) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
-        self.copies = SearchableCopies(cluster=cluster, store=store)
-        if pins is not None:
-            self.copies.find_view = pins.find_view
+        self._copies = copies
         self._services = services
         self._registry = registry
         self._key_reads = key_reads
         self._freshness = freshness
         #: It is set once the service for writes exists, which itself needs queries.
         self.lock_services: LockServices | None = None
-        self._counts = TableCounts(cluster=cluster, copies=self.copies)
+        self.counts = TableCounts(cluster=cluster, copies=self._copies)
         self._nursery: trio.Nursery | None = None
         self._remote_nodes = RemoteNodes(cluster=cluster, registry=registry, name_of=services.name_of)
         kept = KeptFragments()
         self._remote_execution = RemoteExecution(
-            cluster=cluster, copies=self.copies, services=services, registry=registry, kept=kept
+            cluster=cluster, copies=self._copies, services=services, registry=registry, kept=kept
         )
-        self.inline = InlinePhases(cluster=cluster, copies=self.copies, services=services, key_reads=key_reads)
+        self.inline = InlinePhases(cluster=cluster, copies=self._copies, services=services, key_reads=key_reads)
         self._short_queries = ShortQueries(cluster=cluster, services=services, registry=registry, inline=self.inline)
         self._fragment_host = FragmentHost(
-            cluster=cluster, copies=self.copies, services=services, registry=registry, inline=self.inline, kept=kept
+            cluster=cluster, copies=self._copies, services=services, registry=registry, inline=self.inline, kept=kept
         )
-        self.rollup_reads = RollupReads(cluster=cluster, copies=self.copies, services=services)
+        self.rollup_reads = RollupReads(cluster=cluster, copies=self._copies, services=services)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Register the handlers for other nodes' requests. Query tasks run in ``nursery``."""
         self._nursery = nursery
         self._key_reads.register()
-        self._counts.register()
+        self.counts.register()
         self.rollup_reads.register()
         self._remote_nodes.register()
         self._fragment_host.register()
@@ -226,7 +221,7 @@ class QueryRunner:
 
     async def _try_short(self, job: Job, query: QueryContext, state_version: int) -> OperatorResult | None:
         """Return the complete result of an execution, or None if it must run with streams."""
-        await self.copies.prepare(query.shards.values())
+        await self._copies.prepare(query.shards.values())
         return await self._short_queries.try_run(job, query, state_version)
 
     def _start_stream(
@@ -377,7 +372,7 @@ class QueryRunner:
 
     async def count(self, table: RowCount) -> int:
         """Return the table's row count. Raise RelationUnknown or ShardUnavailable."""
-        return await self._counts.count(table)
+        return await self.counts.count(table)
 
     def _to_client_error(self, raised: Exception, job: Job) -> Exception:
         """Convert an exception into the error for the client, except StaleRouting, which the caller retries."""
@@ -397,7 +392,7 @@ class QueryRunner:
         """Create the state for one execution of the pruned phases: look up the local shards, and adapt the plan to the
         oldest node.
         """
-        shards, missing = resolve_shards(self.copies, phases, self._services.node_id, plan.snapshots, context)
+        shards, missing = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots, context)
         if missing:
             raise missing_shards_error(self._services.name_of(self._services.node_id), missing, self._cluster.state)
         oldest = min(self._transport.message_version(node_id) for phase in phases for node_id in phase.nodes)
@@ -452,7 +447,7 @@ class QueryRunner:
         phases = prune_phases(plan.fallback_phases, self._cluster.state, context)
         again = self._new_execution(job, plan, phases, context, query.materialized)
         again.write = query.write
-        await self.copies.prepare(again.shards.values())
+        await self._copies.prepare(again.shards.values())
         await self._execute(again, state_version, stream)
 
     async def _execute(self, query: QueryContext, state_version: int, stream: QueryStream) -> None:

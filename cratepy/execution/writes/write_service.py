@@ -73,7 +73,6 @@ from cratepy.resources.scheduler import TableThreads, limit_threads
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_concurrently, run_in_thread, run_in_turns, run_stoppable
 from cratepy.shards.lifecycle.invalid_indexes import record_failures, retry_unrecordable
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.key_guard import KeyGuard
 from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing, wait_until_reopened
@@ -123,6 +122,7 @@ class WriteService:
         durability: Durability,
         reader: RowReader,
         key_reads: KeyReads,
+        counts: TableCounts,
         clock: Clock,
         sequences: Sequences | None = None,
     ) -> None:
@@ -165,7 +165,6 @@ class WriteService:
         self.objects = ObjectCache()
         self.few_rows = FewRowsWriter(services, self.blocks)
         self._inserter = InsertExecutor(services, self.blocks, self.few_rows, self._singles, self.objects, run_query)
-        counts = TableCounts(cluster=cluster, copies=SearchableCopies(cluster=cluster, store=store))
         self._update_delete = UpdateDeleteExecutor(services, updater, self._singles, counts, run_query)
         self.find_shards = self._update_delete.find_shards
         self.follow_rows = self._update_delete.follow_rows

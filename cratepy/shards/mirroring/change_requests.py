@@ -84,11 +84,13 @@ class ShardChanges(msgspec.Struct, frozen=True, kw_only=True):
 class ChangeRequests:
     """The client and the request handler of the ``shard/changes`` transport action."""
 
-    def __init__(self, *, cluster: ClusterService, store: ShardStore, convert: ConvertRows) -> None:
+    def __init__(
+        self, *, cluster: ClusterService, store: ShardStore, copies: SearchableCopies, convert: ConvertRows
+    ) -> None:
         self._convert = convert
         self._cluster = cluster
         self._store = store
-        self._copies = SearchableCopies(cluster=cluster, store=store)
+        self._copies = copies
         self._threads = TableThreads("published changes", limits.MIRROR_PAGES_IN_FLIGHT)
 
     def register(self) -> None:

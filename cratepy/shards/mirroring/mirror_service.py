@@ -27,6 +27,7 @@ from cratepy.shards.primary.durability import Durability
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+    from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
     from cratepy.storage.shard import Shard
     from cratepy.storage.store import ShardStore
 
@@ -39,13 +40,14 @@ class MirrorService:
         *,
         cluster: ClusterService,
         store: ShardStore,
+        copies: SearchableCopies,
         durability: Durability,
         clock: Clock,
         outside: ExternalAccessPolicy,
         wait_visible_on_replicas: Callable[[Shard], Awaitable[bool]],
         convert_rows: ConvertRows,
     ) -> None:
-        self._changes = ChangeRequests(cluster=cluster, store=store, convert=convert_rows)
+        self._changes = ChangeRequests(cluster=cluster, store=store, copies=copies, convert=convert_rows)
         self._mirrors = LocalMirrors(
             cluster=cluster,
             store=store,

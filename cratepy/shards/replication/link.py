@@ -129,6 +129,9 @@ class ReplicaLink:
         self._failure: Exception | None = None
         #: The last global checkpoint that the replica has received.
         self._sent_checkpoint = -1
+        #: The average delay of a checkpoint that no operations carry, and when the last operations were sent.
+        self._news_delay_s = REPLICA_LOG_NEWS_S if holds_logs(group.shard.definition) else REPLICA_NEWS_S
+        self._operations_sent_at = -math.inf
         #: True from the time at which the replica can take operations until the attempt ends.
         self._takes_operations = False
 
@@ -217,8 +220,6 @@ class ReplicaLink:
         self._sent_checkpoint, self._is_sending, self._failure, self._unsent = -1, False, None, None
         if self._transport.message_version(self.node_id) >= Capability.SERIES_REFERENCES:
             reader.references_after = reader.after
-        # No query waits for this delay, because the replica asks for the checkpoint if a query needs it.
-        delay_s = REPLICA_LOG_NEWS_S if holds_logs(self.group.shard.definition) else REPLICA_NEWS_S
         while True:
             self._wakeup = trio.Event()
             if self._failure is not None:
@@ -230,7 +231,7 @@ class ReplicaLink:
                     continue
             # Usually the next operations carry the new global checkpoint, so no separate message is needed.
             has_update = self._is_sending or self._sent_checkpoint < self.group.global_checkpoint
-            with trio.move_on_at(_next_update_time(delay_s) if has_update else math.inf) as pause:
+            with trio.move_on_at(_next_update_time(self._news_delay_s) if has_update else math.inf) as pause:
                 await self._wakeup.wait()
             if pause.cancelled_caught and not self._is_sending and self._sent_checkpoint < self.group.global_checkpoint:
                 await self._send(None, reader)
@@ -250,6 +251,10 @@ class ReplicaLink:
         if reply is None:
             return False
         self._is_sending = True
+        is_lone = False
+        if frame is not None:
+            before, self._operations_sent_at = self._operations_sent_at, trio.current_time()
+            is_lone = self._operations_sent_at - before > self._news_delay_s
 
         def arrive(answer: Reply, error: BaseException | None) -> None:
             if self.scope.cancel_called:
@@ -260,7 +265,9 @@ class ReplicaLink:
                     raise error
                 self._handle_reply(request, _check_reply(answer), reader)
                 frame = reader.read_nowait(REPLICA_FRAME_BYTES)
-                if frame is not None or self._is_visibility_behind:
+                # A lone write needs a message for its checkpoint anyway, and until then queries have to ask for it.
+                is_awaited = is_lone and answer.is_searched and self._sent_checkpoint < self.group.global_checkpoint
+                if frame is not None or is_awaited or self._is_visibility_behind:
                     is_sending = self._send_nowait(frame, reader)
                     if not is_sending:
                         self._unsent = frame

@@ -77,7 +77,7 @@ class _Piece(NamedTuple):
 class ColumnReads:
     """Records which columns scans read from the buffered rows of one shard copy."""
 
-    #: The number of refreshes so far.
+    #: The number of ranges so far that were long enough to be encoded in advance.
     now: int = 0
     #: The value of ``now`` when each column was last read, by source, and when each derivation was last used.
     read_at: dict[str | Derivation, int] = field(default_factory=dict)

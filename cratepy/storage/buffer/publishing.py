@@ -3,7 +3,7 @@
 Each range costs a query about as much as a segment does. The rows of a refresh therefore join the ranges before them
 until the next one is several times as long, which keeps the number of ranges and of rewrites of a row logarithmic. A
 refresh encodes the columns that recent scans have read, so that a dashboard does not wait for that, unless the node
-lacks the memory.
+lacks the memory. It encodes nothing of a short range, which the next refresh will replace, perhaps before any scan.
 
 The rows of a head have ranges of their own, which are joined by the same rule and are sorted by series.
 """
@@ -34,7 +34,7 @@ HEAD_RANGE_ROWS_MAX: Final = 1_048_576
 _OUTWEIGHS: Final = 3
 #: Encoding this many rows again costs little more than encoding one.
 _NEGLIGIBLE_ROWS: Final = 1_024
-#: A column is encoded in advance for this many refreshes after it was last read.
+#: A column is encoded in advance for this many long ranges after it was last read.
 _READ_REFRESHES: Final = 32
 #: Encoding a column gathers its values, and copies them once more.
 _ENCODING_COPIES: Final = 2
@@ -62,10 +62,14 @@ class BufferPublisher:
         #: What queries have tested in the last two heads.
         self._tested: list[set[tuple[str, str | None]]] = []
 
-    @property
-    def has_slow_work(self) -> bool:
-        """Return True if the next refresh will encode columns or evict cache entries."""
-        return bool(self.reads.read_at) or len(self._replaced_keys) >= _EVICTED_TOGETHER
+    def has_slow_work(self, ranges: Sequence[LiveRange], end: int) -> bool:
+        """Return True if extending ordinary ranges up to the row ``end`` will encode columns or evict cache entries."""
+        rows = end - sum(live.segment.rows for live in ranges)
+        for live in reversed(ranges):
+            if not rows or not _should_join(live.segment.rows, rows, limits.SEGMENT_BLOCK_ROWS):
+                break
+            rows += live.segment.rows
+        return (rows > _NEGLIGIBLE_ROWS and bool(self.reads.read_at)) or len(self._replaced_keys) >= _EVICTED_TOGETHER
 
     def extend(
         self, ranges: Sequence[LiveRange], buffer: WriteBuffer, *, end: int, head_end: int, dead: BitMap, layout: Layout
@@ -135,7 +139,7 @@ class BufferPublisher:
             block = BufferedBlock(buffer, first=first, end=stop, layout=layout, cache=self._cache, reads=self.reads)
             if replaced and block.keeps_indexes:
                 block.indexes = replaced[0].indexes.copy()
-            reads = self._list_recent_reads()
+            reads = self._list_recent_reads() if block.row_count > _NEGLIGIBLE_ROWS else []
             if reads and LEDGER.measure_pressure(_ENCODING_COPIES * block.raw_bytes) > CRITICAL_PRESSURE:
                 reads = []  # A nearly full node leaves the encoding to the scans that need it.
             # A column that cannot be encoded must not hide the others. The scan that reads it gets the error.

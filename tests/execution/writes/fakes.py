@@ -242,7 +242,7 @@ class FakeCluster:
         self.transport = transport
         self.has_master = True
         self.is_cut_off = self.allows_stale_reads = False
-        self.has_lease = True
+        self.has_lease = self.may_read_by_key = True
         self.on_inferred_change: list[Callable[[Any], None]] = []
         self._shared = shared
 
@@ -312,7 +312,9 @@ class Node:
         durability = Durability(self.store)
         reader = RowReader(cluster=self.cluster, store=self.store, durability=durability)
         self.key_reads = KeyReads(cluster=self.cluster, reader=reader, engine=self.engine, workers=Workers())
+        self.counts = TableCounts(cluster=self.cluster, copies=SearchableCopies(cluster=self.cluster, store=self.store))
         self.writes = WriteService(
+            counts=self.counts,
             cluster=self.cluster,
             store=self.store,
             engine=self.engine,  # type: ignore[arg-type]
@@ -324,7 +326,6 @@ class Node:
             clock=self.clock,
         )
         self.copies = LocalCopy(cluster=self.cluster, blocks=self.writes.blocks, outside=ExternalAccessPolicy())
-        self.counts = TableCounts(cluster=self.cluster, copies=SearchableCopies(cluster=self.cluster, store=self.store))
         self.writes.register()
         self.key_reads.register()
         self.counts.register()

@@ -15,7 +15,7 @@ import trio
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.runtime.background import Task
 from cratepy.runtime.clock import SystemClock
-from cratepy.shards.lifecycle.refresh import DueWork, Refresher, Schedule, prepare_for_search, refresh_interval_ms
+from cratepy.shards.lifecycle.refresh import DueWork, Refresher, Schedule, refresh_interval_ms
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
