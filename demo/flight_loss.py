@@ -56,7 +56,6 @@ def kill_a_node(cluster: Cluster) -> bool:
     victim.kill()
     time.sleep(2.5)
     client.stop()
-    first.sql("REFRESH TABLE visits")
     found = first.sql("SELECT count(*) FROM visits")["rows"][0][0]
     print(
         f"   {client.written} rows written and as many questions answered meanwhile, "

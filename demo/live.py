@@ -32,15 +32,13 @@ def run_tour(cluster: Cluster, agents: Agents) -> list[bool]:
     return [
         orders.show_join(node, "reads the shards of all nodes"),
         orders.show_duplicate(node, "meets the unique constraint"),
-        *(show(node, _wait_for_now(node, agents)) for show in (_show_rollup, _show_promql, _show_search, _show_alert)),
+        *(show(node, _wait_for_now(agents)) for show in (_show_rollup, _show_promql, _show_search, _show_alert)),
         *_kill_a_node(cluster, agents),
     ]
 
 
-def _wait_for_now(node: Node, agents: Agents) -> list[Tick]:
-    ticks = agents.wait_until(time.time() * 1000)
-    node.sql(f"REFRESH TABLE {TABLES}")
-    return ticks
+def _wait_for_now(agents: Agents) -> list[Tick]:
+    return agents.wait_until(time.time() * 1000)
 
 
 def _format_time(time_ms: int) -> str:
@@ -139,7 +137,6 @@ def _kill_a_node(cluster: Cluster, agents: Agents) -> list[bool]:
         ticks = agents.wait_until(time.time() * 1000 + _OUTAGE_MS)
         _wait_for_commits(bank)
     print(f"   The data kept arriving. {agents.retries} requests were sent again, to another node.")
-    node.sql(f"REFRESH TABLE {TABLES}")
     until = _format_time(ticks[-1].time_ms)
     counts = {
         f"count(*) FROM telegraf.cpu WHERE time <= '{until}'": sum(len(tick.usage) for tick in ticks),

@@ -25,7 +25,6 @@ def create_tables(node: Node) -> None:
         node.sql(statement)
     node.sql("INSERT INTO customers VALUES (?, ?, ?)", bulk_args=_CUSTOMERS)
     node.sql("INSERT INTO orders VALUES (?, ?, ?)", bulk_args=_ORDERS)
-    node.sql("REFRESH TABLE customers, orders")
 
 
 def find_primary_of_customers(node: Node) -> str:

@@ -1,4 +1,4 @@
-"""A query gets a warning if its node is cut off, a shard may be an old copy, or sys.shards may miss a primary."""
+"""A node without a lease refuses queries. They warn if a shard may be an old copy, or sys.shards may miss a primary."""
 
 from __future__ import annotations
 
@@ -7,10 +7,12 @@ from unittest import mock
 import pytest
 import trio
 
+from cratepy.errors import NoMaster
 from cratepy.execution.doubtful_reads import CUT_OFF, MOVING_PRIMARY, OLD_COPY
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.pending_jobs import Unanswered
 from cratepy.shards.replication.replicator import Replicator
+from cratepy.statements.session.session import Session
 from tests.crash.disk import KILLED
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scenarios import (
@@ -37,7 +39,6 @@ async def _create_table(world: World, replicas: int) -> list[str]:
     )
     await wait_all_started(world)
     await node.sql("INSERT INTO t VALUES (1)")
-    await node.sql("REFRESH TABLE t")
     holders = [node.cluster.state.nodes[copy.node_id].name for copy in find_table(node, "t").routing[0].copies]
     return list(dict.fromkeys([*holders, *world.names]))
 
@@ -49,13 +50,16 @@ async def _expect(node: Process, text: str, *warnings: str) -> None:
         assert session.start(await session.compile(text), (), print, lambda: 100) is Unanswered.NEEDS_TASK
 
 
-def test_a_node_that_is_cut_off_warns_until_it_is_back() -> None:
+@pytest.mark.parametrize("replicas", [0, 2])
+def test_a_node_that_is_cut_off_gives_no_rows_until_it_is_back(replicas: int) -> None:
     async def script(world: World) -> None:
-        node = world.processes[(await _create_table(world, 2))[0]]
+        node = world.processes[(await _create_table(world, replicas))[0]]
+        await node.sql("CREATE TABLE days (day INT) PARTITIONED BY (day)")
         isolate(world, node.name)
         await wait_until(lambda: node.cluster.is_cut_off)
-        for text in _SCANS:
-            await _expect(node, text, CUT_OFF)
+        for text in (*_SCANS, _BY_KEY, "SELECT day FROM days", "COPY t TO DIRECTORY '/nowhere'"):
+            with pytest.raises(NoMaster, match="no_master_block"):
+                await run(open_session(node), text)
         await _expect(node, "SELECT count(*) FROM sys.cluster")
         world.cut({})
         await wait_members(world, 3)
@@ -65,17 +69,33 @@ def test_a_node_that_is_cut_off_warns_until_it_is_back() -> None:
     run_scenario(script)
 
 
+@pytest.mark.parametrize("holder", [0, 1], ids=["primary", "replica"])
+def test_a_node_that_is_set_to_answer_without_a_master_warns(holder: int) -> None:
+    async def script(world: World) -> None:
+        node = world.processes[(await _create_table(world, 2))[holder]]
+        await node.sql("""SET GLOBAL "cluster.no_master_block" = 'write'""")
+        await trio.sleep(15)  # The nodes learn that the table is small, and so read their own copies.
+        isolate(world, node.name)
+        await wait_until(lambda: node.cluster.is_cut_off)
+        for text in (*_SCANS, "SELECT count(*) FROM t WHERE id IN (1, 2, 3)"):
+            await _expect(node, text, CUT_OFF)
+
+    run_scenario(script)
+
+
 @pytest.mark.parametrize("is_master", [False, True])
 @pytest.mark.parametrize("is_paused", [False, True])
-def test_no_old_rows_come_without_a_warning_before_the_node_has_noticed_the_cut(
-    is_master: bool, is_paused: bool
-) -> None:
+def test_no_old_rows_come_before_the_node_has_noticed_the_cut(is_master: bool, is_paused: bool) -> None:
     scripts = (
         *_SCANS,
         "SELECT id, pg_cancel_backend(0) FROM t",
         "DECLARE c CURSOR WITH HOLD FOR SELECT id FROM t; FETCH ALL FROM c",
         "PREPARE p AS SELECT id FROM t; EXECUTE p",
     )
+
+    async def run_all(session: Session, text: str) -> None:
+        for statement in text.split("; "):
+            await collect_rows(await session.execute(await session.compile(statement)))
 
     async def script(world: World) -> None:
         await _create_table(world, 2)
@@ -95,16 +115,14 @@ def test_no_old_rows_come_without_a_warning_before_the_node_has_noticed_the_cut(
         for text in (*_SCANS, _BY_KEY):
             assert session.start(await session.compile(text), (), print, lambda: 100) is Unanswered.NEEDS_TASK
         for text in scripts:
-            for statement in text.split("; "):
-                result = await session.execute(await session.compile(statement))
-                await collect_rows(result)
-            assert [*result.notices, *result.warnings] == [CUT_OFF], text
+            with pytest.raises(NoMaster):
+                await run_all(session, text)
 
     run_scenario(script)
 
 
 @pytest.mark.parametrize("stalled", ["master", "follower", "all"])
-def test_a_stall_that_ends_a_lease_gives_no_warning(stalled: str) -> None:
+def test_a_stall_that_ends_a_lease_fails_no_query(stalled: str) -> None:
     async def script(world: World) -> None:
         await _create_table(world, 2)
         master = find_master(world)
@@ -122,7 +140,6 @@ def test_a_stall_that_ends_a_lease_gives_no_warning(stalled: str) -> None:
                 for node in world.living:
                     nursery.start_soon(_expect, node, text)
 
-    # With a few seeds, the checks fall so that a follower does get the warning after a stall of the master.
     run_scenario(script, seed=2)
 
 

@@ -1,4 +1,4 @@
-"""Tests which writes of other clients a statement sees without a REFRESH."""
+"""Tests which writes of other clients a statement sees in a table that sets a ``refresh_interval``."""
 
 from __future__ import annotations
 
@@ -10,12 +10,11 @@ import pytest
 import trio
 
 from cratepy.errors import CopiesBehind, CrateError, NoMaster, ShardUnavailable
-from cratepy.execution.doubtful_reads import CUT_OFF
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.statements.session.session import Session
 from cratepy.storage.shard import Shard
-from tests.simulation.nodes.scenarios import find_table, isolate, wait_all_started
+from tests.simulation.nodes.scenarios import find_table, wait_all_started
 from tests.simulation.nodes.scripts import fetch, run_script
 
 #: Each returns 1 if it sees the row ``(k, 1)`` of ``t`` or ``pairs``.
@@ -147,26 +146,6 @@ def test_an_upsert_and_setval_store_fresh_values() -> None:
     run_script(script)
 
 
-@pytest.mark.parametrize("delay_s", [0, 12])
-def test_a_node_without_a_master_scans_for_a_key_and_warns(delay_s: float) -> None:
-    async def script(node, *_others) -> None:
-        await node.sql("CREATE TABLE t (id INT PRIMARY KEY) CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 2)")
-        await wait_all_started(node.world)
-        await node.sql("INSERT INTO t SELECT generate_series(1, 9)")
-        await node.sql("REFRESH TABLE t")
-        await trio.sleep(15)  # The nodes learn the size of the table.
-        isolate(node.world, node.name)
-        await trio.sleep(delay_s)
-        with trio.fail_after(15):
-            rows, warnings = await run(open_session(node), "SELECT count(*) FROM t WHERE id IN (1, 2, 3, 4, 5, 6, 7)")
-        warnings.remove(CUT_OFF)
-        (warning,) = warnings
-        assert rows == [(7,)]
-        assert "may lack the latest writes" in warning
-
-    run_script(script, nodes=3)
-
-
 @pytest.mark.parametrize("has_primary", [True, False])
 def test_a_node_that_wakes_after_its_removal_does_not_search_its_outdated_copy(has_primary: bool) -> None:
     async def script(*living) -> None:
@@ -198,7 +177,7 @@ def test_a_slow_refresh_is_awaited_within_the_timeout() -> None:
     async def script(node) -> None:
         await create_tables(node, refresh_ms=0)
         await node.sql("INSERT INTO t VALUES (1, 1)")
-        with mock.patch.multiple(WriteService, refresh=refresh_slowly, refresh_nowait=lambda *_: False):
+        with mock.patch.object(WriteService, "refresh", refresh_slowly):
             await node.sql("SET statement_timeout = '10s'")
             with trio.fail_after(11), pytest.raises(CrateError, match="timeout"):
                 await node.sql("SELECT n FROM t")
@@ -208,16 +187,15 @@ def test_a_slow_refresh_is_awaited_within_the_timeout() -> None:
     run_script(script)
 
 
-def test_after_a_failed_refresh_a_query_warns_and_a_write_fails() -> None:
+def test_a_statement_fails_if_its_refresh_does() -> None:
     async def script(node) -> None:
         await create_tables(node, refresh_ms=600_000)
         session = open_session(node)
         await run(session, "INSERT INTO t VALUES (2, 2)")
         fail = mock.Mock(side_effect=CopiesBehind("a silent replica"))
         with mock.patch.multiple(Shard, show_rows=fail, show_rows_nowait=lambda _: False):
-            rows, (warning,) = await run(session, "SELECT n FROM t")
-            assert rows == []
-            assert "a silent replica" in warning
+            with pytest.raises(CopiesBehind, match=r"would miss the latest writes.*a silent replica"):
+                await run(session, "SELECT n FROM t")
             for text in STORING:
                 with pytest.raises(CopiesBehind, match="would miss the latest writes"):
                     await node.sql(text.format(k=2))

@@ -12,6 +12,7 @@ records the choice for EXPLAIN ANALYZE.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Set
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from cratepy.errors import CrateError, OutcomeUnknown, ShardUnavailable
@@ -64,6 +65,11 @@ class Freshness:
         if isinstance(failure, CrateError):
             message = f"The statement would miss the latest writes, which cannot be made visible: {failure.message}"
             raise ShardUnavailable(message) if isinstance(failure, OutcomeUnknown) else failure.with_message(message)
+
+    async def refresh_after_write(self, table_uuid: str) -> None:
+        """Refresh a table that may lag. A failure is no error, because the client would repeat its write."""
+        with suppress(CrateError):
+            await self.refresh((table_uuid,))
 
     async def prepare_query(
         self,

@@ -66,7 +66,7 @@ async def handle_blob_request(
             return await blob.get(request, extra, reserve)
         if request.method in ("PUT", "DELETE"):
             status = await (blob.put(request.body) if request.method == "PUT" else blob.delete())
-            await services.execution.freshness.refresh([found.uuid])
+            await services.execution.freshness.refresh_after_write(found.uuid)
     except CrateError as error:
         audit(error)
         status, body = error.http_status, error.message.encode()

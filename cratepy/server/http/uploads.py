@@ -131,7 +131,7 @@ async def _load(session: Session, request: Request, parts: tuple[str, ...], warn
         result = await run_text(session, f"{head} {query}")
         await session.transaction.commit_implicit()
         if table is not None:
-            await services.execution.freshness.refresh([table.uuid])
+            await services.execution.freshness.refresh_after_write(table.uuid)
     return Result(rowcount=result.rowcount, warnings=(*warnings, *result.notices, *result.warnings))
 
 

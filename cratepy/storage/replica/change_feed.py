@@ -101,7 +101,8 @@ class ChangeFeed:
         # An update can take a row from one reader's range to another's. Such a table has no primary key.
         lists_updates |= selection is not None and can_routing_value_change(definition)
         if core.visibility.seq_no < last:
-            self._maintainer.refresh()  # Waits until all of these operations are replicated.
+            # This waits until all of these operations are replicated.
+            self._maintainer.refresh(indexes_texts=core.layout.may_lag)
         with core.write_lock:
             segments, layout = core.state.searchable, core.layout
             seen = LogPoint(core.visibility.seq_no, core.history.term_of(core.visibility.seq_no))
@@ -153,7 +154,7 @@ class ChangeFeed:
 
         The oldest comes first.
         """
-        self._maintainer.refresh()
+        self._maintainer.refresh(indexes_texts=self._core.layout.may_lag)
         try:
             for rows in list_rows_after(self._core.state.searchable, -1, (ID,), self._core.cache):
                 return rows.read((ID,)).column(ID).filter(pa.array(rows.seq_nos <= until)).to_pylist()

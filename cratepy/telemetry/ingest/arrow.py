@@ -86,7 +86,7 @@ async def _insert(call: Call) -> Reply:
         raise first.with_message(f"The upload was rolled back: row {position}: {shorten(_name_column(first).message)}")
     await session.transaction.commit_implicit()
     if has_query_flag(call.request.query, "refresh") and (table := find_table(session, name)) is not None:
-        await session.services.execution.freshness.refresh([table.uuid])
+        await session.services.execution.freshness.refresh_after_write(table.uuid)
     if outcome.errors:
         outcome.errors = [(row, _name_column(error)) for row, error in outcome.errors]
         error = type(outcome.errors[0][1])(outcome.describe("row"))

@@ -56,10 +56,15 @@ class Shard:
     is_buffer_stuck: bool = False
     has_lines_to_index: bool = False
     has_head: bool = False
+    is_refreshed_by_queries: bool = False
     newest_ms: int | None = None
 
-    def leave_refresh_to_first_search(self) -> None:
-        """Do nothing, like a shard without a text index."""
+    @property
+    def may_lag(self) -> bool:
+        return "refresh_interval" in self.settings
+
+    def is_older_than(self, _age_s: float) -> bool:
+        return self.has_unrefreshed_changes and not self.is_refreshed_by_queries
 
     @property
     def is_build_deferred(self) -> bool:
@@ -172,6 +177,11 @@ def test_disabling_refresh_still_flushes_a_large_translog() -> None:
         settings: dict[str, SettingValue] = {"refresh_interval": off}
         assert rounds("refresh", Shard(settings), [0.0, 1.0, 2.0]) == []
         assert rounds("flush", Shard(settings, translog_bytes=101), [0.0, 1.0]) == [0.0, 1.0]
+
+
+def test_a_shard_that_queries_keep_refreshing_needs_no_periodic_refresh() -> None:
+    assert rounds("refresh", Shard(is_refreshed_by_queries=True), [0.0, 1.0, 2.0]) == []
+    assert rounds("refresh", Shard({"refresh_interval": 1000}, is_refreshed_by_queries=True), [0.0, 1.0]) == [1.0]
 
 
 def test_a_search_idle_shard_is_not_refreshed() -> None:
@@ -322,21 +332,14 @@ def test_a_text_index_is_not_refreshed_before_its_first_search(tmp_path: Path) -
     store.close()
 
 
-def test_a_search_refreshes_a_search_idle_shard(tmp_path: Path) -> None:
+def test_a_shard_is_search_idle_unless_it_is_searched_or_sets_an_interval(tmp_path: Path) -> None:
     clock = FakeClock()
     store = ShardStore(tmp_path, clock=clock)
     shard = store.open_shard(table_definition(), 0, "a", primary_term=1, create=True)
-    shard.write(rows(0, 3))
-    assert shard.scan(["c1"]) == []
     clock.advance(limits.SEARCH_IDLE_S + 1)
     assert shard.is_search_idle
-    trio.run(prepare_for_search, shard)
-    assert shard.row_count() == 3
+    shard.scan(["c1"])
     assert not shard.is_search_idle
-    shard.write(rows(3, 1))
-    assert sum(batch.num_rows for batch in shard.scan(["c1"])) == 3
-    clock.advance(limits.SEARCH_IDLE_S + 1)
-    assert sum(batch.num_rows for batch in shard.scan(["c1"])) == 4
     clock.advance(limits.SEARCH_IDLE_S + 1)
     shard.update_definition(msgspec.structs.replace(table_definition(), settings={"refresh_interval": 1000}))
     assert not shard.is_search_idle, "the interval was asked for"

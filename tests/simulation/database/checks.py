@@ -1,6 +1,7 @@
 """Compares what the cluster returns with the model. No check refreshes or flushes a table.
 
-A read by key has to return the latest version of a row. A scan may return any version since the last refresh.
+Every read has to return the latest version of a row. Only a scan of a table that sets a ``refresh_interval`` may
+return any version since the last refresh.
 """
 
 from __future__ import annotations

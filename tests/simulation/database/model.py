@@ -52,6 +52,8 @@ class Table:
     has_primary_key: bool = True
     is_partitioned: bool = True
     retention_days: int | None = None
+    #: True if the table sets a ``refresh_interval``. Any other has no unrefreshed rows.
+    may_lag: bool = False
     columns: dict[str, Column] = field(default_factory=dict)
     rows: dict[RowKey, Row] = field(default_factory=dict)
     #: The versions that rows have had since the last refresh, which a scan may still return. None is a missing row.
@@ -65,7 +67,8 @@ class Table:
 
     def store(self, key: RowKey, row: Row | None) -> None:
         """Write a row, or remove it if it is None."""
-        self.unrefreshed[key] = (*self.unrefreshed.get(key, ()), self.rows.get(key))
+        if self.may_lag:
+            self.unrefreshed[key] = (*self.unrefreshed.get(key, ()), self.rows.get(key))
         self.written = (*self.written[-7:], key)
         if row is None:
             self.rows.pop(key, None)

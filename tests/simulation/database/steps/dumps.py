@@ -50,7 +50,10 @@ class Dump(Step):
             require(shutil.which("pg_dump") and shutil.which("psql") and not database.is_disk_full)
             require(all(database.owner_may(one, need) for one in database.rollups.values() for need in ("DQL", "DDL")))
             for table in database.tables.values():
-                table.id, table.unrefreshed = database.make_id(), dict.fromkeys(table.rows, (None,))
+                table.id, table.unrefreshed = (
+                    database.make_id(),
+                    dict.fromkeys(table.rows if table.may_lag else (), (None,)),
+                )
                 table.change_rows(lambda row: {column: one for column, one in row.items() if column != SENT_BY})
 
     def may_be_refused(self, database: Database) -> bool:

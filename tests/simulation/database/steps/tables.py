@@ -55,6 +55,7 @@ class CreateTable(Step):
             has_primary_key=self.has_primary_key,
             is_partitioned=self.is_partitioned,
             retention_days=self.retention_days,
+            may_lag=not self.refreshes_itself,
         )
 
     async def run(self, cluster: Cluster, database: Database) -> None:
