@@ -476,6 +476,11 @@ class Shard:
         return self.replication.is_replica
 
     @property
+    def primary_term(self) -> int:
+        """Return the term of this primary, or of the one that this replica follows."""
+        return self._core.history.primary_term
+
+    @property
     def last_seq_no(self) -> int:
         """Return the seq_no of the last operation applied to this copy."""
         return self._core.history.max_seq_no
@@ -506,17 +511,6 @@ class Shard:
     def has_unapplied_operations(self) -> bool:
         """Return True for a replica with logged operations of which it does not know yet that they are replicated."""
         return self.replication.logged_seq_no > self._core.history.max_seq_no
-
-    def find_acknowledged_checkpoint(self) -> tuple[int, int] | None:
-        """Return the primary term and global checkpoint of a primary whose checkpoint covers all acknowledged writes.
-
-        Return None for any other copy, such as a new primary whose replicas have yet to confirm its predecessor's.
-        """
-        core = self._core
-        if not core.role.is_primary or (tracker := core.role.global_checkpoint) is None:
-            return None
-        seq_no = min(tracker.seq_no, self.durable_seq_no)
-        return (core.history.primary_term, seq_no) if seq_no >= core.visibility.required_seq_no else None
 
     @property
     def acknowledged_seq_no(self) -> int:

@@ -6,6 +6,7 @@ import random
 import threading
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
+from unittest import mock
 
 import pytest
 import trio
@@ -16,6 +17,7 @@ from cratepy.execution.pending_jobs import Unanswered
 from cratepy.execution.scan import programs
 from cratepy.model.settings.access_paths import TAKEN, AccessPath
 from cratepy.storage.buffer.buffered_segment import BufferedBlock
+from cratepy.storage.shard import Shard
 from tests import effort
 from tests.named_limits import limits
 from tests.privileges.node import LocalNode, start_node
@@ -245,14 +247,20 @@ def test_long_and_cold_executions_leave_the_event_loop_and_short_ones_return(mon
     on_node(test)
 
 
-def test_a_search_idle_shard_is_refreshed_on_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_few_new_rows_are_refreshed_on_the_event_loop_and_many_on_a_thread() -> None:
     async def test(client: Client) -> None:
         await client.insert([(1, "a", 1, "r", 2.0)])
         await client.ask_until_inline(OF_HOST, "a")
-        monkeypatch.setattr(limits, "SEARCH_IDLE_S", -1)
-        await client.node.run("INSERT INTO m (ts, host, v) VALUES (2, 'a', 5)")
-        assert await client.ask(OF_HOST, "a") == [(2, 5.0)]
-        assert not client.was_inline
+        with mock.patch.object(
+            Shard, "refresh_for_query", autospec=True, side_effect=Shard.refresh_for_query
+        ) as on_thread:
+            await client.node.run("INSERT INTO m (ts, host, v) VALUES (2, 'a', 5)")
+            assert await client.ask(OF_HOST, "a") == [(2, 5.0)]
+            assert client.was_inline
+            assert not on_thread.called
+            await client.node.run("INSERT INTO m (ts, host, v) SELECT n, 'a', 7 FROM generate_series(3, 9000) AS n")
+            assert await client.ask(OF_HOST, "a") == [(9000, 7.0)]
+            assert on_thread.called
 
     on_node(test)
 

@@ -118,7 +118,8 @@ def test_a_query_neither_sees_nor_awaits_a_write_that_is_not_acknowledged() -> N
 
 
 @pytest.mark.parametrize("is_frozen", [False, True])
-def test_a_replica_shows_the_last_write_of_a_primary_that_is_lost(is_frozen: bool) -> None:
+@pytest.mark.parametrize("reader", [0, 1])  # One of them is promoted.
+def test_a_replica_shows_the_last_write_of_a_primary_that_is_lost(is_frozen: bool, reader: int) -> None:
     async def script(*living) -> None:
         primary, *replicas = await _create_replicated_table(living)
         for n in (1, 2):
@@ -128,13 +129,7 @@ def test_a_replica_shows_the_last_write_of_a_primary_that_is_lost(is_frozen: boo
             primary.world.freezer.freeze(primary.name)
         else:
             primary.world.crash(primary.name, is_power_cut=True)
-
-        async def read(replica) -> None:
-            assert await fetch(replica, "SELECT max(n) FROM t") == [(2,)]
-
-        async with trio.open_nursery() as nursery:
-            for replica in replicas:
-                nursery.start_soon(read, replica)
+        assert await fetch(replicas[reader], "SELECT max(n) FROM t") == [(2,)]
 
     run_script(script, nodes=3)
 

@@ -136,6 +136,9 @@ class SearchableCopies:
         """Refresh a copy for a query, unless another query does so meanwhile."""
         seq_no = copy.acknowledged_seq_no
         async with self._refresh_turns.setdefault(id(copy), trio.Lock()):
+            if copy.visible_seq_no < seq_no and not copy.may_lag:
+                # A refresh also shows the writes in flight, and a thread would not wait as patiently as they do.
+                await _wait_for_checkpoint(copy, copy.last_seq_no)
             if copy.visible_seq_no >= seq_no or copy.refresh_for_query_nowait():
                 return
             limiter = self._threads.for_table(copy.definition.name)
@@ -165,16 +168,21 @@ class SearchableCopies:
         for copy in copies:
             if copy.is_replica and not copy.replication.is_fully_replicated:
                 await self._wait_replica_confirmed(copy)
-            seq_no, confirmation = copy.in_doubt_seq_no, copy.global_checkpoint
-            if seq_no is None or confirmation is None:
-                continue
-            reached: Future[BaseException | None] = Future()
-            confirmation.when_reached(seq_no, reached.complete)
-            failure = await reached.wait()
-            if confirmation.has_ended:
-                raise StaleRouting(f"{copy} is not the primary any more")
-            if failure is not None:
-                raise CopiesBehind(f"{copy} was opened with operations that its replicas have not confirmed")
+            if (seq_no := copy.in_doubt_seq_no) is not None:
+                await _wait_for_checkpoint(copy, seq_no)
+
+
+async def _wait_for_checkpoint(copy: Shard, seq_no: int) -> None:
+    """Wait until the replicas of a primary have its operations up to ``seq_no``. Raises StaleRouting, CopiesBehind."""
+    if (checkpoint := copy.global_checkpoint) is None or checkpoint.seq_no >= seq_no:
+        return
+    reached: Future[BaseException | None] = Future()
+    checkpoint.when_reached(seq_no, reached.complete)
+    failure = await reached.wait()
+    if checkpoint.has_ended:
+        raise StaleRouting(f"{copy} is not the primary any more, or has lost its replicas")
+    if failure is not None:
+        raise CopiesBehind(f"{copy} has operations that its replicas have not confirmed")
 
 
 def _is_replicated(copy: Shard) -> bool:

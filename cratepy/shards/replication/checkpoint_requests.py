@@ -44,8 +44,21 @@ class Checkpoints(msgspec.Struct, frozen=True, array_like=True):
 
 def report_checkpoints(store: ShardStore, _source: str, request: CheckpointRequest) -> Checkpoints:
     """Answer a replica's request. This needs no lease: a replica knows of any newer primary that has written."""
-    primaries = (store.shard(*shard) for shard in request.shards)
-    return Checkpoints([None if copy is None else copy.find_acknowledged_checkpoint() for copy in primaries])
+    return Checkpoints([_find_checkpoint(store.shard(*shard)) for shard in request.shards])
+
+
+def _find_checkpoint(copy: Shard | None) -> tuple[int, int] | None:
+    """Return a primary's term and global checkpoint, or None unless that covers all acknowledged writes."""
+    if copy is None or not copy.is_primary or (tracker := copy.global_checkpoint) is None:
+        return None
+    seq_no = copy.acknowledged_seq_no
+    if tracker.seq_no >= seq_no:
+        return copy.primary_term, seq_no
+    # This new primary has writes that its predecessor may have acknowledged. Its checkpoint has to pass them, and a
+    # lost copy leaves the in-sync set only once somebody waits for it.
+    if tracker.last_awaited < seq_no:
+        tracker.when_reached(seq_no, lambda _failure: None)
+    return None
 
 
 async def apply_acknowledged(cluster: ClusterService, replicas: Sequence[Shard]) -> None:

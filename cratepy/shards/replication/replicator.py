@@ -506,7 +506,7 @@ class Replicator:
         )
 
     def _watch_primaries(self) -> None:
-        """Look for slow replicas, and record the global checkpoints that no message to a replica has recorded."""
+        """Look for slow replicas, and record and send the global checkpoints that no message has carried."""
         self._check_slow_replicas()
         if node_ids := self._cluster.health.unreachable_ids:
             self._give_up_unreachable_replicas(node_ids)
@@ -514,6 +514,9 @@ class Replicator:
             if copy.is_primary:
                 with suppress(CrateError, StaleRouting):  # The refresher reports a copy that has failed.
                     copy.replication.record_own_checkpoint()
+            if (primary_state := self._primaries.get((copy.table_uuid, copy.shard))) is not None:
+                for link in primary_state.links.values():  # Its own disk or another replica may have been slow.
+                    link.wake_for_checkpoint()
 
     def _give_up_unreachable_replicas(self, node_ids: tuple[str, ...]) -> None:
         """Fail the replicas of only copies that wait behind a broken link, until the master places them elsewhere.

@@ -34,6 +34,8 @@ HEAD_RANGE_ROWS_MAX: Final = 1_048_576
 _OUTWEIGHS: Final = 3
 #: Encoding this many rows again costs little more than encoding one.
 _NEGLIGIBLE_ROWS: Final = 1_024
+#: A range of so few rows is short if it has at most this many bytes.
+_SHORT_RANGE_BYTES: Final = 256 * limits.KIB
 #: A column is encoded in advance for this many long ranges after it was last read.
 _READ_REFRESHES: Final = 32
 #: Encoding a column gathers its values, and copies them once more.
@@ -62,14 +64,15 @@ class BufferPublisher:
         #: What queries have tested in the last two heads.
         self._tested: list[set[tuple[str, str | None]]] = []
 
-    def has_slow_work(self, ranges: Sequence[LiveRange], end: int) -> bool:
-        """Return True if extending ordinary ranges up to the row ``end`` will encode columns or evict cache entries."""
-        rows = end - sum(live.segment.rows for live in ranges)
+    def has_slow_work(self, ranges: Sequence[LiveRange], buffer: WriteBuffer) -> bool:
+        """Return True if the next refresh of a buffer without a head will encode columns or evict cache entries."""
+        rows = buffer.row_count - sum(live.segment.rows for live in ranges)
         for live in reversed(ranges):
             if not rows or not _should_join(live.segment.rows, rows, limits.SEGMENT_BLOCK_ROWS):
                 break
             rows += live.segment.rows
-        return (rows > _NEGLIGIBLE_ROWS and bool(self.reads.read_at)) or len(self._replaced_keys) >= _EVICTED_TOGETHER
+        is_encoded = bool(self.reads.read_at) and not _is_short(rows, buffer)
+        return is_encoded or len(self._replaced_keys) >= _EVICTED_TOGETHER
 
     def extend(
         self, ranges: Sequence[LiveRange], buffer: WriteBuffer, *, end: int, head_end: int, dead: BitMap, layout: Layout
@@ -139,7 +142,7 @@ class BufferPublisher:
             block = BufferedBlock(buffer, first=first, end=stop, layout=layout, cache=self._cache, reads=self.reads)
             if replaced and block.keeps_indexes:
                 block.indexes = replaced[0].indexes.copy()
-            reads = self._list_recent_reads() if block.row_count > _NEGLIGIBLE_ROWS else []
+            reads = [] if _is_short(block.row_count, buffer) else self._list_recent_reads()
             if reads and LEDGER.measure_pressure(_ENCODING_COPIES * block.raw_bytes) > CRITICAL_PRESSURE:
                 reads = []  # A nearly full node leaves the encoding to the scans that need it.
             # A column that cannot be encoded must not hide the others. The scan that reads it gets the error.
@@ -182,6 +185,11 @@ def _measure(live: LiveRange) -> int:
 
 def _has_index(live: LiveRange) -> bool:
     return isinstance(live.segment, BufferedSegment) and live.segment.block.has_index
+
+
+def _is_short(rows: int, buffer: WriteBuffer) -> bool:
+    """Return True if a scan can encode the columns of so many of a buffer's rows without a noticeable delay."""
+    return rows <= _NEGLIGIBLE_ROWS and rows * buffer.ordinary_bytes <= _SHORT_RANGE_BYTES * buffer.row_count
 
 
 def _should_join(rows: int, later_rows: int, rows_max: int) -> bool:

@@ -228,7 +228,7 @@ class ShardMaintainer:
             and len(state.segments) <= limits.SEGMENTS_MAX
             and not (state.active.is_empty or self._is_segment_due(state, indexes_texts=indexes_texts))
             and not (core.change_tracker.logs_removals and (state.active.segment_deletes or state.active.dead))
-            and not core.publisher.has_slow_work(state.ranges, state.active.row_count)
+            and not core.publisher.has_slow_work(state.ranges, state.active)
         )
 
     def build_if_possible(self, *, on_frozen: Callable[[], None] = lambda: None) -> None:

@@ -47,9 +47,7 @@ async def _ask_small_queries(world: World, trips: list[object]) -> None:
         for host in (1, 2, 3, 4, 5):
             assert await node.sql(text, [f"h{host}"], [TEXT]) == [(host,)]
     assert trips == []
-    # Only a thread may refresh the shard that has this sample.
     await node.sql("INSERT INTO prometheus.samples VALUES (29500, 'a', {host = 'h1'}, 1, 0)")
-    await trio.sleep(0.9)
     assert await node.sql(text, ["h1"], [TEXT]) == [(60,)]
 
 

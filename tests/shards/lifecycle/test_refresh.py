@@ -23,7 +23,7 @@ from tests.execution.fakes import table_definition
 from tests.fake_clock import FakeClock
 from tests.named_limits import limits
 from tests.storage.shards import insert
-from tests.storage.text.texts import fulltext
+from tests.storage.text.texts import found, fulltext, match
 from tests.supervisors import make_supervisor
 
 
@@ -127,8 +127,8 @@ def test_refreshed_shards_share_one_check_for_each_interval() -> None:
     assert schedule.find_due_work(shards, 2.0) == (DueWork(), 0.75)
 
 
-def test_a_replica_is_checked_often_only_while_it_is_written_to() -> None:
-    schedule, replica = Schedule(), Shard(is_replica=True, is_refreshed=True)
+def test_a_replica_that_follows_its_primarys_refreshes_is_checked_often_only_while_it_is_written_to() -> None:
+    schedule, replica = Schedule(), Shard({"refresh_interval": 1000}, is_replica=True, is_refreshed=True)
     shards: list[Any] = [replica]
     assert [schedule.find_due_work(shards, now)[1] for now in (0.0, 1.0, 3.0)] == [0.2, 0.2, 1.0]
     replica.position, replica.is_refreshed = 11, False
@@ -321,14 +321,16 @@ def test_the_loop_refreshes_syncs_and_merges(tmp_path: Path, monkeypatch: pytest
     trio.run(main)
 
 
-def test_a_text_index_is_not_refreshed_before_its_first_search(tmp_path: Path) -> None:
+def test_a_periodic_refresh_builds_a_text_index_only_after_a_search(tmp_path: Path) -> None:
     store = ShardStore(tmp_path, clock=FakeClock())
     shard = store.open_shard(fulltext(), 0, "a", primary_term=1, create=True)
     shard.write(insert({"one": (1, "a")}))
-    assert rounds("refresh", shard, [0.0, 1.0, 2.0]) == []
-    assert sum(batch.num_rows for batch in shard.scan(["c1"])) == 1
+    shard.show_rows()
+    assert (shard.row_count(), shard.segment_count) == (1, 0)
+    assert found(shard, match("a")) == ["one"]
     shard.write(insert({"two": (2, "a")}))
-    assert rounds("refresh", shard, [0.0, 1.0]) == [1.0]
+    shard.show_rows()
+    assert (shard.row_count(), shard.segment_count) == (2, 2)
     store.close()
 
 

@@ -324,12 +324,14 @@ def test_a_search_that_needs_fresh_rows_fails_only_if_a_silent_replica_hides_ack
     checkpoint.start_tracking(shard.last_seq_no)
     shard.replication.set_global_checkpoint(checkpoint)
     shard.write(insert({"first": (1, "x"), "second": (2, "x")}))
-    shard.refresh_if_older(-1)
+    shard.sync()
+    assert not shard.needs_refresh_for_query
+    shard.refresh_for_query()
     checkpoint.advance(0)
     with pytest.raises(CopiesBehind):
-        shard.refresh_if_older(-1)
+        shard.refresh_for_query()
     checkpoint.advance(1)
-    shard.refresh_if_older(-1)
+    shard.refresh_for_query()
     assert scanned(shard, ["_id"]) == [("first",), ("second",)]
 
 

@@ -102,7 +102,8 @@ def test_a_search_on_a_full_disk_finds_the_rows_that_have_no_segment(tmp_path: P
         patch.setattr("cratepy.storage.maintenance.segment_files.write_buffer", full)
         for rows, expected in (({"a": (1, "y"), "c": (3, "x")}, "bc"), ({"c": (3, "y"), "d": (4, "x")}, "bd")):
             shard.write(insert(rows, kind="index"))
-            shard.refresh_if_older(-1)
+            shard.sync()
+            shard.refresh_for_query()
             assert sorted(found(shard, match("x"))) == list(expected)
     shard.flush()
     assert sorted(found(shard, match("x"))) == ["b", "d"]

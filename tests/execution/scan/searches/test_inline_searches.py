@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +16,11 @@ from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexedSource
 from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SortKey
 from cratepy.model.plan.plans import Phase, QueryPlan, ShardSource, StatementContext
 from cratepy.model.plan.relations import Limit, Relation, Scan, ScanColumn, Sort, TextMatch, TopKLimit, output_columns
+from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, REAL, TEXT
+from tests.execution.fakes import FakeCluster
 from tests.fake_clock import FakeClock
 from tests.named_limits import limits
 from tests.storage.shards import delete, insert, open_shard
@@ -36,6 +38,9 @@ class Store:
 
     def get(self, table_uuid: str, number: int) -> Shard | None:
         return self.shards[number] if number < len(self.shards) else None
+
+    def prepare_nowait(self, copies: Sequence[Shard]) -> bool:
+        return SearchableCopies(cluster=FakeCluster("n"), store=None).prepare_nowait(copies)
 
 
 def relation(text: Expression, *, count: Expression = TEN, offset: Expression | None = None, **match: Any) -> Relation:
@@ -144,19 +149,17 @@ def test_a_text_view_is_never_built_on_the_event_loop(shards: list[Shard]) -> No
     assert search_inline(plan, shards) == expected
 
 
-def test_a_search_idle_shard_is_refreshed_on_a_worker_thread(tmp_path: Path) -> None:
-    clock = FakeClock()
-    shard = open_shard(tmp_path / "s", definition=fulltext(), clock=clock)
+def test_new_rows_are_indexed_on_a_worker_thread(tmp_path: Path) -> None:
+    shard = open_shard(tmp_path / "s", definition=fulltext())
     shard.write(insert({"one": (1, "a")}))
     shard.refresh()
     plan = plan_of(relation(Literal("a", TEXT)), 1)
     on_threads(plan, [shard])
-    clock.advance(limits.SEARCH_IDLE_S + 1)
     found = search_inline(plan, [shard])
     assert found is not None, "nothing waits to become visible"
     assert [row[0] for row in found] == ["one"]
-    clock.advance(limits.SEARCH_IDLE_S + 1)
     shard.write(insert({"two": (2, "a")}))
+    shard.sync()
     assert search_inline(plan, [shard]) is None
     assert len(on_threads(plan, [shard])) == 2
 
