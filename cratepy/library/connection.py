@@ -23,6 +23,7 @@ from urllib.parse import unquote, urlsplit
 
 from cratepy.library.exceptions import ConnectionFailed, SqlError
 from cratepy.limits import KIB
+from cratepy.support.tls import create_client_context
 
 #: The part of a reply that becomes the message of an error, if the reply is not JSON.
 LIBRARY_ERROR_BYTES_MAX: Final = 2 * KIB
@@ -92,7 +93,9 @@ class Connection:
         if user or password:
             self.log_in_as(user or "crate", password)
         self._create_http = lambda: (
-            http.client.HTTPSConnection(hostname, port, timeout=timeout_s, context=ssl_context)
+            http.client.HTTPSConnection(
+                hostname, port, timeout=timeout_s, context=ssl_context or create_client_context()
+            )
             if parts.scheme == "https"
             else http.client.HTTPConnection(hostname, port, timeout=timeout_s)
         )

@@ -22,6 +22,7 @@ import asyncpg
 
 from cratepy.model.plan.external import SSL_MODES
 from cratepy.support.records import dataclass
+from cratepy.support.tls import create_client_context
 
 _OPTIONAL_TLS: Final = ("allow", "prefer")
 
@@ -105,7 +106,8 @@ def _tls_context(address: DatabaseAddress) -> ssl.SSLContext:
     The verifying modes trust libpq's root certificate file, and ``verify-full`` also trusts the system's certificate
     authorities.
     """
-    context = _HostnameSslContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = create_client_context(trusts_system=address.sslmode == "verify-full", kind=_HostnameSslContext)
+    assert isinstance(context, _HostnameSslContext)
     context.host = address.host
     context.check_hostname = address.sslmode == "verify-full"
     if not address.sslmode.startswith("verify"):
@@ -114,8 +116,6 @@ def _tls_context(address: DatabaseAddress) -> ssl.SSLContext:
     authorities = Path(os.environ.get("PGSSLROOTCERT") or os.path.expanduser("~/.postgresql/root.crt"))
     if address.sslmode == "verify-ca" or authorities.exists():
         context.load_verify_locations(authorities)
-    if address.sslmode == "verify-full":
-        context.load_default_certs()
     return context
 
 

@@ -21,6 +21,7 @@ from cratepy.limits import KIB
 from cratepy.model.cluster.repositories import Authority
 from cratepy.model.masking import mask_secrets
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.support.tls import create_client_context
 
 #: The request line or status line and the headers that are exchanged with an HTTP proxy.
 PROXY_HEAD_BYTES_MAX: Final = 64 * KIB
@@ -76,7 +77,7 @@ def _send(
     connection = http.client.HTTPConnection(parts.hostname, port)
     connection.sock = plain
     if is_secure:
-        connection.sock = (tls or ssl.create_default_context()).wrap_socket(plain, server_hostname=parts.hostname)
+        connection.sock = (tls or create_client_context()).wrap_socket(plain, server_hostname=parts.hostname)
     # The response keeps the socket open until the response itself is closed.
     with connection.sock:
         target = quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), safe=string.punctuation)

@@ -25,6 +25,7 @@ from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.outbound.http_client import send_post
 from cratepy.protocols.promql.alerts import encode_for_alertmanager, encode_for_webhook, with_plain_names
 from cratepy.runtime.portability import private_file
+from cratepy.support.tls import create_client_context
 
 #: The wait for each step of a request to a receiver.
 RECEIVER_TIMEOUT_S: Final = 10.0
@@ -117,7 +118,9 @@ def make_tls_context(receiver: Receiver) -> ssl.SSLContext | None:
     """Return the context for a receiver's own certificates, or None if it has none. Raises OSError and ValueError."""
     if not receiver.ca_certificate and not receiver.client_certificate:
         return None
-    context = ssl.create_default_context(cadata=receiver.ca_certificate or None)
+    context = create_client_context(trusts_system=not receiver.ca_certificate)
+    if receiver.ca_certificate:
+        context.load_verify_locations(cadata=receiver.ca_certificate)
     if receiver.client_certificate:
         with private_file(f"{receiver.client_certificate}\n{receiver.client_key}\n".encode()) as path:
             context.load_cert_chain(path, password="")  # Without a password, OpenSSL would ask the terminal for one.

@@ -9,18 +9,21 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
+import requests
 import xxhash
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags
+from requests.adapters import HTTPAdapter
 
 from cratepy import limits
 from cratepy.execution.job_metrics import CompletionEvent
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.plans import StatementContext
 from cratepy.runtime.clock import Clock
+from cratepy.support.tls import create_client_context
 
 #: The timeout of one request to the trace collector.
 TRACES_TIMEOUT_S: Final = 2
@@ -30,11 +33,25 @@ _HEADER: Final = re.compile(r"00-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})
 _COMMENTED: Final = re.compile(f"traceparent='{_HEADER.pattern}'")
 
 
+class _TlsAdapter(HTTPAdapter):
+    """Gives ``requests`` the node's TLS context, to which it adds the certificates that the exporter has chosen."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._context = create_client_context(trusts_system=False)
+
+    def build_connection_pool_key_attributes(self, *arguments: Any, **options: Any) -> Any:
+        host, pool = super().build_connection_pool_key_attributes(*arguments, **options)
+        return host, {**pool, "ssl_context": self._context}
+
+
 class Traces:
     """A node's span exporter. Its queue is bounded and drops spans while the collector is unreachable."""
 
     def __init__(self, endpoint: str, *, sample_ratio: float, node_name: str, clock: Clock) -> None:
-        self._sender = BatchSpanProcessor(OTLPSpanExporter(endpoint, timeout=TRACES_TIMEOUT_S))
+        session = requests.Session()
+        session.mount("https://", _TlsAdapter())
+        self._sender = BatchSpanProcessor(OTLPSpanExporter(endpoint, timeout=TRACES_TIMEOUT_S, session=session))
         self._resource = Resource.create({"service.name": "cratepy", "service.instance.id": node_name})
         self._ratio, self._clock = sample_ratio, clock
 

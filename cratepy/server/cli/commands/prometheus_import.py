@@ -10,7 +10,7 @@ import base64
 import http.client
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 from urllib.parse import quote, unquote, urlsplit
@@ -24,6 +24,7 @@ from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.runtime.clock import Clock
 from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.sql.promql.parser import parse_selector
+from cratepy.support.tls import create_client_context
 from cratepy.telemetry.decoders.compression import decompress
 from cratepy.telemetry.decoders.prometheus.messages import ReadRequest, ReadResponse, WriteRequest
 
@@ -40,6 +41,12 @@ _OPERATORS: Final = ("=", "!=", "=~", "!~")
 _HEADERS: Final = {"Content-Type": "application/x-protobuf", "Content-Encoding": "snappy"}
 _FIRST_WINDOW_MS: Final = 60_000
 _MESSAGE_BYTES: Final = 500
+_CONNECTIONS: Final[dict[str, Callable[..., http.client.HTTPConnection]]] = {
+    "http": http.client.HTTPConnection,
+    "https": lambda address, timeout: http.client.HTTPSConnection(
+        address, timeout=timeout, context=create_client_context()
+    ),
+}
 
 
 class Endpoint:
@@ -50,9 +57,8 @@ class Endpoint:
         self._headers = dict(_HEADERS)
         try:
             parts = urlsplit(url if "://" in url else f"http://{url}")
-            kind = {"http": http.client.HTTPConnection, "https": http.client.HTTPSConnection}[parts.scheme]
             address = parts.netloc.rpartition("@")[2]
-            self._connection = kind(address, timeout=PROMETHEUS_IMPORT_TIMEOUT_S)
+            self._connection = _CONNECTIONS[parts.scheme](address, timeout=PROMETHEUS_IMPORT_TIMEOUT_S)
         except (KeyError, ValueError, http.client.InvalidURL) as error:
             raise RequestFailed("a server needs an address like http://127.0.0.1:9090") from error
         if user is None and parts.username:
