@@ -39,8 +39,6 @@ _RESERVED_SETTINGS: Final = (
     *("path.data", "node.name", "network.", "discovery.", "cluster.initial_master_nodes"),
     *("http.port", "psql.port", "psql.enabled", "transport.port", "transport.tcp.port", "ssl.http.enabled"),
 )
-#: A caller who gives one of these settings decides who is trusted.
-_LOGIN_SETTINGS: Final = ("auth.host_based.", "auth.trust.own_user_only")
 _LOOPBACK: Final = re.compile(r"localhost|127(?:\.\d+){3}|\[::1]")
 #: The number of a refused row in the error of an upload.
 _ROW_NUMBER: Final = re.compile(r"(?<=[:;] row )\d+(?=[:,])")
@@ -57,8 +55,6 @@ def start(
     if nodes is not None and (not isinstance(nodes, int) or not 1 <= nodes <= LIBRARY_NODES_MAX):
         raise ValueError(f"nodes has to be a number from 1 to {LIBRARY_NODES_MAX}, not {nodes!r}")
     given = tuple(_format_setting(name, value) for name, value in (settings or {}).items())
-    if not any(setting.startswith(_LOGIN_SETTINGS) for setting in given):
-        given += ("auth.trust.own_user_only=true",)
     try:
         cluster = prepare_cluster(None if path is None else Path(path).expanduser().absolute(), nodes, given)
         cluster.start(level="primaries")

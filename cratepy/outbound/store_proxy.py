@@ -2,7 +2,8 @@
 
 The ``obstore`` library resolves names and follows redirects itself, and has no hook for either. A proxy is its only
 setting that sees every connection (docs/architecture/clients.md#outgoing-connections). TLS is tunnelled, so the
-library still verifies certificates. The proxy gives local processes no access that they do not already have.
+library still verifies certificates. The proxy serves only the node's system user, because servers on this machine
+take its connections for that user's.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from cratepy.errors import CrateError
 from cratepy.model.cluster.repositories import Authority
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.outbound.http_client import connect, receive_head
+from cratepy.resources.peer_users import is_own_user_blocking
 
 #: Connections that one object store has open through its proxy, and the bytes that the proxy copies at a time.
 STORE_CONNECTIONS_MAX: Final = 256
@@ -73,7 +75,8 @@ class StoreProxy:
         try:
             with client, contextlib.suppress(OSError, ValueError):
                 client.settimeout(limits.REMOTE_TIMEOUT_S)
-                self._forward(client)
+                if is_own_user_blocking(client):
+                    self._forward(client)
         finally:
             self._slots.release()
 

@@ -139,9 +139,8 @@ def run_node(
             if config.ssl_transport_mode == "on":
                 transport_files = CertificateFiles(config, used_for="other nodes")
             options = _cluster_options(config, node_name, ports, assignment)
-            cluster = ClusterService(
-                options, clock=clock, network=TcpNetwork(is_own_user_only=config.auth_trust_own_user_only)
-            )
+            network = TcpNetwork(is_own_user_only=_is_transport_for_own_user(config, options.security))
+            cluster = ClusterService(options, clock=clock, network=network)
         except DirectoryInUse as error:
             raise StartError(str(error)) from error
         except StateDamaged as error:
@@ -276,11 +275,21 @@ def _choose_transport_host(config: NodeConfig, security: TransportSecurity | Non
 
     It is loopback if the port is unprotected and the settings do not explicitly allow that.
     """
-    asked = config.transport_insecure or bool(config.ssl_transport_mode)
-    if security is None and not asked and not is_loopback(_configured_transport_host(config)):
+    if _needs_protection(config, security) and not is_loopback(_configured_transport_host(config)):
         log.info("the transport port listens on loopback only: it is unprotected, and no other node is configured")
         return "127.0.0.1"
     return _configured_transport_host(config)
+
+
+def _is_transport_for_own_user(config: NodeConfig, security: TransportSecurity | None) -> bool:
+    """Return True if only programs of this system user and of root may be nodes."""
+    asked = config.auth_trust_own_user_only
+    return _needs_protection(config, security) if asked is None else asked
+
+
+def _needs_protection(config: NodeConfig, security: TransportSecurity | None) -> bool:
+    """Return True if TLS does not protect the transport port, and the settings do not explicitly leave it open."""
+    return security is None and not config.transport_insecure and not config.ssl_transport_mode
 
 
 def _transport_security(config: NodeConfig) -> TransportSecurity | None:
@@ -528,6 +537,7 @@ class _Node:
             roles=lambda: self._cluster.state.roles,
             clock=services.clock,
             rules=self._rules,
+            trusts_only_own_user=self._config.auth_trust_own_user_only is True,
             cluster_uuid=lambda: self._cluster.state.coordination.cluster_uuid,
             http_default_user=self._config.auth_trust_http_default_user,
             own_hosts=_own_hosts(self._config),
@@ -547,7 +557,7 @@ class _Node:
             authenticator=authenticator,
             tls=self._make_tls_getter("http", is_wanted=self._config.ssl_http_enabled),
         )
-        http.checks_system_users = self._config.auth_trust_own_user_only
+        http.own_user_only = self._config.auth_trust_own_user_only
         self._listeners.append(http)
         await nursery.start(http.serve, self._ports.http.listeners)
         _log_address(http_log, host, self._ports.http)
@@ -557,7 +567,7 @@ class _Node:
                 authenticator=authenticator,
                 tls=self._make_tls_getter("psql", is_wanted=self._config.ssl_psql_enabled),
             )
-            postgres.checks_system_users = self._config.auth_trust_own_user_only
+            postgres.own_user_only = self._config.auth_trust_own_user_only
             postgres.ingest_counts = self._execution.ingest_counts
             self._listeners.append(postgres)
             await nursery.start(postgres.serve, self._ports.psql.listeners)

@@ -26,7 +26,7 @@ data:
     cluster.initial_master_nodes: [cratepy-0, cratepy-1, cratepy-2]
     # Two pods that have lost their volumes would otherwise form a second cluster.
     cluster.bootstrap_wait_for_all: true
-    # By default all of 127.0.0.0/8 is trusted, from where the sidecar of a service mesh may forward remote clients.
+    # A service mesh may forward remote clients as root from other addresses in 127.0.0.0/8, so only one is trusted.
     auth.host_based.config:
       0: {user: crate, address: 127.0.0.1, method: trust}
       99: {method: password}

@@ -2,7 +2,8 @@
 
 The opening side sends a Hello (protocol version, cluster name, node ids), and gets a Welcome or a refusal. Both sides
 log the reason for a refusal. With a :class:`TransportSecurity`, TLS comes first, so an unauthenticated peer can send
-nothing else. Once the first socket is welcomed, the connection's other sockets follow, each with its own handshake.
+nothing else. Both sides also ask the :class:`Network` whether it admits the other's system user. Once the first socket
+is welcomed, the connection's other sockets follow, each with its own handshake.
 
 Each socket is a *wire*, and has a position in its connection, from 0 (:mod:`.wire_set`). A Hello gives that position as
 ``wire``, and the number that all wires of the connection share as ``connection``. That number is 0 from a node of an
@@ -50,6 +51,9 @@ TRANSPORT_STRANGERS_MAX: Final = 256
 TRANSPORT_SILENCE_S: Final = 10.0
 #: The reason with which a process refuses its own connection.
 REACHED_ITSELF = "it is this node's own address"
+_SECRET_HINT: Final = (
+    "if a node there has a [cluster.secret] or runs as another system user, both need the same [cluster.secret]"
+)
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -106,7 +110,7 @@ class Handshakes:
                 wire.close("handshake failed")
             if not isinstance(error, (WireBroken, FrameError)):
                 raise
-            hint = "" if self.security else "; if there is a node with a [cluster.secret], this one needs the same"
+            hint = "" if self.security else f"; {_SECRET_HINT}"
             raise HandshakeRefused(f"no cratepy transport answers there: {error}{hint}") from error
         age_s = welcome.earlier_node_age_s
         self._legacy_nodes.record_sighting(age_s)
@@ -160,6 +164,9 @@ class Handshakes:
             raise HandshakeRefused(f"refused: {decode_body(frames[0].body, Refused).reason}")
         if len(frames) != 1 or frames[0].kind is not Kind.WELCOME:
             raise FrameError(f"unexpected {frames[0].kind.name} frame in reply to the handshake")
+        # Otherwise any user could listen at the address of a node that is down, and be sent its rows.
+        if not await self._network.admits(wire.stream):
+            raise HandshakeRefused(f"no program of this system user answers there; {_SECRET_HINT}")
         welcome = decode_body(frames[0].body, Welcome)
         wire.decoder.body_bytes_max = limits.TRANSPORT_FRAME_BYTES_MAX
         wire.detect_silence(TRANSPORT_SILENCE_S)
@@ -179,6 +186,8 @@ class Handshakes:
             # If too many handshakes are pending, the scope of the oldest is cancelled.
             forget = self._unauthenticated.add(scope, at_most=TRANSPORT_STRANGERS_MAX)
             try:
+                if not await self._network.admits(wire.stream):
+                    raise WireBroken("the peer is no program of this system user")
                 if self.security is not None:
                     context = self.security.select_server_context(allow_legacy=self._legacy_nodes.are_expected)
                     await wire.start_tls(SecureChannel(context, is_server=True))

@@ -16,7 +16,7 @@ from typing import Protocol
 import trio
 
 from cratepy.cluster.transport.acceptor import Acceptor
-from cratepy.cluster.transport.peer_users import is_own_user
+from cratepy.resources.peer_users import is_own_user
 from cratepy.runtime import portability
 
 Address = tuple[str, int]
@@ -75,6 +75,9 @@ class Network(Protocol):
     async def resolve(self, host: str) -> Sequence[str]:
         """Return all IP addresses of a host name. Raise OSError on failure."""
 
+    async def admits(self, stream: ByteStream) -> bool:
+        """Return True if the program at the other end may be a node. It must have accepted the connection already."""
+
 
 class TcpStream:
     """A `ByteStream` over a connected socket, which it owns."""
@@ -97,6 +100,9 @@ class TcpStream:
             portability.limit_unacknowledged_time(self._socket, timeout_s)
         _enable_tcp_option(self._socket, socket.SOL_SOCKET, socket.SO_KEEPALIVE)
 
+    async def is_own_user(self) -> bool:
+        return await is_own_user(self._socket)
+
     def close(self) -> None:
         trio.lowlevel.notify_closing(self._socket)
         self._socket.close()
@@ -105,20 +111,13 @@ class TcpStream:
 class TcpListener:
     """A `Listener` over a listening TCP socket."""
 
-    def __init__(self, listener: socket.socket, *, is_own_user_only: bool = False) -> None:
+    def __init__(self, listener: socket.socket) -> None:
         self._listener = listener
-        self._is_own_user_only = is_own_user_only
         self._acceptor = Acceptor(listener)
         self.port: int = listener.getsockname()[1]
 
     async def accept(self) -> TcpStream:
-        while True:
-            with contextlib.ExitStack() as refusal:
-                connection = refusal.enter_context(await self._acceptor.accept())
-                if not self._is_own_user_only or await is_own_user(connection):
-                    refusal.pop_all()
-                    return TcpStream(connection)
-            await trio.lowlevel.checkpoint()
+        return TcpStream(await self._acceptor.accept())
 
     def close(self) -> None:
         self._listener.close()
@@ -127,7 +126,7 @@ class TcpListener:
 class TcpNetwork:
     """The `Network` that uses the operating system's TCP sockets.
 
-    With ``is_own_user_only``, it accepts only connections from this system user on this machine.
+    With ``is_own_user_only``, it admits only programs of this system user and of root on this machine.
     """
 
     def __init__(self, *, is_own_user_only: bool = False) -> None:
@@ -148,7 +147,7 @@ class TcpNetwork:
                 if error.errno != errno.EADDRINUSE:
                     raise
                 continue
-            return TcpListener(listener, is_own_user_only=self._is_own_user_only)
+            return TcpListener(listener)
         tried = f"port {ports[0]} is" if len(ports) == 1 else f"ports {ports[0]}-{ports[-1]} are"
         raise OSError(errno.EADDRINUSE, f"no free transport port on {host}: {tried} taken (transport.port)")
 
@@ -164,6 +163,9 @@ class TcpNetwork:
             return [str(entry[4][0]) for entry in await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
         except ValueError as error:
             raise socket.gaierror(socket.EAI_NONAME, f"not a host name: {error}") from error
+
+    async def admits(self, stream: ByteStream) -> bool:
+        return not self._is_own_user_only or (isinstance(stream, TcpStream) and await stream.is_own_user())
 
 
 def _enable_tcp_option(sock: socket.socket, level: int, option: int) -> None:

@@ -104,6 +104,10 @@ class Wire:
             with contextlib.suppress(OSError):  # the alert is best effort
                 self._stream.send(memoryview(data))
 
+    @property
+    def stream(self) -> ByteStream:
+        return self._stream
+
     def detect_silence(self, timeout_s: float) -> None:
         """Make the kernel break the connection if sent bytes stay unacknowledged for ``timeout_s`` seconds."""
         self._stream.detect_silence(timeout_s)

@@ -108,7 +108,8 @@ class NodeConfig:
     auth_trust_http_default_user: str = "crate"
     #: Additional host names under which a browser is trusted. ``*`` in a name matches any text.
     auth_trust_http_allowed_hosts: tuple[str, ...] = ()
-    auth_trust_own_user_only: bool = False
+    #: None applies the restriction only where trust rests on a loopback address.
+    auth_trust_own_user_only: bool | None = None
     #: The ``gateway.*`` settings that were set, keyed by field of ``GatewayOptions``.
     gateway: Mapping[str, Any] = field(default_factory=dict)
     cluster_no_master_block: str = ""
@@ -656,8 +657,10 @@ _DECLARATIONS: Final = (
         "Further host names under which a browser without credentials is trusted. An asterisk matches any text.",
     ),
     _declare(
-        "auth.trust.own_user_only", "auth_trust_own_user_only", _parse_boolean, "false",
-        "Whether only programs of the system user who runs the node, on its machine, are trusted as clients and nodes.",
+        "auth.trust.own_user_only", "auth_trust_own_user_only", _parse_boolean, None,
+        "Whether only programs of the node's system user and of root, on its machine, are trusted as clients and "
+        "nodes. Unset, this holds for rules that trust a loopback address, and for nodes without a secret or "
+        "certificates.",
     ),
     _declare(
         "cluster.no_master_block", "cluster_no_master_block", _parse_no_master_block, None,

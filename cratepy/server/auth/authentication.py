@@ -56,6 +56,8 @@ RESOLVER_LOOKUPS_MAX: Final = 8
 
 Roles = Callable[[], Mapping[str, Role]]
 _NONCE_BYTES: Final = 18
+#: The rules while host-based authentication is disabled. The second is for clients that the first may not trust.
+_TRUST_ALL: Final = (Rule(method="trust"), Rule(method="password"))
 
 
 @dataclass(slots=True)
@@ -67,7 +69,11 @@ class _Failures:
 
 
 class Authenticator:
-    """Checks the credentials of a node's clients. If ``rules`` is None, every existing user is trusted."""
+    """Checks the credentials of a node's clients. If ``rules`` is None, every existing user is trusted.
+
+    A rule that trusts some addresses does not apply to other system users. With ``trusts_only_own_user``, neither does
+    one that trusts all.
+    """
 
     def __init__(
         self,
@@ -75,6 +81,7 @@ class Authenticator:
         roles: Roles,
         clock: Clock,
         rules: Sequence[Rule] | None = DEFAULT_RULES,
+        trusts_only_own_user: bool = False,
         cluster_uuid: Callable[[], str] = str,
         http_default_user: str = SUPERUSER,
         own_hosts: Sequence[str] = (),
@@ -84,7 +91,8 @@ class Authenticator:
         self.console_logins = console_logins
         self._roles = roles
         self._clock = clock
-        self._rules = rules
+        self._rules = _TRUST_ALL if rules is None else rules
+        self._trusts_only_own_user = trusts_only_own_user
         self._cluster_uuid = cluster_uuid
         #: The user of an HTTP request without credentials.
         self.http_default_user = http_default_user
@@ -108,27 +116,38 @@ class Authenticator:
         """Return the authentication method of the first rule that matches the client.
 
         Return ``trust`` if host-based authentication is disabled. A rule whose DNS lookup times out is skipped. Raises
-        Unauthorized if no rule matches.
+        Unauthorized if no rule matches, or if only the client's system user keeps it from being the superuser.
         """
-        if self._rules is None:
-            return "password" if client.is_other_user else "trust"
+        is_trust_withheld = False
         for rule in self._rules:
-            if client.is_other_user and rule.method == "trust":
+            if not await self._matches(rule, client):
                 continue
-            if rule.needs_dns_lookup:
-                with trio.move_on_after(RESOLVER_WAIT_S) as scope:
-                    found = await trio.to_thread.run_sync(
-                        rule.matches, client, abandon_on_cancel=True, limiter=self._lookups
-                    )
-                if scope.cancelled_caught or not found:
-                    continue
-            elif not rule.matches(client):
-                continue
-            return rule.method
+            if rule.method == "trust" and not self._may_trust(rule, client):
+                is_trust_withheld = True
+            elif is_trust_withheld and rule.method == "password" and client.user == SUPERUSER:
+                break  # The superuser has no password, and a prompt for one would hide the advice.
+            else:
+                return rule.method
+        if is_trust_withheld:
+            raise Unauthorized(
+                f'trust authentication failed for user "{client.user}": only the system user who runs the node needs '
+                "no password. Log in with a user name and a password. To create them, run cratepy shell as that system "
+                "user, or on Linux as root, and enter: CREATE USER admin WITH (password = '...'); GRANT ALL TO admin"
+            )
         raise Unauthorized(
             f'No rule of auth.host_based lets in user "{client.user}" from {client.address or "this machine"} by '
             f"{client.protocol}"
         )
+
+    async def _matches(self, rule: Rule, client: Client) -> bool:
+        if not rule.needs_dns_lookup:
+            return rule.matches(client)
+        with trio.move_on_after(RESOLVER_WAIT_S):
+            return await trio.to_thread.run_sync(rule.matches, client, abandon_on_cancel=True, limiter=self._lookups)
+        return False
+
+    def _may_trust(self, rule: Rule, client: Client) -> bool:
+        return not client.is_other_user or (rule.is_for_every_address and not self._trusts_only_own_user)
 
     def trusts_browser_at(self, host: str) -> bool:
         """Return True if the method ``trust`` may apply to a browser that requests this host.

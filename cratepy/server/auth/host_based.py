@@ -2,8 +2,9 @@
 address and protocol.
 
 The first matching rule applies, and a client that matches no rule is rejected. The default is CrateDB's shipped
-configuration: ``crate`` is trusted on this machine and every other client needs a password. Source: CrateDB's docs,
-"Host-Based Authentication".
+configuration: ``crate`` is trusted on this machine and every other client needs a password. Unlike in CrateDB, an
+address on loopback stands only for the node's system user and root. Source: CrateDB's docs, "Host-Based
+Authentication".
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class Client:
     address: str
     protocol: str
     is_encrypted: bool = False
-    #: True if ``auth.trust.own_user_only`` keeps the method ``trust`` from this client.
+    #: True if the client's system user was checked, and is not known to be the node's own or root.
     is_other_user: bool = False
 
 
@@ -64,6 +65,12 @@ class Rule:
             and self.ssl in ("optional", "on" if client.is_encrypted else "off")
             and (not self.address or _matches_address(self.address, client.address))
         )
+
+    @property
+    def is_for_every_address(self) -> bool:
+        """Return True if the rule has no address, or a network such as ``0.0.0.0/0``."""
+        network = _parse_network(self.address)
+        return not self.address or (network is not None and network.prefixlen == 0)
 
     @property
     def needs_dns_lookup(self) -> bool:
@@ -117,8 +124,8 @@ def get_exposure_warning(rules: Sequence[Rule] | None, *, has_passwords: bool) -
         )
     if not has_passwords and methods[""] <= {"password"}:
         return (
-            "only clients on this machine can log in, because no user has a password. On this machine, run: "
-            "CREATE USER admin WITH (password = '…'); GRANT ALL TO admin"
+            "only clients on this machine can log in, because no user has a password. On this machine, as root or "
+            "the node's system user, run: CREATE USER admin WITH (password = '…'); GRANT ALL TO admin"
         )
     return ""
 

@@ -58,8 +58,8 @@ class ClientListener(ABC):
         self._memory = memory
         self._connections_max = connections_max
         self._unauthenticated = UnauthenticatedConnections()
-        #: If this is set, each client is checked for ``auth.trust.own_user_only``.
-        self.checks_system_users = False
+        #: ``auth.trust.own_user_only``: the system user is checked for all clients, for none, or if None on loopback.
+        self.own_user_only: bool | None = False
         #: If these are set, they count the senders of other protocols.
         self.ingest_counts: IngestCounts | None = None
         self.counts = ConnectionCounts()
@@ -159,7 +159,7 @@ class ClientListener(ABC):
         self.counts.open += 1
         self.counts.total += 1
         try:
-            if self.checks_system_users:
+            if self.own_user_only or (self.own_user_only is None and is_local(client.peer_address)):
                 await client.check_system_user()
             await self._serve_client(client)
         except ClientGone:

@@ -29,10 +29,10 @@ from typing import Final, Protocol
 import trio
 
 from cratepy import limits
-from cratepy.cluster.transport.peer_users import is_own_user
 from cratepy.cluster.transport.security import SecureChannel
 from cratepy.errors import TooManyRequests
 from cratepy.resources import machine
+from cratepy.resources.peer_users import is_own_user
 from cratepy.runtime import portability
 from cratepy.server.net.portable_poll import PortablePoll
 from cratepy.statements.client_memory import ClientMemory, Holding, Pace
@@ -130,7 +130,7 @@ class ClientSocket:
         #: True if the client got one of the file descriptors reserved for translogs and segments, so it must be
         #: refused.
         self.uses_reserved_descriptor = machine.is_reserved_descriptor(client.fileno())
-        #: True if :meth:`check_system_user` has found that the client is not run by the user of this process.
+        #: True if :meth:`check_system_user` has found that the client is run by neither this user nor root.
         self.is_other_user = False
         #: What the client has sent first, within TLS once that has begun.
         self.first_bytes = b""

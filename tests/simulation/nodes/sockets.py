@@ -290,6 +290,9 @@ class HostNetwork:
     async def resolve(self, host: str) -> list[str]:
         return [host]
 
+    async def admits(self, stream: Stream) -> bool:
+        return True
+
     async def connect(self, address: Address) -> Stream:
         network, (target, _) = self._network, address
         await trio.sleep(network.delay())
