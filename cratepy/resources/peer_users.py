@@ -37,7 +37,7 @@ _REPLY: Final = struct.Struct("=4xH10x xB2x 48x 12xII")
 #: Linux's TCP_SYN_SENT and TCP_LISTEN. A lookup also finds these sockets, which are not part of any connection.
 _UNCONNECTED_STATES: Final = (2, 10)
 
-_searches: Final = trio.lowlevel.RunVar[trio.CapacityLimiter]("process searches")
+_searches: Final = trio.lowlevel.RunVar[trio.CapacityLimiter | None]("process searches", None)
 _recent_pids: Final = deque[int](maxlen=RECENT_PEERS_MAX)
 
 type _Endpoint = tuple[str, int]
@@ -47,7 +47,7 @@ async def is_own_user(connection: socket.socket) -> bool:
     """Return True if the peer is a process of this user or of root on this machine."""
     if (answer := _ask_kernel(connection)) is not None:
         return answer
-    if (limiter := _searches.get(None)) is None:
+    if (limiter := _searches.get()) is None:
         _searches.set(limiter := limit_threads("process searches", PROCESS_SEARCHES_MAX))
     return await trio.to_thread.run_sync(_search_processes, connection, abandon_on_cancel=True, limiter=limiter)
 

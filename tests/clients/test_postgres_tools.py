@@ -107,12 +107,14 @@ STATEMENTS = (
 
 def test_postgres_fdw_imports_reads_and_writes_with_the_answers_of_a_local_table(node):
     node.sql(ITEMS)
+    node.sql("CREATE USER linked PASSWORD 'secret'")  # PostgreSQL may run as another system user.
+    node.sql("GRANT ALL TO linked")
     with postgres_server() as server, psycopg.connect(server.dsn, autocommit=True) as postgres:
         postgres.execute(f"""
             CREATE SCHEMA shop; {ITEMS}; CREATE EXTENSION postgres_fdw;
             CREATE SERVER far FOREIGN DATA WRAPPER postgres_fdw
                 OPTIONS (host '127.0.0.1', port '{node.psql_port}', dbname 'crate');
-            CREATE USER MAPPING FOR postgres SERVER far OPTIONS (user 'crate');
+            CREATE USER MAPPING FOR postgres SERVER far OPTIONS (user 'linked', password 'secret');
             IMPORT FOREIGN SCHEMA shop FROM SERVER far INTO public""")
         for statement in STATEMENTS:
             far, local = (postgres.execute(statement.format(table)) for table in ("public.items", "shop.items"))

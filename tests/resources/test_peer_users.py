@@ -18,7 +18,7 @@ from cratepy.runtime import portability
 def _way(request, monkeypatch):
     if request.param == "kernel":
         if sys.platform != "linux":
-            pytest.skip("only Linux has sock_diag")
+            pytest.skip("needs the calls that only Linux has")
         monkeypatch.setattr(portability, "IS_LINUX", True)
         monkeypatch.setattr(psutil, "pids", lambda: pytest.fail("the processes were searched"))
     elif request.param == "portable":

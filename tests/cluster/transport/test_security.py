@@ -104,7 +104,7 @@ def test_another_secret_authority_or_none_is_refused(certificates: dict[str, Pat
         (theirs, ours, "not the same"),
         (_of(certificates, "theirs", "ours"), ours, "not the same"),
         (from_secret(SECRET), ours, "not the same"),
-        (None, from_secret(SECRET), "this one needs the same"),
+        (None, from_secret(SECRET), "both need the same"),
         (from_secret(SECRET), None, ""),
     ):
         answer = _talks(a, b)

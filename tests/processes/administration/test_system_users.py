@@ -11,6 +11,7 @@ import pytest
 
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.outbound.store_proxy import StoreProxy
+from cratepy.runtime import portability
 from harness.processes import Cluster, polls
 
 pytestmark = [
@@ -108,7 +109,7 @@ def _become(user):
     try:
         subprocess.run([*prefix, sys.executable, "-c", "import cratepy"], capture_output=True, check=True)
     except OSError, subprocess.CalledProcessError:
-        pytest.skip("another user cannot run this installation")
+        pytest.skip(f"this user cannot run {' '.join(prefix)}")
     return prefix
 
 
@@ -125,7 +126,7 @@ def _hand_over(node, user):
     os.chown(node.data, user, user)
 
 
-@pytest.mark.skipif(os.environ.get("CRATEPY_PORTABLE") == "1", reason="only Linux recognizes root")
+@pytest.mark.skipif(not portability.IS_LINUX, reason="needs the calls that only Linux has")
 @pytest.mark.parametrize("processes", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_a_default_node_trusts_its_own_user_and_root_and_tells_others_how_to_log_in(shared_directory, processes):
     cluster = Cluster(shared_directory, size=1, processes=processes)
