@@ -7,6 +7,7 @@ from typing import Any, Final
 from unittest import mock
 
 import pytest
+import trio
 
 from cratepy.errors import CrateError
 from cratepy.execution.scan.lookups import few_rows
@@ -37,6 +38,7 @@ async def load(node: Process, rows: int) -> None:
     await node.sql("CREATE INDEX ON t (name)")
     await node.sql(_INSERT.format(rows - 1))
     await node.sql("OPTIMIZE TABLE t")
+    await trio.sleep(15)  # A write that meets a flush or a recovery reads its rows once more.
 
 
 @pytest.mark.parametrize(("nodes", "rows"), [(1, 600), (1, 9_000), (3, 600), (3, 9_000)])

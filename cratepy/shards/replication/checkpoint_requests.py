@@ -9,14 +9,12 @@ A replica that has applied its whole log needs no message.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 import trio
 
-from cratepy.errors import PeerUnavailable, RequestTimeout
 from cratepy.runtime.future import Future
 from cratepy.runtime.tasks import run_in_thread
 
@@ -29,6 +27,8 @@ CHECKPOINTS: Final = "replica/checkpoints"
 #: How often a replica that waits for its primary's answer checks whether it still needs one, and asks again.
 CHECKPOINT_POLL_S: Final = 0.05
 
+_Answers = list[tuple[int, int] | None]
+
 
 class CheckpointRequest(msgspec.Struct, frozen=True, array_like=True):
     """Asks for the global checkpoints of some primaries, each given by its table's uuid and its shard number."""
@@ -39,7 +39,7 @@ class CheckpointRequest(msgspec.Struct, frozen=True, array_like=True):
 class Checkpoints(msgspec.Struct, frozen=True, array_like=True):
     """The primary term and global checkpoint of each shard in a request, or None where the node cannot tell yet."""
 
-    checkpoints: list[tuple[int, int] | None]
+    checkpoints: _Answers
 
 
 def report_checkpoints(store: ShardStore, _source: str, request: CheckpointRequest) -> Checkpoints:
@@ -70,13 +70,11 @@ async def apply_acknowledged(cluster: ClusterService, replicas: Sequence[Shard])
     while pending:
         for asked, reply in _ask_primaries(cluster, list(pending)):
             while not reply.is_complete and any(_lags(replica, pending[replica]) for replica in asked):
-                with trio.move_on_after(CHECKPOINT_POLL_S), suppress(PeerUnavailable, RequestTimeout):
+                with trio.move_on_after(CHECKPOINT_POLL_S):
                     await reply.wait()
-            if reply.is_complete:
-                with suppress(PeerUnavailable, RequestTimeout):
-                    for replica, checkpoint in zip(asked, (await reply.wait()).checkpoints, strict=True):
-                        if checkpoint is not None and await _apply(replica, *checkpoint):
-                            del pending[replica]
+            for replica, checkpoint in zip(asked, await reply.wait() if reply.is_complete else (), strict=False):
+                if checkpoint is not None and await _apply(replica, *checkpoint):
+                    del pending[replica]
         pending = {replica: seq_no for replica, seq_no in pending.items() if _lags(replica, seq_no)}
         if pending:
             await trio.sleep(CHECKPOINT_POLL_S)
@@ -87,8 +85,11 @@ def _lags(replica: Shard, seq_no: int) -> bool:
     return replica.last_seq_no < seq_no and replica.has_unapplied_operations and not replica.is_closing
 
 
-def _ask_primaries(cluster: ClusterService, replicas: Sequence[Shard]) -> list[tuple[list[Shard], Future[Checkpoints]]]:
-    """Send one request to each node that has primaries of the replicas. Leave out those that cannot be asked now."""
+def _ask_primaries(cluster: ClusterService, replicas: Sequence[Shard]) -> list[tuple[list[Shard], Future[_Answers]]]:
+    """Send one request to each node that has primaries of the replicas, if it can be asked now.
+
+    A request that fails has no answers.
+    """
     by_node: dict[str, list[Shard]] = {}
     for replica in replicas:
         table = cluster.state.tables.get(replica.table_uuid)
@@ -100,7 +101,7 @@ def _ask_primaries(cluster: ClusterService, replicas: Sequence[Shard]) -> list[t
         request = CheckpointRequest([(replica.table_uuid, replica.shard) for replica in asked])
         reply = cluster.transport.request_nowait(node_id, CHECKPOINTS, request, reply_type=Checkpoints)
         if reply is not None:
-            sent.append((asked, reply))
+            sent.append((asked, reply.then(lambda found, error: [] if error else found.checkpoints)))
     return sent
 
 
