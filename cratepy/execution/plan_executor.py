@@ -58,6 +58,7 @@ from cratepy.model.cluster.retention_losses import warn_of_new_losses
 from cratepy.model.cluster.rollup_sources import is_older_copy
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.hidden_values import hiding_sources
 from cratepy.model.plan.plans import (
     AddColumnsPlan,
     ChangeHistoryPlan,
@@ -320,7 +321,8 @@ class PlanExecutor:
                 return await self.views.create(plan.command)
             case RefreshViewPlan():
                 assert self.views is not None
-                return await self.views.refresh(plan.view_oid, has_data=plan.has_data)
+                with hiding_sources(plan.view, state, context.user):
+                    return await self.views.refresh(plan.view_oid, has_data=plan.has_data)
             case ChangeHistoryPlan():
                 assert self.history is not None
                 return await self.history.change(plan, lambda write: self.execute(write, compiled, context))

@@ -29,6 +29,7 @@ from cratepy.execution.rows.batch_expressions import evaluate_on_arrays
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
 from cratepy.execution.system.tables import SystemTables
+from cratepy.execution.system.view import DescribedView
 from cratepy.execution.writes.rows.conversion import convert_rows
 from cratepy.model.catalog.inferred_types import is_declared_untyped
 from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
@@ -173,7 +174,7 @@ class StatementServices:
         self.statistics = PlannerStatistics(
             cluster=cluster, store=self.store, row_counts=self.row_counts, workers=self.shards.workers, clock=clock
         )
-        self._described: tuple[int, dict[RelationName, tuple[tuple[str, DataType], ...]]] = (-1, {})
+        self._described: tuple[int, dict[RelationName, DescribedView]] = (-1, {})
         compiler = Compiler(
             partial(compile_text, statistics=self.statistics.look_up, chars_max=statement_chars_max),
             cluster=cluster,
@@ -324,7 +325,7 @@ class StatementServices:
             busy_nodes=self.row_counts.busy_nodes,
         )
 
-    def _describe_view(self, view: ViewDefinition, state: ClusterState) -> tuple[tuple[str, DataType], ...]:
+    def _describe_view(self, view: ViewDefinition, state: ClusterState) -> DescribedView:
         """Return the columns of a view, cached until the cluster state changes.
 
         A view whose tables are gone has none.
@@ -337,7 +338,7 @@ class StatementServices:
             described[view.name] = self._compile_view_columns(view)
         return described[view.name]
 
-    def _compile_view_columns(self, view: ViewDefinition) -> tuple[tuple[str, DataType], ...]:
+    def _compile_view_columns(self, view: ViewDefinition) -> DescribedView:
         """Return the names and types of a view's columns, or none if it does not compile.
 
         The view's query runs as its owner, so ``SELECT *`` does not reveal the columns of a table that the owner may no
@@ -349,8 +350,9 @@ class StatementServices:
             work = partial(self._compile, query, session, (), self._cluster.state)
             (compiled,) = budget_for_compiling().run(run_compiler, work)
         except CrateError:
-            return ()
-        return tuple((column.name, column.type) for column in compiled.columns or ())
+            return DescribedView()
+        columns = tuple((column.name, column.type) for column in compiled.columns or ())
+        return DescribedView(columns, compiled.filtered_relations)
 
 
 def _keep_described_text(described: CompiledStatement, new: CompiledStatement) -> CompiledStatement:

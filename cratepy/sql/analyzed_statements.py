@@ -261,8 +261,9 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     #: Those of them that lock their rows.
     lockings: dict[int, AnalyzedLocking] = {}
     path_notes: PathNotes = {}
-    #: True if the statement reads a view that hides rows from its user.
+    #: True if the statement meets rows that its user may not read.
     has_hidden_rows: bool = False
+    filtered_relations: tuple[RelationName, ...] = ()
 
 
 def wrap_plan(plan: Plan, tag: str) -> tuple[AnalyzedStatement, str]:

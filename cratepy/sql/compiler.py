@@ -189,6 +189,7 @@ def compile_text(
                 sees_blob_parts=session.sees_blob_parts,
                 is_ingest=session.is_ingest,
                 refusal=_find_refusal(planned.plan, analysis.tag, catalog),
+                filtered_relations=analysis.filtered_relations,
                 changes_audit_log=changes_audit_log(planned.plan),
                 path_notes=own_paths.path_notes,
                 shape=_describe_shape(parsed, planned.plan, catalog, has_hidden_rows=analysis.has_hidden_rows),

@@ -37,6 +37,7 @@ from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.service import ExecutionService
 from cratepy.execution.short_fragments import ShortFragments
 from cratepy.execution.system.tables import SystemTables
+from cratepy.execution.system.view import DescribedView
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.commands import Command
@@ -566,7 +567,7 @@ async def _start_server(
         outside=outside,
         engine=engine(option.data_path / "tmp"),
         clock=clock,
-        system_tables=SystemTables(describe_view=lambda view, state: ()),
+        system_tables=SystemTables(describe_view=lambda view, state: DescribedView()),
         spill_path=option.data_path / "tmp",
     )
     scope = trio.CancelScope()

@@ -11,11 +11,13 @@ import trio
 
 from cratepy.model.catalog.names import SUPERUSER
 from tests.nightly.progress import report_progress
+from tests.privileges import planted
 from tests.privileges.checking import check_catalog_functions, check_statements, check_system_tables, find_leaks
 from tests.privileges.node import start_node
 from tests.privileges.statements import STATEMENTS
 from tests.privileges.users import FIXED_USERS, User, draw_user
 
+_FIXED_USERS = (*FIXED_USERS, *planted.BLIND_USERS)
 #: Even for the superuser these leave no trace in the cluster state, in rows or in the reply.
 _WITHOUT_TRACE = (
     "REFRESH",
@@ -36,7 +38,9 @@ async def _check_user(user: User) -> list[str]:
     async with start_node() as node:
         await node.run(user.write_script())
         checks = (check_system_tables, check_catalog_functions, check_statements)
-        return [fault for check in checks for fault in await check(node, user)]
+        faults = [fault for check in checks for fault in await check(node, user)]
+    async with start_node(planted.SETUP) as node:
+        return faults + await planted.check_secrets(node, user)
 
 
 async def _check_trace(script: str) -> list[str]:
@@ -56,7 +60,7 @@ async def _run(seeds: range, *, checks_traces: bool, deadline: float) -> int:
     for script in scripts:
         if not script.startswith(_WITHOUT_TRACE):
             faults += _report(await _check_trace(script))
-    for user in FIXED_USERS:
+    for user in _FIXED_USERS:
         faults += _report(await _check_user(user))
     for seed in seeds:
         faults += _report(await _check_user(draw_user(seed)))
@@ -64,7 +68,7 @@ async def _run(seeds: range, *, checks_traces: bool, deadline: float) -> int:
         if time.monotonic() > deadline:
             break
     report_progress(random_users, "random users")
-    print(f"{len(FIXED_USERS)} fixed and {random_users} random users, {len(STATEMENTS)} statements, {faults} faults")
+    print(f"{len(_FIXED_USERS)} fixed and {random_users} random users, {len(STATEMENTS)} statements, {faults} faults")
     return 1 if faults else 0
 
 

@@ -19,7 +19,7 @@ from tests.privileges.statements import PROTECTED, STATEMENTS
 from tests.privileges.users import User
 
 #: AL shows other users' statements and errors in these tables, and those name tables.
-_STATEMENT_LOGS = (
+STATEMENT_LOGS = (
     "sys.jobs",
     "sys.jobs_log",
     "sys.operations_log",
@@ -33,8 +33,7 @@ def find_leaks(user: User, script: str, reply: str) -> list[str]:
     """Return the words of a reply that belong to a hidden object and that the statement did not contain."""
     hidden = [name.rpartition(".")[2] for name in PROTECTED if not user.sees(name)]
     for table in ("wages", "shifts"):
-        can_read = user.may("DQL", f"vault.{table}") or user.may("DML", f"vault.{table}")
-        hidden += [] if can_read else [f"{table}_value"]
+        hidden += [] if user.may("DQL", f"vault.{table}") else [f"{table}_value"]
     words = set(re.findall(r"\w+", reply)) - set(re.findall(r"\w+", script))
     return sorted(word for word in words if any(name in word for name in hidden))
 
@@ -64,7 +63,7 @@ async def check_system_tables(node: LocalNode, user: User) -> list[str]:
     """
     faults = []
     for name in map(str, system_tables()):
-        if name not in _STATEMENT_LOGS or not user.may("AL"):
+        if name not in STATEMENT_LOGS or not user.may("AL"):
             reply = await node.attempt(f"SELECT * FROM {name}", user.name)
             if leaks := find_leaks(user, "", reply):
                 faults.append(f"{user.name}: {name} shows {leaks}")

@@ -72,7 +72,7 @@ class LocalNode:
                 replies.append(await _execute(session, text, replies))
             except CrateError as error:
                 session.fail(error)
-                replies.append(f"ERROR {error.sqlstate} {error.labelled}")
+                replies.append(describe_error(error))
         if session is not user:
             await session.aclose()
         return " ".join(map(str, replies))
@@ -95,6 +95,12 @@ class LocalNode:
         for name in names:
             data[name] = sorted(map(str, await self.run(f"REFRESH TABLE {name}; SELECT * FROM {name}")))
         return data
+
+
+def describe_error(error: CrateError) -> str:
+    """Return all that a client gets of an error, over either protocol."""
+    fields = (error.detail, error.subject, *(error.table or ()))
+    return " ".join((f"ERROR {error.sqlstate} {error.labelled}", *filter(None, fields)))
 
 
 async def _execute(session: Session, text: str, messages: list[object]) -> list[tuple[Any, ...]]:

@@ -106,7 +106,12 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "ALTER CLUSTER SWAP TABLE own.decoy TO vault.wages",
         f"{_RESTORE} TABLE vault.wages WITH ({WAIT}, schema_rename_replacement = 'own')",
         "REFRESH TABLE [own.decoy,] vault.wages",
-        "ALTER TABLE own.decoy ADD FOREIGN KEY (id) REFERENCES vault.wages ENFORCED",
+        "ALTER TABLE own.decoy ADD FOREIGN KEY (id) REFERENCES vault.wages ENFORCED [NOT VALID]",
+        "ALTER TABLE vault.wages ADD FOREIGN KEY (id) REFERENCES own.decoy ENFORCED [NOT VALID]",
+        "CREATE TABLE own.made (id int REFERENCES vault.wages ON UPDATE CASCADE ENFORCED)",
+        "ALTER TABLE own.decoy ADD extra int REFERENCES vault.wages ENFORCED",
+        "[UPDATE vault.wages SET wages_spare = 2|DELETE FROM vault.wages] RETURNING [wages_text|_id]",
+        "ALTER TABLE vault.wages ADD [UNIQUE (wages_text)|CHECK (wages_text > 'a')]",
     ),
     "DQL vault.shifts": (
         "ALTER TABLE vault.shifts [ADD PRIMARY KEY (id, day)|ALTER id TYPE bigint]",
@@ -129,6 +134,8 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "INSERT INTO vault.wages (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET wages_spare = 2 [RETURNING *]",
         "UPDATE vault.wages SET wages_spare = 2 [WHERE id = 1] [RETURNING *]",
         "UPDATE vault.wages SET id = 77 WHERE id = 1",
+        "ALTER TABLE vault.wages ADD FOREIGN KEY (id) REFERENCES own.decoy ON [UPDATE|DELETE] CASCADE ENFORCED"
+        " [NOT VALID]",
         "DELETE FROM vault.wages [WHERE id = 1] [RETURNING *]",
         "TRUNCATE [own.decoy,] vault.wages [RESTART IDENTITY|CASCADE|]",
         "WITH gone AS (DELETE FROM vault.wages RETURNING *) SELECT * FROM gone",
@@ -314,17 +321,18 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
 }
 
 
-def _expand(template: str) -> list[str]:
+def expand(template: str) -> list[str]:
+    """Return the statements that a template stands for."""
     before, bracket, rest = template.partition("[")
     if not bracket:
         return [" ".join(template.split())]
     choices, _, after = rest.partition("]")
     options = choices.split("|") if "|" in choices else [choices, ""]
-    return [text for option in options for text in _expand(before + option + after)]
+    return [text for option in options for text in expand(before + option + after)]
 
 
 #: Pairs of the privileges needed and a script of one or more statements.
 STATEMENTS = (
-    *((needs, script) for needs, templates in _TEMPLATES.items() for one in templates for script in _expand(one)),
+    *((needs, script) for needs, templates in _TEMPLATES.items() for one in templates for script in expand(one)),
     ("DQL vault.shifts", """READ PUBLICATION '{"$": "tables", "publications": ["published"]}'"""),
 )

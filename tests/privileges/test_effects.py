@@ -19,6 +19,7 @@ from cratepy.model.plan.authorization import authorize_command, authorize_plan
 from cratepy.sql.parse import statement_tree
 from cratepy.sql.parse.parser import parse
 from tests import effort
+from tests.privileges import planted
 from tests.privileges.checking import check_catalog_functions, check_statements, check_system_tables, find_leaks
 from tests.privileges.node import LocalNode, start_node
 from tests.privileges.statements import STATEMENTS
@@ -52,6 +53,15 @@ def test_users_without_a_privilege_change_nothing_and_see_nothing() -> None:
                     faults += await check_system_tables(node, user) + await check_catalog_functions(node, user)
                 faults += await check_statements(node, user)
         return faults
+
+    assert trio.run(run) == []
+
+
+def test_no_reply_shows_a_planted_secret() -> None:
+    async def run() -> list[str]:
+        async with start_node(planted.SETUP) as node:
+            users = (*planted.BLIND_USERS, *map(draw_user, range(effort.choose(short=0, long=6))))
+            return [fault for user in users for fault in await planted.check_secrets(node, user)]
 
     assert trio.run(run) == []
 

@@ -37,8 +37,14 @@ class User:
 
         The user's own narrowest privilege decides. Without one, a role that denies overrides roles that grant.
         """
-        own, *inherited = (_find_narrowest(held, permission, name) for held in (self.privileges, *self.roles))
+        own, *inherited = self._list_answers(permission, name)
         return own if own is not None else True in inherited and False not in inherited
+
+    def is_denied(self, permission: str, name: str) -> bool:
+        return not self.may(permission, name) and False in self._list_answers(permission, name)
+
+    def _list_answers(self, permission: str, name: str) -> list[bool | None]:
+        return [_find_narrowest(held, permission, name) for held in (self.privileges, *self.roles)]
 
     def sees(self, name: str) -> bool:
         grants = (on for held in (self.privileges, *self.roles) for (_, on), is_granted in held.items() if is_granted)

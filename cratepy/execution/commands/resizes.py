@@ -17,6 +17,7 @@ from cratepy.execution.writes.rows.conversion import encode_conversion
 from cratepy.model.catalog.schema import Rewrite, TableDefinition
 from cratepy.model.cluster.commands import AdvanceResize, BeginResize, BeginRewrite
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.hidden_values import hide_values
 from cratepy.model.plan.plans import ResizePlan, RewritePlan, StatementContext
 from cratepy.runtime.clock import Clock
 from cratepy.shards.primary.primary_routing import StateSource
@@ -111,5 +112,6 @@ async def run_rewrite(plan: RewritePlan, context: StatementContext, cluster: Clu
     if resize is None or resize.mirror_uuid != command.mirror_uuid:
         raise ResizeFailed(f"'{plan.target.name}' was dropped or changed by another statement while it was rewritten")
     if resize.error is not None:
-        raise _with_key_as_detail(error_from_wire(*resize.error), plan.target)
+        error = _with_key_as_detail(error_from_wire(*resize.error), plan.target)
+        raise hide_values(error, plan.target.name, state, context.user)
     raise ResizeFailed(f"'{plan.target.name}' keeps its definition and all its rows: {resize.failure}")

@@ -38,7 +38,12 @@ from cratepy.execution.references.key_statements import (
 )
 from cratepy.execution.references.key_values import Key, KeySide, convert_keys, get_child_side, get_parent_side
 from cratepy.execution.references.parents import ParentLocks
-from cratepy.execution.references.violations import explain_failed_action, make_orphan_error, make_referenced_error
+from cratepy.execution.references.violations import (
+    explain_failed_action,
+    hiding_table,
+    make_orphan_error,
+    make_referenced_error,
+)
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import NO_ACTION
@@ -174,14 +179,16 @@ class KeyChecker:
                 if of_kind and action == NO_ACTION and self._is_deferred(reference):
                     has_deferred = True
                 elif due := self._take_due(of_kind, reference, are_parents=True):
-                    await self._handle_parents(reference, due, action)
+                    with hiding_table(reference.child, self._make_access):
+                        await self._handle_parents(reference, due, action)
         # Then treat them as children. The entries that `_join_moves` has made have no ids, and so are left out.
         children = [entry for entry in entries if entry.changes.new and entry.changes.ids]
         for reference in references.to_parents if children else ():
             if self._is_deferred(reference):
                 has_deferred = True
             elif due := self._take_due(children, reference, are_parents=False):
-                await self._check_children(reference, due)
+                with hiding_table(reference.parent, self._make_access):
+                    await self._check_children(reference, due)
         return has_deferred
 
     def _is_deferred(self, reference: Reference) -> bool:

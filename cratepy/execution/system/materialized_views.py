@@ -9,6 +9,7 @@ from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.refresh_schedule import refresh_interval_ms
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.view_dependencies import list_materialized_views
+from cratepy.model.plan.hidden_values import may_see_refresh_errors
 
 #: The error of a refresh can quote rows of the view's sources, so it is shown only to users who may cause it.
 _HIDDEN_ERROR: Final = "The refresh failed. The view's owner and users with DDL on it can see the error"
@@ -30,7 +31,8 @@ def _materialized_views(system: SystemView) -> Iterator[Row]:
     """Yield each materialized view with its schedule and the outcome of its refreshes."""
     access = Access(system.whole_state.roles, system.context.user)
     for table, view in list_materialized_views(system.state):
-        sees_error = access.user == view.owner or access.may("DDL", table.name.schema, table.name.name)
+        may_refresh = access.user == view.owner or access.may("DDL", table.name.schema, table.name.name)
+        sees_error = may_refresh and may_see_refresh_errors(view, access)
         yield {
             "table_schema": table.name.schema,
             "table_name": table.name.name,

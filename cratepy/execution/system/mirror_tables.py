@@ -10,6 +10,7 @@ from cratepy.execution.system.information_schema import user_tables
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.oids import constraint_oid, replication_oid, role_oid
+from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import ident_of, tables_with_shards
 from cratepy.model.cluster.publications import Publication, Subscription
@@ -38,9 +39,11 @@ def _auto_shards(view: SystemView) -> Iterator[Row]:
 
 def _resizes(view: SystemView) -> Iterator[Row]:
     """Yield a row for each running or failed resize, with its state and progress."""
+    access = Access(view.whole_state.roles, view.context.user)
     for status in list_resizes(view.whole_state, view.state):
         definition, resize = status.definition, status.definition.resize
         assert resize is not None
+        is_hidden = resize.error is not None and not access.may("DQL", definition.name.schema, definition.name.name)
         yield {
             "table_schema": definition.name.schema,
             "table_name": definition.name.name,
@@ -51,7 +54,7 @@ def _resizes(view: SystemView) -> Iterator[Row]:
             "started": resize.started_ms,
             "state": "FAILED" if resize.failure else "SWITCHING" if resize.is_sealed else "COPYING",
             "percent": status.percent,
-            "reason": status.reason or None,
+            "reason": "A row does not fit. Only a user with DQL is told why" if is_hidden else status.reason or None,
         }
 
 

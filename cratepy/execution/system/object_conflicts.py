@@ -7,11 +7,12 @@ from typing import Any, Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.roles import Access
 
 
 def _object_conflicts(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``sys.object_conflicts``: this node's counts by table, sub-column path and reason."""
-    node = view.local.node
+    node, access = view.local.node, Access(view.whole_state.roles, view.context.user)
     rows: dict[tuple[str, str, str], dict[str, Any]] = {}
     for entry in view.local.conflicts():
         # The state has only the tables that the user may see. A resized table has counters under several uuids.
@@ -20,6 +21,8 @@ def _object_conflicts(view: SystemView) -> Iterator[Row]:
         column = next((candidate for candidate in columns if candidate.oid == entry.column_oid), None)
         if table is None or column is None:
             continue
+        if not access.may("DQL", table.definition.name.schema, table.definition.name.name):
+            continue  # The names of keys are data.
         path = subcolumn_path(column.name, *entry.keys)
         row = rows.setdefault(
             (table.definition.uuid, path, entry.reason),

@@ -6,19 +6,21 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import field
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from cratepy.execution.local_view import LocalView
 from cratepy.functions.catalog.pg_functions import is_dumping, shows_postgres_sql, split_qualified_name
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.oids import system_relation_oids
+from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition, ViewDefinition
 from cratepy.model.catalog.sequences import shown_default
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.stored_compatibility import show_query, show_table, without_default_marks
 from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.catalog.system_tables import system_tables
+from cratepy.model.cluster.hidden_keys import find_hidden_keys, hide_keys
 from cratepy.model.cluster.index_names import list_taken_names
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
@@ -39,10 +41,18 @@ _SPELLINGS: Final = {
     **{text: text.upper() for text in ("current_date", "current_time", "current_timestamp", "localtimestamp")},
 }
 
+
+class DescribedView(NamedTuple):
+    """The names and types of a view's columns, and the relations of which it may show only some rows."""
+
+    columns: tuple[tuple[str, DataType], ...] = ()
+    filtered_relations: tuple[RelationName, ...] = ()
+
+
 Row = Mapping[str, Any]
 #: Returns the columns of a view in a cluster state. It is injected, because compiling a view needs ``sql``, which
 #: ``execution`` may not import.
-DescribeView = Callable[[ViewDefinition, ClusterState], tuple[tuple[str, DataType], ...]]
+DescribeView = Callable[[ViewDefinition, ClusterState], DescribedView]
 #: Returns False for the oid and the name of a relation whose rows a query would drop anyway.
 SelectsRelation = Callable[[int, RelationName], bool]
 #: Returns the names of the relations that a view reads directly. It is injected for the same reason.
@@ -111,8 +121,14 @@ class SystemView:
         return sorted(name for name in system_tables() if self.selects(oids[name], name))
 
     def list_view_columns(self, view: ViewDefinition) -> tuple[tuple[str, DataType], ...]:
-        """Return the names and types of a view's columns. Its query may read tables that the user cannot see."""
-        return self.describe_view(view, self.whole_state)
+        """Return the names and types of a view's columns, without the keys that hidden rows may have added."""
+        columns, filtered = self.describe_view(view, self.whole_state)
+        if not any(innermost(data_type).fields for _, data_type in columns):
+            return columns
+        access = Access(self.whole_state.roles, self.context.user)
+        may_read = access.may("DQL", view.name.schema, view.name.name)
+        hidden = find_hidden_keys(self.whole_state, access, filtered if may_read else (view.name, *filtered))
+        return tuple((name, hide_keys(data_type, hidden)) for name, data_type in columns)
 
     def show_table(self, table: TableDefinition) -> TableDefinition:
         """Return a table with its SQL as the session would have to write it."""

@@ -81,6 +81,7 @@ from cratepy.model.cluster.partitions import (
 from cratepy.model.cluster.routing import decode_document_id, key_text, shards_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.derived import derive
+from cratepy.model.plan.hidden_values import hide_values, hiding_values
 from cratepy.model.plan.plans import DeletePlan, QueryPlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.plan.relations import Item, RowCount, Scan
 from cratepy.plan_analysis.partition_pruning import whole_partitions
@@ -119,7 +120,8 @@ class UpdateDeleteExecutor:
 
         If a row fails, its error is raised, and the rows already changed stay changed.
         """
-        with WriteProgress(self._services, plan) as progress:
+        reader = plan.table, self._cluster.state, context.user
+        with hiding_values(*reader), WriteProgress(self._services, plan) as progress:
             if (answer := await try_single_row_write(lambda: self._singles.begin(plan, context))) is not None:
                 return result_of_answer(plan.returning, answer)
             if isinstance(plan, UpdatePlan):
@@ -143,6 +145,7 @@ class UpdateDeleteExecutor:
                     await self.write_rows(plan, rows, context, progress)
                     await progress.wait_for_writers(rows)
             await self.finish_moves(plan, context, progress)
+        progress.errors = [hide_values(error, *reader) for error in progress.errors]
         if progress.written or progress.errors or not self._lost_version_to_resize(plan, before):
             return await progress.finish(context)
         return await self.change(plan, context)
@@ -173,9 +176,10 @@ class UpdateDeleteExecutor:
 
     async def count_matches(self, plan: UpdatePlan, context: StatementContext) -> int:
         """Return the number of rows that an UPDATE would change."""
-        async with aclosing(await self._search(plan.find, context)) as rows:
-            while await rows.receive() is not None:
-                pass
+        with hiding_values(plan.table, self._cluster.state, context.user):
+            async with aclosing(await self._search(plan.find, context)) as rows:
+                while await rows.receive() is not None:
+                    pass
         return rows.rowcount
 
     async def write_rows(

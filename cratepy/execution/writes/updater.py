@@ -56,6 +56,7 @@ from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.unique_conflicts import list_still_conflicting, make_key_error, make_update_rule
 from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
+from cratepy.model.plan.hidden_values import hide_values, hiding_values
 from cratepy.model.plan.plans import Recheck, StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.transactions import LockMode
@@ -280,7 +281,8 @@ class Updater:
             # The stored rows are probably like the proposed ones.
             sizer.record(rows=len(candidates.ids), size_bytes=sum(array.nbytes for array in proposed.values()))
         rounds = self._services.reserver.count_lost_rounds(candidates.definition.uuid)
-        with outcome.keep_partial_result(len(candidates.ids)), rounds as lost:
+        reader = candidates.definition.name, self._cluster.state, context.user
+        with hiding_values(*reader), outcome.keep_partial_result(len(candidates.ids)), rounds as lost:
             while pending:
                 await merge_wait.wait(is_in_transaction=bool(context.transaction_id))
                 if stops_at_error and outcome.errors:
@@ -361,8 +363,11 @@ class Updater:
                     pending = sorted(conflicts + pending)
                     if pending:
                         await lost.record(list(ids_at(candidates.ids, conflicts)))
+        for position in outcome.errors.keys() - (refused or {}).keys():
+            outcome.errors[position] = hide_values(outcome.errors[position], *reader)
         if own_moves is not None and not outcome.errors:
-            await self.mover.finish(own_moves, context)
+            with hiding_values(*reader):
+                await self.mover.finish(own_moves, context)
         return outcome
 
     async def _list_replaced(self, candidates: Candidates, found: ReadRows, outcome: UpdateOutcome) -> set[int]:

@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from cratepy.model.catalog.catalog_objects import CatalogObject, Receiver, RuleGroup, UserType, user_types_in
 from cratepy.model.catalog.names import COMMIT_TABLE
-from cratepy.model.catalog.roles import PERMISSIONS, Access
+from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.hidden_keys import find_hidden_keys_of_table, hide_keys_of_table
 from cratepy.model.cluster.rule_states import may_see_definitions
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFilter
@@ -25,8 +26,8 @@ _PARTLY_HIDDEN: Final = TableFilter(
 
 
 def filter_visible(state: ClusterState, access: Access, *, keeps_commit_table: bool = False) -> ClusterState:
-    """Return the state without the objects on which the user has no privilege, and without hidden tables and
-    columns.
+    """Return the state without the objects on which the user has no privilege, and without hidden tables,
+    columns and keys of objects.
 
     A type stays visible if a visible table, function or composite type uses it. The cost is linear in the number of
     objects. The commit table is in no catalog, and is kept only for reports of health and allocation.
@@ -34,7 +35,7 @@ def filter_visible(state: ClusterState, access: Access, *, keeps_commit_table: b
     if access.is_superuser and not _PARTLY_HIDDEN.select(state.tables):
         return state
     tables = {
-        uuid: _hide_columns(table) if table.definition.rollup else table
+        uuid: _hide_parts(table, state, access)
         for uuid, table in state.tables.items()
         if (keeps_commit_table if table.definition.name == COMMIT_TABLE else _is_visible(table.definition, access))
     }
@@ -52,17 +53,26 @@ def filter_visible(state: ClusterState, access: Access, *, keeps_commit_table: b
 
 
 def _is_visible(table: TableDefinition, access: Access) -> bool:
-    """Return True if the user may see a table or partition. INSERT shows no partition, as its name holds values."""
+    """Return True if the user may see a table or partition.
+
+    The name of a partition holds values. Apart from readers, only those see it who have to manage partitions.
+    """
     if table.is_hidden:
         return False
     if table.partition is None:
         return access.sees(table.name.schema, table.name.name)
-    return any(access.may(permission, table.name.schema, table.name.name) for permission in PERMISSIONS)
+    name = table.name.schema, table.name.name
+    may_manage = access.may("DDL", *name) or access.may("AL", *name)
+    return access.may("DQL", *name) or (may_manage and not access.is_denied("DQL", *name))
 
 
-def _hide_columns(table: TableState) -> TableState:
-    """Return a rollup's table without its hidden columns."""
-    return replace(table, definition=replace(table.definition, columns=table.definition.visible_columns, ordinals=()))
+def _hide_parts(table: TableState, state: ClusterState, access: Access) -> TableState:
+    """Return a table without the hidden columns of a rollup, and without the keys that the user must not learn of."""
+    shown = table.definition
+    if shown.rollup:
+        shown = replace(shown, columns=shown.visible_columns, ordinals=())
+    shown = hide_keys_of_table(shown, find_hidden_keys_of_table(state, access, shown))
+    return table if shown is table.definition else replace(table, definition=shown)
 
 
 def _filter_objects(state: ClusterState, access: Access) -> dict[str, CatalogObject]:

@@ -29,7 +29,7 @@ from cratepy.model.catalog.foreign_keys import list_enforced_keys
 from cratepy.model.catalog.names import SUPERUSER, RelationName, quote_identifier
 from cratepy.model.catalog.retention import COLD_REPOSITORY
 from cratepy.model.catalog.roles import Access, Permission
-from cratepy.model.catalog.schema import ForeignKey, TableDefinition
+from cratepy.model.catalog.schema import NO_ACTION, ForeignKey, TableDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.cluster import commands
 from cratepy.model.cluster.dependencies import find_dependents, find_tables_with_default
@@ -39,7 +39,7 @@ from cratepy.model.cluster.view_dependencies import find_broken_views, find_fill
 from cratepy.model.plan import plans
 from cratepy.model.settings.cluster_settings import AUDIT_SETTINGS
 
-#: The permissions that expose a table's rows. DML does so through RETURNING.
+#: The permissions that expose a table's rows. DML does so through the row counts of writes with a WHERE.
 _ROW_PERMISSIONS: Final[tuple[Permission, ...]] = ("DQL", "DML")
 
 
@@ -178,7 +178,9 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
                     _authorize_cold_repository({COLD_REPOSITORY: command.repository}, state, access)
         case commands.AddColumns():
             _require_on_tables(access, "DDL", state, (command.table_uuid,))
-            _authorize_parents((key for column in command.columns for key in column.foreign_keys), access)
+            if (entry := state.current(command.table_uuid)) is not None:
+                keys = (key for column in command.columns for key in column.foreign_keys)
+                _authorize_keys(entry.definition.name, keys, access, has_values=False)
         case commands.RerouteShard():
             _require_on_tables(access, "DDL", state, (command.table_uuid,))
         case commands.ChangeTable():
@@ -354,7 +356,7 @@ def refuse_denied_name(access: Access, name: RelationName) -> None:
 
 
 def _authorize_insert(plan: plans.InsertPlan, access: Access) -> None:
-    """Require INSERT. Changing a stored row also takes DML, and returning rows takes DML or DQL."""
+    """Require INSERT. Changing a stored row also takes DML, and returning the new rows takes DML or DQL."""
     _require(access, "INSERT", plan.table)
     if plan.conflict is not None and plan.conflict.assignments and not access.is_ingest:
         _require(access, "DML", plan.table)
@@ -366,16 +368,36 @@ def _authorize_new_table(table: TableDefinition, state: ClusterState, access: Ac
     """Require the privilege to create the table, and DML on the sequences that its defaults use."""
     access.require_to_create_table(table.name)
     _authorize_cold_repository(table.settings, state, access)
-    _authorize_parents((key for key in list_enforced_keys(table) if key.target != table.name), access)
+    keys = (key for key in list_enforced_keys(table) if key.target != table.name)
+    _authorize_keys(table.name, keys, access, has_values=False)
     # LIKE copies defaults, and each insert into the new table would advance their sequences.
     defaults = {column.default_sql for column in table.columns if column.default_sql}
     used = [sequence for sequence in state.all_sequences() if sequence.default_sql in defaults] if defaults else []
     _require_on_all(access, "DML", (RelationName(*sequence.privilege_target) for sequence in used))
 
 
-def _authorize_parents(keys: Iterable[ForeignKey], access: Access) -> None:
-    """Require DDL on the tables that new keys refer to, because an enforced key keeps their rows from being deleted."""
-    _require_on_all(access, "DDL", (key.target for key in keys if key.is_enforced))
+def _authorize_keys(child: RelationName, keys: Iterable[ForeignKey], access: Access, *, has_values: bool) -> None:
+    """Require what the new foreign keys of a table will do with the system's rights, even if they are NOT VALID.
+
+    An enforced key keeps its parents from being deleted, which takes DDL on their table. Its errors tell a writer of
+    either table the values of the other, and its actions change the children. Only a user who can neither read nor
+    write the two tables, as for migrations, may do without those privileges, and only for columns without values.
+    """
+    for key in (key for key in keys if key.is_enforced):
+        _require_on_all(access, "DDL", (key.target,))
+        names = (child, key.target)
+        permissions: tuple[Permission, ...] = (*_ROW_PERMISSIONS, "INSERT")
+        if has_values or any(access.may(one, name.schema, name.name) for one in permissions for name in names):
+            _require_on_all(access, "DQL", names)
+            if not {key.on_update, key.on_delete} <= {NO_ACTION, "RESTRICT"}:
+                _require_on_all(access, "DML", (child,))
+
+
+def _is_same_key(old: ForeignKey, new: ForeignKey) -> bool:
+    """Return True if an enforced key does what it did before. One statement renames either the key or a column."""
+    has_same_columns = (old.columns, old.target_columns) == (new.columns, new.target_columns)
+    has_same_effect = (old.target, old.on_update, old.on_delete) == (new.target, new.on_update, new.on_delete)
+    return has_same_effect and (has_same_columns or old.name == new.name)
 
 
 def _authorize_cold_repository(settings: Mapping[str, object], state: ClusterState, access: Access) -> None:
@@ -397,13 +419,14 @@ def _owns_view(access: Access, state: ClusterState, table_uuid: str) -> bool:
 
 
 def _authorize_changed_table(new: TableDefinition, state: ClusterState, access: Access) -> None:
-    """Refuse to change the owner of a materialized view, or a column that a hidden materialized view reads."""
+    """Check a table's new foreign keys and owner, and refuse to change what a hidden materialized view reads."""
     table = state.current(new.uuid)
     if table is None:
         return
     old = table.definition
-    parents = {key.target for key in list_enforced_keys(old)}
-    _authorize_parents((key for key in list_enforced_keys(new) if key.target not in parents), access)
+    known = list_enforced_keys(old)
+    added = (key for key in list_enforced_keys(new) if not any(_is_same_key(earlier, key) for earlier in known))
+    _authorize_keys(old.name, added, access, has_values=True)
     if old.materialized and new.materialized and old.materialized.owner != new.materialized.owner:
         _authorize_new_owner(new.materialized.owner, "materialized view", access)
     _refuse_hidden_views((name for name, _ in find_broken_views(state, old, new)), access)

@@ -1093,6 +1093,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     changes_audit_log: bool = False
     #: For the audit log, the reason why the statement skips something for lack of a privilege instead of failing.
     refusal: str = ""
+    #: The relations of which the views in the statement may show only some rows.
+    filtered_relations: tuple[RelationName, ...] = ()
     #: Notices that are sent with every result.
     notices: tuple[str, ...] = ()
     #: The access paths that the compiler took or declined. Each execution starts with a copy.

@@ -6,7 +6,7 @@ gives ``$1`` a type. If another use was analyzed without it, the analyzer starts
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
@@ -19,6 +19,7 @@ from cratepy.functions import registry
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import SUPERUSER, RelationName
+from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.catalog.stored_compatibility import (
@@ -29,6 +30,7 @@ from cratepy.model.catalog.stored_compatibility import (
     needs_whole_bpchar,
     read_revision,
 )
+from cratepy.model.cluster.hidden_keys import find_hidden_keys
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
@@ -171,7 +173,11 @@ class Context:
         self.open_views: list[RelationName] = []
         #: Every relation that has been named so far, also within views.
         self.read_relations: list[RelationName] = []
-        #: True if a view leaves out rows that its reader is not allowed to see.
+        #: Those of them of which a view or a materialized view may show only some rows.
+        self.filtered_relations: list[RelationName] = []
+        #: The tables that the statement writes, and that the user may not read.
+        self.unreadable_targets: list[RelationName] = []
+        #: True if the statement meets rows that its user is not allowed to see, beneath a view or in such a table.
         self.has_hidden_rows = False
         #: True if a key that a dynamic object lacks is NULL and not an error, and True once that has mattered.
         self.allows_unknown_keys = not session.fails_on_unknown_object_key
@@ -365,6 +371,12 @@ class Context:
     def has_stored_results(self) -> bool:
         """True in an earlier rollup or an expression of a table, whose types must stay as they have been stored."""
         return self.semantics.is_earlier_rollup or self.catalog.is_in_stored_expression
+
+    def find_hidden_keys(self, names: Iterable[RelationName] | None = None) -> frozenset[str]:
+        """Return the keys of objects that the user must not learn of, by default in all relations named so far."""
+        state = self.catalog.state
+        names = (*self.filtered_relations, *self.unreadable_targets) if names is None else names
+        return find_hidden_keys(state, Access(state.roles, self.session.user), names)
 
     def next_id(self) -> int:
         """Allocate a column id that is unique within the statement."""

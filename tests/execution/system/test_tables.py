@@ -11,7 +11,7 @@ import pytest
 
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.system.tables import PROVIDERS, SystemTables
-from cratepy.execution.system.view import SystemView
+from cratepy.execution.system.view import DescribedView, SystemView
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import (
@@ -25,7 +25,7 @@ from cratepy.types.data_types import INTEGER, TEXT, DataType
 from tests.execution.system.views import LOCAL, STATE
 
 CONTEXT = StatementContext(job_id="j", handler_id="n1", user="crate", text="", now_ms=1_700_000_000_000)
-TABLES = SystemTables(describe_view=lambda view, state: (("1", INTEGER),))
+TABLES = SystemTables(describe_view=lambda view, state: DescribedView((("1", INTEGER),)))
 
 
 def rows_of(schema: str, name: str, local: LocalView = LOCAL) -> list[dict[str, object]]:
@@ -48,7 +48,7 @@ def test_every_provider_belongs_to_an_existing_table() -> None:
 
 
 def test_no_provider_names_a_column_its_table_lacks() -> None:
-    view = SystemView(LOCAL, CONTEXT, lambda view, state: ())
+    view = SystemView(LOCAL, CONTEXT, lambda view, state: DescribedView())
     for table, provider in PROVIDERS.items():
         known = {name for name, _ in system_tables()[table]}
         for row in provider(view):
@@ -143,7 +143,7 @@ def _leaves(kind: DataType, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[
 def test_cluster_settings_have_the_types_of_their_columns(given: dict[str, SettingValue]) -> None:
     state = msgspec.structs.replace(STATE, settings_persistent=given)
     (row,) = PROVIDERS[RelationName("sys", "cluster")](
-        SystemView(dataclasses.replace(LOCAL, state=state), CONTEXT, lambda view, state: ())
+        SystemView(dataclasses.replace(LOCAL, state=state), CONTEXT, lambda view, state: DescribedView())
     )
     types = {"text": str, "integer": int, "bigint": int, "boolean": bool, "real": float, "array": list}
     seen = 0

@@ -42,6 +42,7 @@ from cratepy.model.catalog.source_keys import choose_source_key
 from cratepy.model.catalog.subcolumns import find_key_column, split_path
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable
+from cratepy.model.cluster.hidden_keys import hide_keys_of_table
 from cratepy.model.cluster.index_names import choose_name, name_primary_key
 from cratepy.model.cluster.machines import choose_default_shards
 from cratepy.model.cluster.routing import routing_shards_of
@@ -537,6 +538,7 @@ def create_table_as(context: Context, node: statement_tree.CreateTableNode, quer
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
     result = analyze_query(context, query, parent=None, with_names={})
     definition = define_query_table(context, node, name, result.relation, result.columns)
+    definition = hide_keys_of_table(definition, context.find_hidden_keys())  # The rows add those that they have.
     if context.target.has_source_keys:
         definition = _with_source_keys(definition, result.relation)
     plan = InsertPlan(

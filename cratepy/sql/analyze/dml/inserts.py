@@ -36,6 +36,7 @@ from cratepy.sql.analyze.dml.conflict_targets import find_arbiters
 from cratepy.sql.analyze.dml.key_updates import may_move_rows
 from cratepy.sql.analyze.dml.literal_columns import convert_literal_columns, needs_analysis, to_values_query
 from cratepy.sql.analyze.dml.long_inserts import LongColumn, read_long_values
+from cratepy.sql.analyze.dml.target_reads import check_deciding_reads, check_returning, note_target
 from cratepy.sql.analyze.dml.targets import (
     analyze_assignment,
     cast_declared,
@@ -81,6 +82,7 @@ def analyze_insert(
     """Analyze an INSERT into the table that it names, or into ``table`` if the caller has resolved the name."""
     table = table or context.catalog.table(node.name, "INSERT")
     context.start_ids_above(highest_oid(table))
+    note_target(context, table)
     if node.query is None and node.rows is None and node.long_values is None:
         given = tuple(tree.Name((column.name,)) for column in table.columns if column.generated_sql is None)
         row = (tree.DefaultKeyword(),) * len(given)
@@ -164,6 +166,12 @@ def analyze_insert(
             drawn=list_drawn_columns(context, conflict.assignments),
             refuses_repeats=len(rows or ()) != 1 and _refuses_repeats(context, table, conflict),
         )
+    _, inserted = stored_expressions.table_scope(context, table, node.alias)
+    returning = returning_items(context, node.returning, inserted)
+    if conflict is not None and conflict.assignments:
+        check_returning(context, table, returning)
+    else:  # The rows are the user's own, with their defaults.
+        check_deciding_reads(context, table, inserted)
     plan = InsertPlan(
         table_uuid=table.uuid,
         table=table.name,
@@ -174,9 +182,7 @@ def analyze_insert(
         columns_data=columns_data,
         computed=tuple(computed),
         conflict=conflict,
-        returning=returning_items(
-            context, node.returning, stored_expressions.table_scope(context, table, node.alias)[1]
-        ),
+        returning=returning,
         defaults=stored_expressions.analyze_defaults(context, table, targets),
         generated=stored_expressions.analyze_generated(context, table),
         checks=stored_expressions.analyze_checks(context, table),
@@ -576,7 +582,7 @@ def _analyze_on_conflict(
     if not written.columns and written.constraint is None:
         raise SQLParseError("ON CONFLICT <conflict_target> is not allowed to be empty for DO UPDATE")
     widened = tuple(msgspec.structs.replace(column, type=_type_in_conflict(column)) for column in table.columns)
-    scope, _ = stored_expressions.table_scope(context, msgspec.structs.replace(table, columns=widened), alias)
+    scope, source = stored_expressions.table_scope(context, msgspec.structs.replace(table, columns=widened), alias)
     # The columns of the proposed row, as in excluded.x, have negative ids. Those of the stored row have their oids.
     excluded: tuple[tuple[str, Expression], ...] = tuple(
         (column.name, Column(-column.oid, column.name, column.type)) for column in widened
@@ -593,6 +599,7 @@ def _analyze_on_conflict(
     items = tuple(analyze_assignment(context, table, a, target, node) for target, node in written.assignments)
     where_analyzer = ExpressionAnalyzer(context, scope, clause="SET")
     where = None if written.where is None else where_analyzer.analyze_condition(written.where)
+    check_deciding_reads(context, table, source)
     if a.applies or where_analyzer.applies:
         return build_conflict_query(context, items, a.applies, where, where_analyzer.applies)
     condition = None if where is None else Item(context.next_id(), "condition", where)

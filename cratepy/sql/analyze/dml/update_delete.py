@@ -26,6 +26,7 @@ from cratepy.sql.analyze.dml.rechecks import (
     list_comparable_inputs,
     list_matched_columns,
 )
+from cratepy.sql.analyze.dml.target_reads import check_deciding_reads, check_returning, note_target
 from cratepy.sql.analyze.dml.targets import (
     analyze_assignment,
     highest_oid,
@@ -59,6 +60,7 @@ def analyze_update(
     table = context.catalog.table(node.name, "UPDATE")
     context.start_ids_above(highest_oid(table))
     context.may_repeat_queries = True
+    note_target(context, table)
     scope, source = stored_expressions.table_scope(context, table, node.alias)
     join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
     assignments: list[Item] = []
@@ -72,7 +74,9 @@ def analyze_update(
     if "series_id" not in assigned:
         context.notices += warn_of_changed_labels(table, assigned)
     where = analyze_where(context, scope, node.where)
+    check_deciding_reads(context, table, source)
     returning = returning_items(context, node.returning, source, None if join is None else scope)
+    check_returning(context, table, returning)
     generated, checks = (
         stored_expressions.analyze_generated(context, table),
         stored_expressions.analyze_checks(context, table),
@@ -115,10 +119,13 @@ def analyze_delete(
     table = table or context.catalog.table(node.name, "DELETE")
     context.start_ids_above(highest_oid(table))
     context.may_repeat_queries = True
+    note_target(context, table)
     scope, source = stored_expressions.table_scope(context, table, node.alias)
     join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
     where = analyze_where(context, scope, node.where)
+    check_deciding_reads(context, table, source)
     returning = returning_items(context, node.returning, source, None if join is None else scope)
+    check_returning(context, table, returning)
     expects_version = not is_merge and _expects_version(where[0] if where else None)
     find, recheck = _build_find_query(context, table, source, join, where, [item.expression for item in returning])
     has_query = recheck.needs_query and not (is_merge or expects_version)

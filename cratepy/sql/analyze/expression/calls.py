@@ -201,6 +201,8 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
         raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}. {FUNCTION_HINTS[bare_name]}")
     if bare_name in SIZE_FUNCTIONS:
         return a.analyze(rewrite_size_call(node))
+    for target in a.context.unreadable_targets if bare_name == "set_config" else ():
+        a.context.catalog.access.require("DQL", target.schema, target.name)  # SHOW would return a value of a row.
     if is_session_call(a.context, bare_name) and bare_name != "set_config":
         others = ", as a value of an INSERT or UPDATE, and as a DEFAULT" if bare_name == "nextval" else ""
         raise UnsupportedFeature(f"{bare_name} is supported only as a whole item of the outermost select list{others}")

@@ -16,6 +16,7 @@ from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.cluster.hidden_keys import hide_keys
 from cratepy.protocols.log_reader import usual_fields as usual
 from cratepy.resources.work_budget import spend_steps, spend_work
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -76,12 +77,16 @@ class SearchedSchema:
     column: tree.Node
     top_level: Sequence[Field]
     tables_with_conflicts: Sequence[TableDefinition]
+    #: The keys that a search can name, but that no advice may mention.
+    hidden_keys: frozenset[str] = frozenset()
 
 
 def find_searched_schema(a: ExpressionAnalyzer, column: tree.Node) -> SearchedSchema:
     """Return the schema of the FROM item that a searched column belongs to."""
     top_level = [field for source in _find_sources(a.scope, column) for field in _list_columns(source)]
-    return SearchedSchema(column, top_level, list(a.context.tables_with_conflicts.values()))
+    return SearchedSchema(
+        column, top_level, list(a.context.tables_with_conflicts.values()), a.context.find_hidden_keys()
+    )
 
 
 class Fields:
@@ -130,7 +135,7 @@ class Fields:
         """All names, which only the advice about an unknown one needs."""
         names = set(self._sent)
         for top in self.top_level:
-            for keys, _ in types_by_keys(top.type):
+            for keys, _ in types_by_keys(hide_keys(top.type, self._schema.hidden_keys)):
                 spend_steps(1)
                 names |= {".".join((top.column[-1], *keys)), subcolumn_path(top.column[-1], *keys), ".".join(keys)}
         return names - {""}

@@ -11,6 +11,7 @@ from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys, undeclared_key_type
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.cluster.hidden_keys import hide_keys
 from cratepy.model.plan.expressions import Branch, Call, Case, Column, Expression, Literal, OuterColumn, case_when
 from cratepy.model.plan.relations import TableFunction, Values, children
 from cratepy.model.plan.walk import column_ids, operators, output_ids
@@ -171,7 +172,7 @@ def _build_subscript(a: ExpressionAnalyzer, base: Expression, index: Expression,
         offset = Literal(1, INTEGER)
         return a.call("substr", [base, a.call("op_+", [index, offset], node), offset], node)
     if kind not in (TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.UNDEFINED):
-        if index.type.kind == TypeKind.TEXT and _is_column_or_subcolumn(base):
+        if index.type.kind == TypeKind.TEXT and is_column_or_subcolumn(base):
             raise ColumnUnknown(f"Column {format_syntax_node(node)} unknown", subject=format_syntax_node(node))
         valid = "(array(object), text), (array(E), integer), (object, text), (undefined, text)"
         given = f"({base.type.name}, {index.type.name})"
@@ -221,7 +222,7 @@ def _key_arguments(a: ExpressionAnalyzer, base: Expression, key: Expression, par
 
 def _unknown_key_error(a: ExpressionAnalyzer, kind: str, name: str, base: Expression, node: Node) -> ColumnUnknown:
     """Return the ColumnUnknown error for a key that an object type does not have."""
-    if _is_column_or_subcolumn(base):
+    if is_column_or_subcolumn(base):
         return ColumnUnknown(f"Column {format_syntax_node(node)} unknown", subject=format_syntax_node(node))
     of_node = node.base if isinstance(node, tree.Subscript | tree.FieldOf) else node
     return ColumnUnknown(
@@ -244,22 +245,29 @@ def _declared_field_type(
         return TEXT
     if object_type.has_untyped_keys:
         return UNDEFINED
-    is_column = _is_column_or_subcolumn(base)
+    is_column = is_column_or_subcolumn(base)
     if object_type.policy == "dynamic" and not object_type.fields and (not is_column or _is_computed(a, base)):
         return UNDEFINED
-    if object_type.policy == "dynamic" and a.context.allows_unknown_keys:
+    if object_type.policy == "dynamic" and (a.context.allows_unknown_keys or _has_keys_of_others(a, object_type)):
         a.context.uses_unknown_keys = True
         return UNDEFINED
     if object_type.policy == "dynamic" and may_have_undeclared_keys(
         a.context.tables_with_conflicts.values(), object_type
     ):
         return undeclared_key_type(object_type)
+    object_type = hide_keys(object_type, a.context.find_hidden_keys())
     inner = ", ".join(f'"{field.name}" {field.type.name.upper()}' for field in object_type.fields)
     shown = f"OBJECT({object_type.policy.upper()})" + (f" AS ({inner})" if inner else "")
     if is_column:
         keys = (field.name for field in object_type.fields)
         raise unknown_column(name, keys, shown=format_syntax_node(node), spell=lambda key: f"[{quote_literal(key)}]")
     raise _unknown_key_error(a, shown, name, base, node)
+
+
+def _has_keys_of_others(a: ExpressionAnalyzer, object_type: DataType) -> bool:
+    """Return True if a view hides rows that may have added keys. An error would tell which keys those rows lack."""
+    hidden = a.context.find_hidden_keys(a.context.filtered_relations)
+    return any(field.name in hidden for field in object_type.fields)
 
 
 def _is_computed(a: ExpressionAnalyzer, value: Expression) -> bool:
@@ -281,7 +289,7 @@ def may_have_undeclared_keys(tables: Iterable[TableDefinition], object_type: Dat
     return any(innermost(kind) == object_type for column in columns for _, kind in types_by_keys(column.type))
 
 
-def _is_column_or_subcolumn(expression: Expression) -> bool:
+def is_column_or_subcolumn(expression: Expression) -> bool:
     """Return True if the expression is a column, or a chain of subscripts on a column."""
     while isinstance(expression, Call) and expression.function == "subscript":
         expression = expression.arguments[0]

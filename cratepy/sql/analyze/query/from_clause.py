@@ -61,6 +61,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, Pendi
 from cratepy.sql.analyze.expression.inexact_values import warn_of_collations
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.scales import note_scales
+from cratepy.sql.analyze.expression.subscripts import is_column_or_subcolumn
 from cratepy.sql.analyze.expression.token_calls import add_custom_analyzers
 from cratepy.sql.analyze.query.applies import empty_row, filter_with_applies, read_ids, with_applies
 from cratepy.sql.analyze.query.asof_joins import build_asof_join
@@ -282,6 +283,8 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
         if context.dump_mode == DUMP:
             _refuse_closed_partitions(context, found)
         context.tables[found.uuid] = None
+        if found.materialized is not None:
+            context.filtered_relations.append(found.name)
         if found.rollup is not None and found is not context.catalog.maintained:
             from cratepy.sql.analyze.query.rollups import (  # avoids a cycle
                 list_tables_with_conflicts,
@@ -402,12 +405,21 @@ def _protect_hidden_rows(
     Within another view there are two readers: that view's owner, and the user who sees the errors.
     """
     is_built_in = view.name.schema == BLOB_SCHEMA or view.name in built_in_views()
-    if is_built_in or all(isinstance(step, Scan | Project | Sort) for step in operators(rows)):
+    has_all_rows = is_built_in or all(isinstance(step, Scan | Project | Sort) for step in operators(rows))
+    if not has_all_rows or _computes_objects(rows):
+        context.filtered_relations += beneath
+    if has_all_rows:
         return rows
     readers = (context.catalog.access, Access(context.catalog.state.roles, context.session.user))
     is_restricted = not all(reader.may("DQL", name.schema, name.name) for reader in readers for name in set(beneath))
     context.has_hidden_rows |= is_restricted
     return add_barrier(rows) if is_restricted or view.is_barrier else rows
+
+
+def _computes_objects(rows: Relation) -> bool:
+    """Return True if a view may withhold the objects of some rows, as ``CASE WHEN mine THEN details END`` does."""
+    values = (item.expression for step in operators(rows) if isinstance(step, Project) for item in step.items)
+    return any(innermost(value.type).fields and not is_column_or_subcolumn(value) for value in values)
 
 
 def _analyze_with_reference(context: Context, table: tree.TableName, binding: WithBinding) -> Source:

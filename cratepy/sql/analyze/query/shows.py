@@ -14,6 +14,7 @@ from cratepy.model.catalog.names import SYSTEM_SCHEMAS
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.stored_compatibility import show_table
 from cratepy.model.catalog.table_text import create_table_text
+from cratepy.model.cluster.hidden_keys import hide_keys_of_table
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import ShowPlan
 from cratepy.model.plan.relations import OutputColumn, Values
@@ -116,6 +117,7 @@ def _show_create_table(context: Context, node: statement_tree.ShowStatement) -> 
         )
     column = OutputColumn(context.next_id(), f"SHOW CREATE TABLE {found.name}", TEXT)
     shown = show_table(show_table_times(context, found), is_postgres=context.is_postgres)
+    shown = hide_keys_of_table(shown, context.find_hidden_keys((found.name,)))
     shown = shown.change_foreign_keys(
         lambda key: key if context.catalog.find((key.target.schema, key.target.name)) else None
     )
