@@ -33,6 +33,7 @@ from cratepy.execution.statement_views import needs_pin
 from cratepy.execution.writes.admission import WriteAdmission
 from cratepy.execution.writes.routing.pending import Outcome, PendingWrite, resolve_outcome
 from cratepy.execution.writes.write_service import WriteService
+from cratepy.model.plan.hidden_values import hide_values_of_views
 from cratepy.model.plan.plans import (
     CompiledStatement,
     DeletePlan,
@@ -306,6 +307,7 @@ class FastPath:
     ) -> CrateError:
         """Add a statement that failed before it became a job to the jobs log, and return the error for the client."""
         error = to_client_error(raised, job_id=context.job_id, name_of=self._name_of)
+        error = hide_values_of_views(error, context)
         self._jobs.log_finished(
             context, classification=classification, started=started, error=error.message, rowcount=0
         )

@@ -93,6 +93,7 @@ from cratepy.model.cluster.rule_states import GroupState
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FileCall, FileTable
+from cratepy.model.plan.hidden_values import hide_values_of_views
 from cratepy.model.plan.key_checks import may_cascade
 from cratepy.model.plan.plans import (
     CompiledStatement,
@@ -984,6 +985,7 @@ class ExecutionService:
         """Stop and finish a failed job, and return the exception that the caller should raise."""
         if isinstance(raised, Exception):
             error = to_client_error(raised, job_id=job.context.job_id, name_of=self._node_name)
+            error = hide_values_of_views(error, job.context)
             job.stop(error)
             self._jobs.finish(job, error=error.message, rowcount=0)
             return error

@@ -263,6 +263,7 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     path_notes: PathNotes = {}
     #: True if the statement meets rows that its user may not read.
     has_hidden_rows: bool = False
+    may_fail_on_hidden_rows: bool = False
     filtered_relations: tuple[RelationName, ...] = ()
 
 

@@ -53,6 +53,7 @@ from cratepy.sql.analyze.catalog import CatalogView, list_rollups
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.stored_expressions import partition_columns
 from cratepy.sql.analyze.query.rollups import describe_rollup
+from cratepy.sql.analyzed_statements import Analysis
 from cratepy.sql.parse.normalizing import normalize_statement
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.statement_tree import ParsedStatement
@@ -192,7 +193,7 @@ def compile_text(
                 filtered_relations=analysis.filtered_relations,
                 changes_audit_log=changes_audit_log(planned.plan),
                 path_notes=own_paths.path_notes,
-                shape=_describe_shape(parsed, planned.plan, catalog, has_hidden_rows=analysis.has_hidden_rows),
+                shape=_describe_shape(parsed, planned.plan, catalog, analysis),
             )
         )
     return compiled
@@ -206,9 +207,7 @@ def _find_refusal(plan: Plan, tag: str, catalog: CatalogView) -> str:
     )
 
 
-def _describe_shape(
-    parsed: ParsedStatement, plan: Plan, catalog: CatalogView, *, has_hidden_rows: bool
-) -> StatementShape:
+def _describe_shape(parsed: ParsedStatement, plan: Plan, catalog: CatalogView, analysis: Analysis) -> StatementShape:
     """Return the shape of a statement. It stays with the plan, so that no execution has to look at the text."""
     schemas = [schema for schema in catalog.search_path if not is_temporary(schema)]
     query_id, text = normalize_statement(parsed, schemas, catalog.is_subcolumn)
@@ -216,7 +215,11 @@ def _describe_shape(
         plan = plan.analyze.plan
     changes_rows = isinstance(plan, UpdatePlan) or (isinstance(plan, DeletePlan) and not plan.drops_partitions)
     return StatementShape(
-        query_id=query_id, text=text, has_hidden_rows=has_hidden_rows, reads_changed_rows=changes_rows
+        query_id=query_id,
+        text=text,
+        has_hidden_rows=analysis.has_hidden_rows,
+        may_fail_on_hidden_rows=analysis.may_fail_on_hidden_rows,
+        reads_changed_rows=changes_rows,
     )
 
 

@@ -181,7 +181,7 @@ def test_a_key_needs_no_privilege_on_the_other_table_and_shows_no_hidden_value(s
         assert orphan.value.diag.message_detail == 'Key is not present in table "p".'
         with pytest.raises(psycopg.errors.CheckViolation) as hidden:
             user.execute("UPDATE p SET code = 'no' WHERE id = 1")
-        assert str(hidden.value).endswith('cannot change the rows of table "d"')
+        assert str(hidden.value) == "The action of a foreign key constraint cannot change the rows of another table"
         user.execute("UPDATE p SET code = 'z' WHERE id = 1")
         assert sessions["on"].execute("SELECT code FROM d").fetchall() == [("z",)]
     finally:

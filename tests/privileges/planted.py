@@ -49,6 +49,9 @@ _PLANTING = (
     f"CREATE TABLE own.visits (wage int CONSTRAINT link REFERENCES vault.wages ENFORCED) {_ONE_SHARD}",
     "REFRESH TABLE vault.wages, vault.shifts, own.grades",
     f"CREATE VIEW vault.recap AS {_MINE}",
+    "CREATE VIEW own.failing_recap AS SELECT id FROM vault.wages WHERE note::int = 5",
+    "CREATE VIEW own.joined_recap AS WITH w AS MATERIALIZED (SELECT id, note::int AS n FROM vault.wages)"
+    " SELECT id FROM w JOIN own.grades USING (n)",
     "CREATE VIEW own.masked_recap AS SELECT CASE WHEN id = 2 THEN details END AS details FROM vault.wages",
     f"CREATE MATERIALIZED VIEW vault.synopsis {_ONE_SHARD} AS {_MINE}"
     " OR CASE WHEN id = 1 AND pay = 2 THEN note::int > 0 END",
@@ -84,10 +87,18 @@ _TEMPLATES = (
     # Foreign keys
     "[DELETE FROM own.grades|UPDATE own.grades SET n = 9] WHERE n = [1|2]",
     "INSERT INTO own.visits VALUES (9)",
-    "[DROP TABLE|TRUNCATE] own.grades",
-    "ALTER TABLE own.grades [DROP CONSTRAINT grades_pkey|ALTER n TYPE text]",
+    "[DROP TABLE own.grades|TRUNCATE own.grades|ALTER CLUSTER SWAP TABLE own.grades TO own.visits]",
+    "ALTER TABLE own.grades [DROP CONSTRAINT grades_pkey|ALTER n TYPE text|CLOSE|DROP COLUMN n]",
+    "ALTER TABLE own.visits [ALTER wage TYPE text|CLOSE|VALIDATE CONSTRAINT link]",
+    "BEGIN; [DROP TABLE own.grades|TRUNCATE own.grades|DROP SCHEMA own] CASCADE; ROLLBACK",
     "SHOW CREATE TABLE own.visits",
     "SELECT pg_get_constraintdef(oid) FROM pg_constraint",
+    # Views whose own expressions fail for a hidden row
+    "[SELECT *|EXPLAIN ANALYZE SELECT *|SELECT count(*)|INSERT INTO own.visits SELECT id|CREATE TABLE own.made AS"
+    " SELECT *] FROM [own.failing_recap|own.joined_recap] [WHERE id = 1]",
+    "DECLARE c CURSOR WITH HOLD FOR SELECT * FROM own.failing_recap; FETCH ALL FROM c",
+    "UPDATE own.grades SET n = n WHERE n IN (SELECT id FROM own.failing_recap)",
+    "CREATE MATERIALIZED VIEW own.made AS SELECT * FROM own.failing_recap",
     # Keys of objects
     "SHOW [COLUMNS FROM|CREATE TABLE] [vault.wages|vault.recap|vault.synopsis]",
     f"SELECT [details<'WAGES_KEY'>|(details || {{a = 1}})<'b'>|coalesce(details, details)<'shared'><'b'>] FROM {_VIEW}",
@@ -105,6 +116,8 @@ _TEMPLATES = (
     " [EXPLAIN VERBOSE] INSERT INTO own.made SELECT details FROM vault.recap;"
     " SHOW COLUMNS FROM own.made; DROP TABLE own.made",
 )
+#: These run last, while the table at the other end of their keys can be neither read nor written.
+_WITH_BLOCKS = ("DELETE FROM own.grades WHERE n = [1|2]", "INSERT INTO own.visits VALUES (1)")
 #: The row count of each tells something about the rows.
 _QUESTIONS = (
     "[UPDATE vault.wages SET mode = 0|DELETE FROM vault.wages] WHERE [pay = 9|id = 9|_id = '9']",
@@ -132,6 +145,10 @@ async def check_secrets(node: LocalNode, user: User) -> list[str]:
         for mode in (("on",) if "BEGIN;" in script else ("off", "on") if "UPDATE vault.shifts" in script else ("off",))
     ]
     replies += [(text, await _run_bulk(node, text, user)) for text in _expand_all(_BULK)]
+    answers = await _check_questions(node, user) + await _check_own_keys(node, user)
+    await node.run('ALTER TABLE vault.wages SET ("blocks.read" = true, "blocks.write" = true)')
+    replies += [(script, await node.attempt(script, user.name)) for script in _expand_all(_WITH_BLOCKS)]
+    await node.run('ALTER TABLE vault.wages RESET ("blocks.read", "blocks.write")')
     # The logs now have the errors above. With AL, they also have the statements that have planted the secrets.
     tables = (name for name in map(str, system_tables()) if name not in STATEMENT_LOGS or not user.may("AL"))
     replies += [(name, await node.attempt(f"SELECT * FROM {name}", user.name)) for name in tables]
@@ -140,7 +157,7 @@ async def check_secrets(node: LocalNode, user: User) -> list[str]:
         for script, reply in replies
         if (leaks := _find_secrets(user, script, reply))
     ]
-    return faults + await _check_questions(node, user) + await _check_own_keys(node, user)
+    return faults + answers
 
 
 def _find_secrets(user: User, script: str, reply: str) -> list[str]:

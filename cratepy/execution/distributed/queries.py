@@ -59,6 +59,7 @@ from cratepy.execution.scan.sources import resolve_shards
 from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.writes.progress import WriteProgress
 from cratepy.model.plan.derived import derive
+from cratepy.model.plan.hidden_values import hide_values_of_views
 from cratepy.model.plan.plans import (
     MATERIALIZED_FOR_STEPS,
     UNSHARED,
@@ -375,6 +376,7 @@ class QueryRunner:
         if isinstance(raised, StaleRouting):
             return raised
         error = to_client_error(raised, job_id=job.context.job_id, name_of=self._services.name_of)
+        error = hide_values_of_views(error, job.context)
         return Unroutable(error) if isinstance(error, ThinnedSamplesOverlap) else error
 
     def _new_execution(

@@ -22,6 +22,7 @@ from cratepy.execution.distributed.query_stream import OnEnd
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.jobs import Job
 from cratepy.execution.results import Result
+from cratepy.model.plan.hidden_values import hide_values_of_views
 from cratepy.model.plan.plans import QueryPlan
 
 #: How often a query that has delivered rows is run again after losing a node.
@@ -84,6 +85,7 @@ class ResumableQuery:
                 await self._keep(batch)
         except Exception as raised:
             error = to_client_error(raised, job_id=self._job.context.job_id, name_of=self._services.name_of)
+            error = hide_values_of_views(error, self._job.context)
             await self._close(error)
             if error is raised:
                 raise

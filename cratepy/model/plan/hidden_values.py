@@ -27,6 +27,7 @@ from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import StatementContext
 
 #: The classes of SQLSTATEs that a value can cause: features, cardinality, data, constraints, functions, names of keys,
 #: limits, and RAISE.
@@ -62,6 +63,17 @@ def hiding_values(table: RelationName, state: ClusterState, user: str) -> Iterat
         if (shown := hide_values(error, table, state, user)) is error:
             raise
         raise shown from None
+
+
+def hide_values_of_views(error: CrateError, context: StatementContext) -> CrateError:
+    """Return the error of a statement without its values, if it may have come from a row that a view hides.
+
+    A barrier keeps the reader's expressions from those rows, but the view's own conditions have to meet them.
+    """
+    shape = context.tally.shape
+    if shape is None or not shape.may_fail_on_hidden_rows or not may_quote_values(error):
+        return error
+    return reword(error, "The statement has failed for a row that a view may hide. The view's owner can see why")
 
 
 @contextmanager

@@ -24,6 +24,8 @@ class StatementShape(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     text: str
     #: True if a view hides rows from the user, who must then not learn how many were read.
     has_hidden_rows: bool = False
+    #: True if the view's own expressions can fail for such a row, so that no error may quote a value.
+    may_fail_on_hidden_rows: bool = False
     #: True for an UPDATE or DELETE, which reads each row that it changes, even if a primary does that on its behalf.
     reads_changed_rows: bool = False
 

@@ -146,6 +146,7 @@ def analyze(
         lockings=context.lockings,
         path_notes=context.paths.path_notes,
         has_hidden_rows=context.has_hidden_rows,
+        may_fail_on_hidden_rows=context.may_fail_on_hidden_rows,
         filtered_relations=tuple(dict.fromkeys(context.filtered_relations)),
     )
 

@@ -179,6 +179,8 @@ class Context:
         self.unreadable_targets: list[RelationName] = []
         #: True if the statement meets rows that its user is not allowed to see, beneath a view or in such a table.
         self.has_hidden_rows = False
+        #: True if a view's own expressions can fail for a row that it hides from the user.
+        self.may_fail_on_hidden_rows = False
         #: True if a key that a dynamic object lacks is NULL and not an error, and True once that has mattered.
         self.allows_unknown_keys = not session.fails_on_unknown_object_key
         self.uses_unknown_keys = False

@@ -30,7 +30,7 @@ from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.rollup_sources import may_read_sources
-from cratepy.model.plan.expressions import TRUE, Column, Expression, Literal
+from cratepy.model.plan.expressions import TRUE, Aggregate, Column, Expression, Literal, Window
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.relations import (
     ExternalScan,
@@ -48,8 +48,17 @@ from cratepy.model.plan.relations import (
     TableFunction,
     output_columns,
 )
-from cratepy.model.plan.walk import map_items, operators, output_ids, reference, transform
+from cratepy.model.plan.walk import (
+    child_expressions,
+    expressions_of,
+    map_items,
+    operators,
+    output_ids,
+    reference,
+    transform,
+)
 from cratepy.model.settings.session_settings import DUMP, RESTORE
+from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.resources.work_budget import leave_event_loop
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context, Stored
@@ -386,7 +395,7 @@ def _expand_view(context: Context, view: ViewDefinition) -> tuple[Relation, tupl
         outside.access.is_superuser or outside.access.user == view.owner
     )
     context.open_views.append(view.name)
-    first_read = len(context.read_relations)
+    first_read, first_materialized = len(context.read_relations), len(context.materialized)
     try:
         with context.in_stored_sql(Stored.VIEW, view.sql), context.with_keys_of_view(view.sql):
             result = analyze_query(context, parsed.tree, parent=None, with_names={})
@@ -394,11 +403,16 @@ def _expand_view(context: Context, view: ViewDefinition) -> tuple[Relation, tupl
         context.catalog = outside
         context.open_views.pop()
     outside.reveal_types(column.type for column in result.columns)
-    return _protect_hidden_rows(context, view, result.relation, context.read_relations[first_read:]), result.columns
+    beneath, with_queries = context.read_relations[first_read:], context.materialized[first_materialized:]
+    return _protect_hidden_rows(context, view, result.relation, beneath, with_queries), result.columns
 
 
 def _protect_hidden_rows(
-    context: Context, view: ViewDefinition, rows: Relation, beneath: Sequence[RelationName]
+    context: Context,
+    view: ViewDefinition,
+    rows: Relation,
+    beneath: Sequence[RelationName],
+    with_queries: Sequence[Relation],
 ) -> Relation:
     """Give a view's rows a barrier if it asks for one, or if its reader may not read all relations ``beneath`` it.
 
@@ -413,7 +427,23 @@ def _protect_hidden_rows(
     readers = (context.catalog.access, Access(context.catalog.state.roles, context.session.user))
     is_restricted = not all(reader.may("DQL", name.schema, name.name) for reader in readers for name in set(beneath))
     context.has_hidden_rows |= is_restricted
+    if not all(readers[-1].may("DQL", name.schema, name.name) for name in set(beneath)):
+        context.may_fail_on_hidden_rows |= any(map(_may_fail_on_input, (_skip_select_list(rows), *with_queries)))
     return add_barrier(rows) if is_restricted or view.is_barrier else rows
+
+
+def _skip_select_list(rows: Relation) -> Relation:
+    """Return a view's rows without the last projections, which are computed only for the rows that it shows."""
+    while isinstance(rows, Project):
+        rows = rows.child
+    return rows
+
+
+def _may_fail_on_input(rows: Relation) -> bool:
+    """Return True if an expression in some operators can fail. The overflow of an aggregate quotes no value."""
+    expressions = (expression for step in operators(rows) for expression in expressions_of(step))
+    parts = (child_expressions(whole) if isinstance(whole, Aggregate | Window) else (whole,) for whole in expressions)
+    return any(may_fail(part) for some in parts for part in some)
 
 
 def _computes_objects(rows: Relation) -> bool:
