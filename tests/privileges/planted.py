@@ -90,7 +90,6 @@ _TEMPLATES = (
     "[DROP TABLE own.grades|TRUNCATE own.grades|ALTER CLUSTER SWAP TABLE own.grades TO own.visits]",
     "ALTER TABLE own.grades [DROP CONSTRAINT grades_pkey|ALTER n TYPE text|CLOSE|DROP COLUMN n]",
     "ALTER TABLE own.visits [ALTER wage TYPE text|CLOSE|VALIDATE CONSTRAINT link]",
-    "BEGIN; [DROP TABLE own.grades|TRUNCATE own.grades|DROP SCHEMA own] CASCADE; ROLLBACK",
     "SHOW CREATE TABLE own.visits",
     "SELECT pg_get_constraintdef(oid) FROM pg_constraint",
     # Views whose own expressions fail for a hidden row
@@ -116,8 +115,10 @@ _TEMPLATES = (
     " [EXPLAIN VERBOSE] INSERT INTO own.made SELECT details FROM vault.recap;"
     " SHOW COLUMNS FROM own.made; DROP TABLE own.made",
 )
-#: These run last, while the table at the other end of their keys can be neither read nor written.
+#: These run later, while the table at the other end of their keys can be neither read nor written.
 _WITH_BLOCKS = ("DELETE FROM own.grades WHERE n = [1|2]", "INSERT INTO own.visits VALUES (1)")
+#: These run last, because they remove what the others use.
+_CASCADES = "TRUNCATE own.grades CASCADE; DROP TABLE own.grades CASCADE; DROP SCHEMA own CASCADE"
 #: The row count of each tells something about the rows.
 _QUESTIONS = (
     "[UPDATE vault.wages SET mode = 0|DELETE FROM vault.wages] WHERE [pay = 9|id = 9|_id = '9']",
@@ -152,6 +153,7 @@ async def check_secrets(node: LocalNode, user: User) -> list[str]:
     # The logs now have the errors above. With AL, they also have the statements that have planted the secrets.
     tables = (name for name in map(str, system_tables()) if name not in STATEMENT_LOGS or not user.may("AL"))
     replies += [(name, await node.attempt(f"SELECT * FROM {name}", user.name)) for name in tables]
+    replies.append((_CASCADES, await node.attempt(_CASCADES, user.name)))
     faults = [
         f"{user.name}: {script}: shows {leaks} in {reply[:300]}"
         for script, reply in replies
