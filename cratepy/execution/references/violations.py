@@ -63,9 +63,9 @@ def hiding_table(table: TableDefinition, make_access: Callable[[], Access]) -> I
     try:
         yield
     except CrateError as error:
-        if error.is_fault_of_data or table.name.name not in f"{error.message} {error.detail}":
-            raise
-        if _sees(table, make_access()):
+        text = f"{error.message} {error.detail}"
+        is_named = str(table.name) in text or f'"{table.name.name}"' in text
+        if not is_named or isinstance(error, ForeignKeyViolation) or _sees(table, make_access()):
             raise
         raise reword(error, "A foreign key cannot be checked, because its other table is not available") from None
 

@@ -387,7 +387,8 @@ def _authorize_keys(child: RelationName, keys: Iterable[ForeignKey], access: Acc
         _require_on_all(access, "DDL", (key.target,))
         names = (child, key.target)
         permissions: tuple[Permission, ...] = (*_ROW_PERMISSIONS, "INSERT")
-        if has_values or any(access.may(one, name.schema, name.name) for one in permissions for name in names):
+        held = (access.may(permission, name.schema, name.name) for permission in permissions for name in names)
+        if has_values or any(held):
             _require_on_all(access, "DQL", names)
             if not {key.on_update, key.on_delete} <= {NO_ACTION, "RESTRICT"}:
                 _require_on_all(access, "DML", (child,))
