@@ -8,8 +8,9 @@ write (:mod:`cratepy.cluster.save_heartbeats`).
 
 States are published as diffs against the previous state. A node that has a different state requests the full one.
 
-The driver also records requests and their replies for the *lease*: the time during which this node may serve reads by
-key without asking another node (``cluster.lease``). Start at ``Driver._advance``.
+The driver also records requests and their replies for the *lease*: the time during which this node may serve reads
+without asking another node (``cluster.lease``). On the master it records the leases that it grants, and announces which
+state is *settled* (``cluster.lease_grants``). Start at ``Driver._advance``.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from cratepy.cluster.coordination.ancestry import lacks_election
 from cratepy.cluster.coordination.coordinator import Coordinator
 from cratepy.cluster.coordination.messages import (
     Answered,
+    Applied,
     Apply,
     Commit,
     Connected,
@@ -56,9 +58,11 @@ from cratepy.cluster.coordination.messages import (
     Saving,
     Send,
     SetTimer,
+    Settled,
     StartJoin,
 )
 from cratepy.cluster.lease import Lease, Request
+from cratepy.cluster.lease_grants import LeaseGrants
 from cratepy.cluster.packets import (
     CompressedPublish,
     FullStateRequest,
@@ -87,6 +91,8 @@ COORDINATION_QUEUE_MAX: Final = 20_000
 COORDINATION_HELD_MAX: Final = 64
 #: The delay between attempts to write the cluster state to a full disk.
 STATE_LOG_RETRY_S: Final = 0.5
+#: The shortest wait for the end of a lease. A shorter one could be lost in the rounding between two clocks.
+SETTLE_WAIT_S_MIN: Final = 0.001
 
 
 class Goodbye(msgspec.Struct, frozen=True):
@@ -100,7 +106,7 @@ class QueuedPacket:
     """
 
     source: str
-    packet: Packet
+    packet: Message | PublishDiff | CompressedPublish | FullStateRequest
 
 
 class Saver(Protocol):
@@ -134,6 +140,7 @@ class Driver:
         on_answer: Callable[[Answered | Refused | OutcomeLost], None],
         on_new_tables: Callable[[Iterable[TableState], int], None],
         learn: Callable[[NodeInfo], None],
+        on_settled: Callable[[], None] = lambda: None,
         monotonic: Callable[[], float] = trio.current_time,
         time: ClusterTime | None = None,
     ) -> None:
@@ -149,6 +156,7 @@ class Driver:
         self._on_answer = on_answer
         self._on_new_tables = on_new_tables
         self._learn = learn
+        self._on_settled = on_settled
         self._monotonic = monotonic
         self._time = time
         self.lease = Lease(core.me.id)
@@ -159,6 +167,17 @@ class Driver:
         self.lease_changed = trio.Event()
         #: True once a state from the current master is applied. Until then, other nodes may own this node's shards.
         self._is_current = False
+        #: The last commit that has arrived, and its sender. It renews the lease only once its state is applied.
+        self._commit: tuple[str, Commit] | None = None
+        self._has_released_lease = False
+        #: The version of the newest state that is known to be settled.
+        self.settled_version = 0
+        #: The leases that this node has granted, while it is the master, and when it has to look at them again.
+        self._grants: LeaseGrants | None = None
+        self._settle_at = math.inf
+        #: The last time at which this node, or one that has voted for it, helped a master to renew its lease. An
+        #: earlier process may have done so until this one started.
+        self._supported_at = monotonic()
         self._events: deque[Event | QueuedPacket] = deque()
         #: The effects still to perform, in order. Empty unless a write is in progress.
         self._effects: deque[Effect] = deque()
@@ -218,6 +237,11 @@ class Driver:
             self._send(leader_id, Leave(problem))
         self.post(HealthChanged(problem))
 
+    def release_lease(self) -> None:
+        """Give up the lease for good, which a node has to do before it says that it stops."""
+        self._has_released_lease = True
+        self._renew_lease()
+
     # --- events ------------------------------------------------------------------------------------------------------
 
     def post(self, event: Event | QueuedPacket) -> None:
@@ -238,6 +262,9 @@ class Driver:
         The node that a join or a publication describes as its sender is passed to discovery. The packet is dropped if
         too many are held already, or if it is a join of a node whose id another live process has.
         """
+        if isinstance(packet, Settled):
+            self._record_settled(packet.version)
+            return
         if isinstance(packet, CompressedPublish) and not self._transport.is_connected(source):
             # A full state may be how this node learns the sender's address. A diff has to wait for its turn.
             plain = decompress_publication(packet, self._core.coordination_state.accepted)
@@ -276,6 +303,8 @@ class Driver:
                 return
         if self._time is not None and isinstance(packet, FollowerCheck | FollowerCheckAnswer):
             self._time.record_report(arrived.source, packet.clock)
+        if isinstance(packet, Join | Applied | Leave):
+            self._update_grants(arrived.source, packet)
         if self._is_saving and not self._is_disk_full:
             self._receive_while_saving(arrived)
         else:
@@ -326,6 +355,7 @@ class Driver:
 
     def _on_goodbye(self, source: str, _: Goodbye) -> None:
         """Pass a node's goodbye to the coordinator as a `Leave` message."""
+        self._update_grants(source, Leave())
         self.post(Received(source, Leave()))
 
     # --- the loop ----------------------------------------------------------------------------------------------------
@@ -347,6 +377,8 @@ class Driver:
                         self._save(*self._unsaved)
                     if trio.current_time() >= self._heartbeats.due_at:
                         self._send_heartbeats()
+                    if trio.current_time() >= self._settle_at:
+                        self._settle()
                     self._advance()
             finally:
                 self._is_stopped = True
@@ -391,8 +423,8 @@ class Driver:
         if self._failure is not None or (self._effects and not self._is_saving):
             return -math.inf
         if self._is_saving:
-            return self._heartbeats.due_at if self._unsaved is None else self._retry_at
-        return self._timers.due_at
+            return min(self._settle_at, self._heartbeats.due_at if self._unsaved is None else self._retry_at)
+        return min(self._settle_at, self._timers.due_at)
 
     def _set_alarm(self) -> None:
         """Move the driver's alarm to the time at which it must next wake up."""
@@ -426,12 +458,11 @@ class Driver:
             case SetTimer():
                 self._timers.add(effect)
             case Apply(state):
-                self._on_apply(state)
-                self._is_current = True
-                self._renew_lease()
+                self._apply(state)
             case ModeChanged():
                 self._is_current = False
                 self._renew_lease()
+                self._reset_grants(is_master=effect.leader_id == self._core.me.id)
                 self._on_mode(effect)
             case Answered() | Refused() | OutcomeLost():
                 self._on_answer(effect)
@@ -439,6 +470,76 @@ class Driver:
                 logger.info("%s", text)
             case _:
                 assert_never(effect)
+
+    def _apply(self, state: ClusterState) -> None:
+        """Apply a committed state, and then count its commit for the lease."""
+        if self._grants is not None:
+            # A master without followers settles the state first, so that nothing begins to wait for that.
+            self._grants.record_commit(state)
+            self._settle()
+        self._on_apply(state)
+        self._is_current = True
+        if self._commit is not None and self._commit[1].version == state.version:
+            source, commit = self._commit
+            self.lease.record_reply(source, Request("publication", commit.version, commit.term), age_s=commit.age_s)
+        self._renew_lease()
+
+    # --- the leases of other nodes -----------------------------------------------------------------------------------
+
+    def _reset_grants(self, *, is_master: bool) -> None:
+        """Begin or end the record of granted leases, because the mode has changed.
+
+        An earlier master needed a majority for its lease and those that it granted. One node of that majority has voted
+        for this one, so none of these leases counts from later than ``_supported_at``.
+        """
+        if self._grants is not None:
+            self._supported_at = self._monotonic()
+        self._grants = LeaseGrants(self._core.me.id, inherited_at=self._supported_at) if is_master else None
+        self._settle_at = math.inf
+
+    def _update_grants(self, source: str, message: Join | Applied | Leave) -> None:
+        """Record what a message says about leases. That waits for no write of the state."""
+        if isinstance(message, Join):
+            self._supported_at = max(self._supported_at, self._monotonic() - message.quiet_s)
+        elif self._grants is not None:
+            if isinstance(message, Leave):
+                self._grants.record_release(source)
+            elif message.term == self._core.coordination_state.term:
+                self._grants.record_applied(source, message.version)
+            self._settle()
+
+    def _grant_lease(self, target: str, message: LeaderCheckAnswer | Commit, now: float) -> float:
+        """Record the renewal of a follower's lease, if it gets one, and return the age to send with the message.
+
+        That is the age of the master's lease, so that the follower's does not last longer. A commit always renews,
+        because it counts only once it is applied. The lease of a lagging node has to end, so that states can settle.
+        """
+        if self._grants is None:
+            return limits.LEASE_S
+        if isinstance(message, LeaderCheckAnswer):
+            is_behind = self._grants.get_applied(target) < self.settled_version or self._core.is_lagging(target)
+            if is_behind or not message.is_ok:
+                return limits.LEASE_S
+        self._grants.record_grant(target, now)
+        return min(max(now - (self.lease.until - limits.LEASE_S), 0.0), limits.LEASE_S)
+
+    def _settle(self) -> None:
+        """As the master, announce a state that has become settled, and set the alarm for the end of a lease."""
+        assert self._grants is not None
+        now = self._monotonic()
+        version, ends_at = self._grants.find_settled(now)
+        self._settle_at = trio.current_time() + max(ends_at - now, SETTLE_WAIT_S_MIN)
+        self._set_alarm()
+        if version > self.settled_version:
+            for node_id in self._core.coordination_state.accepted.nodes:
+                if node_id != self._core.me.id:
+                    self._transport.notify(node_id, PACKET_ACTION, Settled(version))
+            self._record_settled(version)
+
+    def _record_settled(self, version: int) -> None:
+        if version > self.settled_version:
+            self.settled_version = version
+            self._on_settled()
 
     # --- writing -----------------------------------------------------------------------------------------------------
 
@@ -534,14 +635,19 @@ class Driver:
                 self.lease.record_request(target, Request("publication", state.version, state.coordination.term), now)
             case Published(term, version):
                 self.lease.record_request(target, Request("publication", version, term), now)
-            case LeaderCheckAnswer() | FollowerCheckAnswer():
+                self._supported_at = now
+            case FollowerCheckAnswer(is_ok=is_ok):
                 message = msgspec.structs.replace(message, number=check_number)
+                self._supported_at = now if is_ok else self._supported_at
+            case LeaderCheckAnswer():
+                age_s = self._grant_lease(target, message, now)
+                message = msgspec.structs.replace(message, number=check_number, age_s=age_s)
+            case Commit():
+                message = msgspec.structs.replace(message, age_s=self._grant_lease(target, message, now))
+            case Join():
+                message = msgspec.structs.replace(message, quiet_s=now - self._supported_at)
             case _:
                 pass
-        if isinstance(message, LeaderCheckAnswer | Commit):
-            # The follower is told the age of the master's lease, so that its own does not last longer.
-            age_s = now - (self.lease.until - limits.LEASE_S)
-            message = msgspec.structs.replace(message, age_s=min(max(age_s, 0.0), limits.LEASE_S))
         return message
 
     def _pack(self, message: Publish) -> Packet:
@@ -613,8 +719,9 @@ class Driver:
                 self.lease.record_reply(source, Request("vote", term=vote.term))
             case Published(term, version):
                 self.lease.record_reply(source, Request("publication", version, term))
-            case Commit(term, version, age_s):
-                self.lease.record_reply(source, Request("publication", version, term), age_s=age_s)
+            case Commit():
+                self._commit = source, message
+                return
             case LeaderCheckAnswer() | FollowerCheckAnswer():
                 self.lease.forget_node(source)
             case _:
@@ -625,7 +732,7 @@ class Driver:
         """Recompute this node's lease from the master and voting configurations, and wake the tasks waiting on it."""
         coordination = self._core.coordination_state.accepted.coordination
         is_member = self._is_current and self._problem is None and not self._is_changing_mode
-        leader_id = self._core.leader_id if is_member else None
+        leader_id = self._core.leader_id if is_member and not self._has_released_lease else None
         self.lease.renew(leader_id, (coordination.committed_config, coordination.accepted_config))
         self.lease_changed.set()
         self.lease_changed = trio.Event()

@@ -1,16 +1,12 @@
-"""Tracks a node's lease: the time until which its shards cannot have been reassigned without its knowledge.
+"""Tracks a node's lease: the time until which no write is acknowledged that its cluster state would hide from it.
 
-The lease is computed from the send times of the answered checks between master and followers. A shard gets a new
-primary only after the old primary's node has been silent for longer than ``LEASE_S``: a master removes a
-follower after three unanswered checks, and followers do not look for a new master any sooner. So a node that recently
-reached its master, or a master that recently reached a majority, may serve reads by key without contacting another
-node.
+The lease is computed from the send times of the answered checks between master and followers. The master records what
+it has granted (:mod:`cratepy.cluster.lease_grants`), and a change that the node has not applied takes effect for
+clients only once the lease has ended. So a node that recently reached its master, or a master that recently reached a
+majority, may serve reads from its in-sync copies without asking whether they still are.
 
 A reply counts from the send time of the very request that it answers. A frozen process may find a reply in its socket
 long after it was sent, and that reply says nothing about a request that the process has sent since it resumed.
-
-A refused or reset connection ends membership immediately, because the process is usually gone. One that lives gives up
-its lease when it sees the end of the connection in either direction. Until it does, the lease gives no guarantee.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
-from cratepy.cluster.coordination.messages import Message, Publish
+from cratepy.cluster.coordination.messages import Message, Publish, Settled
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.limits import KIB
 from cratepy.model.cluster.state import ClusterState
@@ -47,7 +47,7 @@ class FullStateRequest(msgspec.Struct, frozen=True, tag_field="$", tag="send_who
     version: int
 
 
-Packet = Message | PublishDiff | CompressedPublish | FullStateRequest
+Packet = Message | PublishDiff | CompressedPublish | FullStateRequest | Settled
 
 _CODEC: Final = pa.Codec("zstd", compression_level=1)
 _decode: Final = make_msgpack_decoder(Publish | PublishDiff).decode

@@ -4,7 +4,7 @@ The service wires together the data directory (lock, node id, state log), the tr
 its driver. Appliers see every applied state in order, on the event loop, before it becomes visible.
 
 Any node accepts commands: :meth:`ClusterService.submit` sends one to the master (``master_requests``) and waits until
-the resulting state is applied locally.
+the resulting state is applied locally and *settled*: applied by every node that holds a lease.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from cratepy.cluster.state.tools import RECOVERY_FILE, recover_from_file
 from cratepy.cluster.transport.coordination_actions import LEAVE_ACTION
 from cratepy.cluster.transport.network import Network
 from cratepy.cluster.transport.transport import Transport
-from cratepy.errors import NO_MASTER, Condition, CrateError, NoMaster, RequestTimeout
+from cratepy.errors import NO_MASTER, Condition, CrateError, NoMaster, PublicationTimeout, RequestTimeout
 from cratepy.model.catalog.inferred_changes import InferredChange
 from cratepy.model.cluster.commands import Command, ReportMirrors
 from cratepy.model.cluster.new_types import refuse_new_types
@@ -57,6 +57,7 @@ logger = logging.getLogger(__name__)
 LEASE_WAIT_S: Final = 5.0
 #: How long a stopping node tries to notify the master.
 LEAVE_TIMEOUT_S: Final = 1.0
+_UNSETTLED: Final = "no master has confirmed that all nodes know of it"
 replace = msgspec.structs.replace
 Applier = Callable[[ClusterState, ClusterState], None]
 NewTablesListener = Callable[[Iterable[TableState], int], None]
@@ -163,6 +164,8 @@ class ClusterService:
         self._master = KnownMaster()
         self._recovery = RecoveryWatch(node_id=self.node_id, ephemeral_id=self.transport.ephemeral_id)
         self._appliers: list[Applier] = []
+        #: Called whenever :attr:`settled_version` has grown. They must not block or raise.
+        self.on_settled: list[Callable[[], None]] = []
         self._new_tables_listeners: list[NewTablesListener] = []
         #: Called with each change of a schema that a write on this node has submitted. They must not block or raise.
         self.on_inferred_change: list[Callable[[InferredChange], None]] = []
@@ -192,6 +195,11 @@ class ClusterService:
     def state(self) -> ClusterState:
         """The last committed state applied on this node. Its ``master_id`` is None while no master is known."""
         return self._state
+
+    @property
+    def settled_version(self) -> int:
+        """The version of the newest state that every node with a lease is known to have applied."""
+        return 0 if self._driver is None else self._driver.settled_version
 
     @property
     def is_joined(self) -> bool:
@@ -281,6 +289,22 @@ class ClusterService:
             raise RequestTimeout(f"the cluster state did not become as expected within {timeout_s:g} s")
         return waiter.state
 
+    async def wait_until_settled(self) -> None:
+        """Wait until no node can answer a read under an older state than this node's present one.
+
+        Call this before telling a client of a change that was seen in the state. Raise PublicationTimeout if this node
+        is cut off first, or after ``DDL_TIMEOUT_S``.
+        """
+        with trio.move_on_after(limits.DDL_TIMEOUT_S):
+            if await self._wait_for_settling(self._state.version):
+                return
+        raise PublicationTimeout(f"The change was made, but {_UNSETTLED}")
+
+    async def _wait_for_settling(self, version: int) -> bool:
+        """Wait until the state of this version is settled and return True, or return False once the node is cut off."""
+        await self._wait_until(lambda: self.settled_version >= version or self.is_cut_off)
+        return self.settled_version >= version
+
     async def _wait_until(self, condition: Callable[[], bool]) -> None:
         await self.wait_for(lambda _state: condition(), timeout_s=math.inf)
 
@@ -367,6 +391,7 @@ class ClusterService:
             random=self._clock.random,
             new_id=self._clock.new_id,
             untried_members=lambda: filter(self.transport.is_untried, self._state.nodes),
+            is_settled=lambda version: self.settled_version >= version,
         )
         self._discovery = Discovery(
             transport=self.transport,
@@ -388,6 +413,7 @@ class ClusterService:
             on_answer=self._requests.on_answer,
             on_new_tables=self._notify_new_tables,
             learn=self._discovery.add_node,
+            on_settled=self._notify_settled,
             monotonic=self._clock.monotonic,
             time=self.time,
         )
@@ -427,7 +453,7 @@ class ClusterService:
     async def _leave(self) -> None:
         """Notify the master that this node is leaving, which is faster than failure detection.
 
-        A master steps down first.
+        A master steps down first. The node gives up its lease, so that nobody has to wait for the end of that.
         """
         with trio.move_on_after(LEAVE_TIMEOUT_S):
             if self._master.id == self.node_id and len(self._state.nodes) > 1:
@@ -436,6 +462,8 @@ class ClusterService:
             leader_id = self._master.id
             if leader_id is None or leader_id == self.node_id:
                 return
+            assert self._driver is not None
+            self._driver.release_lease()
             try:
                 await self.transport.request(leader_id, LEAVE_ACTION, Goodbye(), timeout_s=LEAVE_TIMEOUT_S)
             except (Condition, CrateError) as error:
@@ -464,6 +492,11 @@ class ClusterService:
                 applier(old, visible)
             self._recovery.observe(state)
         self._set_visible_state(visible)
+
+    def _notify_settled(self) -> None:
+        for listener in self.on_settled:
+            listener()
+        self._set_visible_state(self._state)
 
     def _notify_new_tables(self, tables: Iterable[TableState], version: int) -> None:
         for listener in self._new_tables_listeners:
@@ -503,7 +536,7 @@ class ClusterService:
     # --- commands ----------------------------------------------------------------------------------------------------
 
     async def submit(self, command: Command, *, timeout_s: float = limits.DDL_TIMEOUT_S) -> ClusterState:
-        """Have the master apply a command, and return the first locally applied state that contains it.
+        """Have the master apply a command, and return the first locally applied state that contains it, once settled.
 
         Raise the CrateError that the command is rejected with, NoMaster if there is no master for a second (nothing was
         done), or PublicationTimeout if the outcome is unknown.
@@ -517,7 +550,10 @@ class ClusterService:
     async def _submit(self, command: Command, *, timeout_s: float) -> ClusterState:
         with trio.move_on_after(timeout_s) as scope:
             version = await self._requests.submit(command, scope)
-            return await self.wait_for(lambda state: state.version >= version, timeout_s=float("inf"))
+            state = await self.wait_for(lambda state: state.version >= version, timeout_s=float("inf"))
+            if await self._wait_for_settling(version):
+                return state
+            raise outcome_unknown(command, _UNSETTLED)
         raise outcome_unknown(command, f"it was not confirmed within {timeout_s:g} s")
 
     async def catch_up(self) -> ClusterState:

@@ -69,6 +69,7 @@ class Coordinator:
 
     It starts from the persisted ``term`` and ``accepted`` state. ``untried_members`` returns the members of the running
     cluster to which this node has not needed a connection yet. If it becomes master, it presumes that they are alive.
+    ``is_settled`` tells whether every node with a lease is known to have applied the state of a version.
     """
 
     def __init__(
@@ -81,6 +82,7 @@ class Coordinator:
         random: Callable[[], float],
         new_id: Callable[[], str],
         untried_members: Callable[[], Iterable[str]] = tuple,
+        is_settled: Callable[[int], bool] = lambda _version: True,
     ) -> None:
         self.me = me
         self.coordination_state = CoordinationState(term=term, accepted=accepted)
@@ -90,6 +92,7 @@ class Coordinator:
         self._random = random
         self._new_id = new_id
         self._untried_members = untried_members
+        self._is_settled = is_settled
         self._outbox = Outbox()
         self._leadership: Leadership | None = None
         self._connected: dict[str, None] = {}
@@ -124,6 +127,10 @@ class Coordinator:
     def leads(self, node_id: str) -> bool:
         """Return True if this node is the master, and the other is a member that it is not about to remove."""
         return self._leadership is not None and self._leadership.is_active_member(node_id)
+
+    def is_lagging(self, node_id: str) -> bool:
+        """Return True if this node is the master, and has ended a publication that the other has yet to apply."""
+        return self._leadership is not None and self._leadership.is_lagging(node_id)
 
     def start(self) -> list[Effect]:
         """Become a candidate and return the initial effects. Call this before the first event."""
@@ -322,6 +329,7 @@ class Coordinator:
             settings=self._settings,
             new_id=self._new_id,
             count_vote=self._count_late_vote,
+            is_settled=self._is_settled,
         )
         reachable = frozenset(n for n in (*self._connected, *self._untried_members()) if n != self._lost_leader)
         voters = tuple(self._voters[node_id] for node_id in sorted(self._voters))

@@ -10,9 +10,10 @@ flight at a time, and the tasks that arrive meanwhile are batched into the next 
 A publication that contains only started shards waits a few milliseconds for the other shards of their tables. The
 shards of a new table start on several nodes at about the same time, and so need only one publication.
 
-A command is acknowledged once all reachable nodes have applied its state, so that a client finds the change on
-whichever node it uses next. A node that does not apply a state in time is not waited for by later publications, and is
-removed after the lag timeout. A node that says that it is still writing to its disk gets more time.
+A command is answered once all reachable nodes have applied its state. Its client hears of that only when the state is
+settled (:mod:`cratepy.cluster.lease_grants`). A node that does not apply a state in time is *lagging*: its lease is not
+renewed, later publications do not wait for it, and it is removed after the lag timeout. A node that says that it is
+still writing to its disk gets more time.
 """
 
 from __future__ import annotations
@@ -26,7 +27,6 @@ from typing import Final, assert_never
 
 import msgspec
 
-from cratepy import limits
 from cratepy.cluster.allocation.allocation import change_nodes, shard_counts
 from cratepy.cluster.coordination.ancestry import record_election
 from cratepy.cluster.coordination.coordination_state import CoordinationState, Rejected, choose_voting_config
@@ -144,6 +144,7 @@ class Leadership:
         settings: CoordinationSettings,
         new_id: Callable[[], str],
         count_vote: Callable[[Published, str], None],
+        is_settled: Callable[[int], bool],
     ) -> None:
         self._me = me
         self._kernel = kernel
@@ -151,6 +152,7 @@ class Leadership:
         self._settings = settings
         self._new_id = new_id
         self._count_vote = count_vote
+        self._is_settled = is_settled
         self._queue: deque[Task] = deque()
         self._may_reconfigure = False
         #: The number of tasks being held back for batching, and whether the batching delay has passed.
@@ -182,6 +184,10 @@ class Leadership:
     def is_active_member(self, node_id: str) -> bool:
         """Return True if the node is a cluster member and is not about to be removed."""
         return node_id in self._kernel.accepted.nodes and node_id not in self._leaving
+
+    def is_lagging(self, node_id: str) -> bool:
+        """Return True if a publication has ended without the node, which has not applied that state since."""
+        return node_id in self._lagging
 
     def enqueue(self, task: Task) -> None:
         """Queue a task for the next cluster state.
@@ -359,6 +365,7 @@ class Leadership:
     def _publish(self, base: ClusterState, state: ClusterState, answers: list[tuple[int, CrateError | None]]) -> None:
         """Start publishing ``state`` as the version after ``base``. ``answers`` are delivered when that ends."""
         coordination = state.coordination
+        holders = {*base.nodes, *(() if self._is_settled(base.version) else base.coordination.departed)}
         state = replace(
             state,
             version=base.version + 1,
@@ -368,6 +375,7 @@ class Leadership:
                 term=self._kernel.term,
                 cluster_uuid=coordination.cluster_uuid or self._new_id(),
                 elections=record_election(base, self._kernel.term, self._me.ephemeral_id),
+                departed=tuple(sorted(holders - state.nodes.keys())),
             ),
         )
         try:
@@ -514,16 +522,9 @@ class Leadership:
         self._may_reconfigure = True
 
     def on_lag_timeout(self, node_id: str) -> None:
-        """Remove a node that has lagged for too long, in two steps: stop renewing its lease, and remove it once that
-        has expired.
-
-        The node may still be answering its checks, which is why the lease has to run out first.
-        """
-        if node_id in self._lagging and node_id not in self._leaving:
-            self._leaving.add(node_id)
-            self._outbox.set_timer(f"lag:{node_id}", limits.LEASE_S)
-        elif self._lagging.pop(node_id, None) is not None:
-            self._queue.append(NodeLeave(node_id, "lagging"))
+        """Remove a node that has lagged for too long."""
+        if self._lagging.pop(node_id, None) is not None:
+            self.remove(node_id, "lagging")
 
     def _report_unknown_outcomes(self, answers: Iterable[tuple[int, CrateError | None]]) -> None:
         """Report the outcome of each of these commands as unknown."""

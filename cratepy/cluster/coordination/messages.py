@@ -49,6 +49,8 @@ class Join(msgspec.Struct, frozen=True, tag_field="$", tag="join"):
 
     vote: Vote
     node: NodeInfo
+    #: The time since the node last helped a master to renew its lease, filled in on sending.
+    quiet_s: float = 0.0
 
 
 class JoinRequest(msgspec.Struct, frozen=True, tag_field="$", tag="join_request"):
@@ -113,6 +115,12 @@ class Applied(msgspec.Struct, frozen=True, tag_field="$", tag="applied"):
     """A follower's acknowledgement that it has applied a committed state."""
 
     term: int
+    version: int
+
+
+class Settled(msgspec.Struct, frozen=True, tag_field="$", tag="settled"):
+    """Announces that every node with a lease has applied the state of this version. Only the driver handles it."""
+
     version: int
 
 

@@ -148,6 +148,8 @@ class Coordination(msgspec.Struct, frozen=True, kw_only=True):
     retired: tuple[str, ...] = ()
     #: The latest elections that led to this state, oldest first. A master of an earlier version drops them.
     elections: tuple[Election, ...] = ()
+    #: The former members that may still have held a lease when this state was published. The next master needs them.
+    departed: tuple[str, ...] = ()
 
 
 class AppliedChange(msgspec.Struct, frozen=True, gc=False, array_like=True):

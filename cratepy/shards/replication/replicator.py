@@ -5,13 +5,17 @@ link to each replica. It reports to the master when a replica has caught up or d
 
 A copy changes its role inside the applier, before any other code on this node can see the new state. So a request that
 finds a primary in the state finds it ready, and a write to a former primary is rejected.
+
+Another node may still read under an older state: from the former primary, from a replica that has left the in-sync set,
+or without a new partition. A primary whose shard or table has changed therefore *holds* its global checkpoint until
+that state is settled (:mod:`cratepy.cluster.lease_grants`).
 """
 
 from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import field
 from functools import partial
@@ -24,6 +28,7 @@ from cratepy.cluster.allocation.shard_copies import MOVED, SAME_NODE_ATTEMPTS, l
 from cratepy.cluster.growth.future_records import FutureRecords
 from cratepy.errors import CopiesBehind, CrateError, StaleRouting
 from cratepy.model.cluster.commands import CopyStale, StartedCopy
+from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import REBALANCING, ClusterState, ShardCopy, ShardRouting, TableState
 from cratepy.model.cluster.table_changes import compare_tables
 from cratepy.runtime.background import Pause, Task
@@ -70,6 +75,10 @@ HANDOVER_DRAIN_S: Final = 0.5
 #: this much later, so that the current partitions have their replicas back first.
 OLD_REPLICA_DELAY_S: Final = 0.5
 
+#: Stands for the copies that nodes with an older state may read. A held primary tracks it like an in-sync replica that
+#: never answers.
+_OUTDATED_READERS: Final = "outdated readers"
+
 _Key = tuple[str, int]
 
 
@@ -79,7 +88,8 @@ class _Primary:
 
     group: ReplicationGroup
     links: dict[str, ReplicaLink] = field(default_factory=dict)
-    #: Former primaries that stay tracked until their nodes report that they know of the handover.
+    #: What is tracked without a link and must not be reported as lost: former primaries until their nodes report that
+    #: they know of the handover, and ``_OUTDATED_READERS``.
     leaving: set[str] = field(default_factory=set)
 
 
@@ -120,6 +130,8 @@ class Replicator:
         self._old_partitions = OldPartitions(clock)
         self._recovery_throttle = RecoveryThrottle(cluster)
         self._primaries: dict[_Key, _Primary] = {}
+        #: The held primaries, each with the version of the state that has to be settled first.
+        self._held: dict[_Key, int] = {}
         #: The primaries on which a caller may be waiting for replicas.
         self._awaited: dict[_Key, None] = {}
         #: For each of those, the seq_no that has been awaited for longest, and since when.
@@ -134,6 +146,7 @@ class Replicator:
         self._loop = threading.get_ident()
         self._token: trio.lowlevel.TrioToken | None = None
         cluster.add_applier(self.on_state)
+        cluster.on_settled.append(self._release_primaries)
 
     def recoveries(self) -> Mapping[tuple[str, int], RecoveryProgress]:
         """Return the progress of the latest file-based recovery of each local copy, keyed by table uuid and shard."""
@@ -204,7 +217,8 @@ class Replicator:
     def on_state(self, old: ClusterState, new: ClusterState) -> None:
         """Apply a committed cluster state: promote, demote and link the local copies of the tables that changed."""
         changes = compare_tables(old.tables, new.tables)
-        for uuid in changes.changed:
+        held = self._hold_primaries(old, new, changes.changed) if new.version > self._cluster.settled_version else ()
+        for uuid in dict.fromkeys((*changes.changed, *held)):
             self._apply_routing(new.tables[uuid])
         dropped = [(uuid, routing.shard) for uuid in changes.removed for routing in old.tables[uuid].routing]
         for uuid, shard in dropped:
@@ -215,6 +229,29 @@ class Replicator:
             # acknowledge writes that only it has.
             self._primaries[key].group.shard.replication.demote()
             self._close_group(key)
+
+    def _hold_primaries(self, old: ClusterState, new: ClusterState, changed: Iterable[str]) -> list[str]:
+        """Mark the local primaries as held whose routing or definition has changed, and return their tables' uuids."""
+        held = []
+        for changed_uuid in changed:
+            before, after = old.tables.get(changed_uuid), new.tables[changed_uuid]
+            kept = before.routing if before is not None and before.definition == after.definition else None
+            for uuid in tables_with_shards(new, changed_uuid) if kept is None else (changed_uuid,):
+                for routing in new.tables[uuid].routing:
+                    is_here = routing.primary is not None and routing.primary.node_id == self._cluster.node_id
+                    if is_here and (kept is None or kept[routing.shard] != routing):
+                        self._held[uuid, routing.shard] = new.version
+                        held.append(uuid)
+        return held
+
+    def _release_primaries(self) -> None:
+        """Let the held primaries whose states are settled acknowledge writes again."""
+        released = [key for key, version in self._held.items() if version <= self._cluster.settled_version]
+        for key in released:
+            del self._held[key]
+        for uuid in dict.fromkeys(uuid for uuid, _ in released):
+            if (table := self._cluster.state.tables.get(uuid)) is not None:
+                self._apply_routing(table)
 
     def _apply_routing(self, table: TableState) -> None:
         """Bring the roles of the local copies of one table in line with its routing."""
@@ -287,6 +324,7 @@ class Replicator:
         }
         in_sync = [name for name in routing.in_sync if name != here.allocation_id]
         in_sync += [replica.allocation_id for replica in list_initial_replicas(routing)]
+        readers = [_OUTDATED_READERS] if key in self._held else []
         primary_state = self._primaries.get(key)
         if primary_state is not None and (
             primary_state.group.shard is not copy or primary_state.group.primary_term != routing.primary_term
@@ -294,7 +332,7 @@ class Replicator:
             self._close_group(key)
             primary_state = None
         if primary_state is None:
-            if not others and not in_sync:
+            if not others and not in_sync and not readers:
                 copy.replication.mark_only_in_sync_copy()
                 return
             if not in_sync:
@@ -302,12 +340,14 @@ class Replicator:
             group = ReplicationGroup(copy, routing.primary_term, confirmed=confirmed, on_wanted=lambda: self._wake(key))
             primary_state = self._primaries[key] = _Primary(group)
         primary_state.leaving.clear()
-        primary_state.leaving.update(leaving)
+        primary_state.leaving.update(leaving, readers)
         self._update_links(primary_state, others)
-        primary_state.group.update(in_sync, others)
+        if readers:
+            primary_state.group.confirmation.start_tracking(copy.last_seq_no)
+        primary_state.group.update([*in_sync, *readers], others)
         for link in primary_state.links.values():
             link.wake_for_checkpoint()
-        if others or in_sync:
+        if others or in_sync or readers:
             self._report_unassigned_copies(primary_state)
         else:
             self._close_group(key)
@@ -566,7 +606,7 @@ class Replicator:
                 group.confirmation.fail_waiters(primary_changed_error(group.shard))
                 continue
             for name, waited_s in silences.items():
-                if waited_s >= REPLICA_PATIENCE_S:
+                if waited_s >= REPLICA_PATIENCE_S and name != _OUTDATED_READERS:
                     problem = links[name].problem if name in links else "its node is gone"
                     self._report_stale(group, name, f"it took no write for {waited_s:.1f} s: {problem}")
         self._awaited_since = since
