@@ -13,7 +13,14 @@ def test_a_primary_whose_shards_were_replaced_is_demoted(tmp_path):
     state = started(created(THREE, shards=1))
     primary = state.tables["uuid-t"].routing[0].primary
     shard = open_shard(tmp_path, allocation_id=primary.allocation_id)
-    cluster = SimpleNamespace(node_id=primary.node_id, state=state, transport=None, add_applier=lambda applier: None)
+    cluster = SimpleNamespace(
+        node_id=primary.node_id,
+        state=state,
+        transport=None,
+        add_applier=lambda applier: None,
+        on_settled=[],
+        settled_version=0,
+    )
     store = SimpleNamespace(copy=lambda uuid, number: shard)
     guard = HistoryGuard(cluster=cluster, store=store, workers=None)
     replicator = Replicator(
