@@ -1,4 +1,4 @@
-"""Simulates clients that write and read rows by key through any node, and record the results in the ledger."""
+"""Simulates clients that write rows, read them by key and scan them through any node, and keep the ledger."""
 
 from __future__ import annotations
 
@@ -29,6 +29,7 @@ _INSERT: Final = "INSERT INTO t (id, words) VALUES (?, ?)"
 _APPEND: Final = "UPDATE t SET words = words || ? WHERE id = ?"
 _UPSERT: Final = f"{_INSERT} ON CONFLICT (id) DO UPDATE SET words = t.words || excluded.words"
 _READ: Final = "SELECT words FROM t WHERE id = ?"
+_SCAN: Final = "SELECT id, words FROM t WHERE id >= 0"
 _READ_VERSIONS: Final = "SELECT words, _seq_no, _primary_term, _version FROM t WHERE id = ?"
 _SET: Final = "UPDATE t SET words = ? WHERE id = ?"
 _SET_IF_SEQ_NO: Final = f"{_SET} AND _seq_no = ? AND _primary_term = ?"
@@ -82,6 +83,8 @@ class Client:
                 await self.insert(node, 1000 * (self._number + 1) + self._inserted)
             elif kind < 0.69:
                 await self._insert_batch(node, self._chance.choice(_BATCH_ROWS))
+            elif kind < 0.79:
+                await self.scan(node)
             else:
                 await self.read(node, row)
         except ConnectionLost:
@@ -166,6 +169,17 @@ class Client:
     async def read(self, node: Process, row: int) -> None:
         reading = self._ledger.begin_read(row)
         self._check_read(node, reading, await node.sql(_READ, (row,), (INTEGER,)))
+
+    async def scan(self, node: Process) -> None:
+        """Read all rows with a query and without a refresh, and check each like a read by key."""
+        readings = [self._ledger.begin_read(row) for row in self._ledger.rows if row >= 0]
+        found = await node.sql(_SCAN)
+        self._record_event(f"{node.name} scanned {len(found)} rows")
+        texts = dict(found)
+        if len(texts) < len(found):
+            raise Violation(f"a scan returns a row twice: {sorted(found)}")
+        for reading in readings:
+            self._ledger.check_read(reading, texts.get(reading.row))
 
     def _check_read(self, node: Process, reading: Any, found: list[tuple[Any, ...]]) -> None:
         self._record_event(f"{node.name} read {reading.row}: {found}")

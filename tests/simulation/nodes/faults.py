@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from random import Random
 
 import trio
@@ -11,13 +12,15 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.routing import shard_router
 from tests.simulation.nodes.clients import HOT_ROWS
 from tests.simulation.nodes.node import ConnectionLost
+from tests.simulation.nodes.scenarios import isolate
 from tests.simulation.nodes.world import World
 
 
 async def inject_until(world: World, end: float) -> None:
     """Inject faults, some overlapping, until ``end``.
 
-    Some histories have mostly relocations, crashes, frozen nodes, or writes that are lost with their primary.
+    Some histories have mostly relocations, crashes, frozen nodes, breaks that only one side notices, or writes that are
+    lost with their primary.
     """
     chance = world.chance.stream("faults")
     faults = (
@@ -32,15 +35,16 @@ async def inject_until(world: World, end: float) -> None:
         _interrupt,
         _freeze,
         _lose_unreplicated_writes,
+        _break_on_one_side,
     )
     weights = chance.choice(
         (
-            (3, 1, 2, 3, 1, 1, 1, 1, 1, 2, 1),
-            (3, 1, 2, 3, 1, 1, 1, 1, 1, 2, 1),
-            (1, 0, 0, 1, 1, 9, 1, 1, 9, 1, 0),
-            (8, 3, 1, 0, 1, 1, 0, 1, 1, 1, 1),
-            (3, 0, 0, 0, 1, 2, 0, 1, 2, 8, 1),
-            (0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 9),
+            (3, 1, 2, 3, 1, 1, 1, 1, 1, 2, 1, 2),
+            (1, 0, 1, 1, 1, 1, 1, 1, 1, 1, 0, 9),
+            (1, 0, 0, 1, 1, 9, 1, 1, 9, 1, 0, 1),
+            (8, 3, 1, 0, 1, 1, 0, 1, 1, 1, 1, 1),
+            (3, 0, 0, 0, 1, 2, 0, 1, 2, 8, 1, 1),
+            (0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 9, 0),
         )
     )
     pause_s = chance.choice((2.5, 0.5))
@@ -124,8 +128,22 @@ async def _freeze(world: World, chance: Random) -> None:
 
 
 async def _isolate(world: World, chance: Random) -> None:
-    victim = chance.choice(world.names)
-    world.cut({(a, b): None for a in world.names for b in world.names if (a == victim) != (b == victim)})
+    isolate(world, chance.choice(world.names))
+
+
+async def _break_on_one_side(world: World, chance: Random) -> None:
+    break_on_one_side(world, chance.choice(world.names))
+    await trio.sleep(chance.choice((0.5, 3, 5)))
+    world.cut({})
+
+
+def break_on_one_side(world: World, name: str) -> None:
+    """Cut a node off, and reset its connections for the others only. They see what they would if it had been killed."""
+    isolate(world, name)
+    world.record_event("network", f"resets the connections of {name}, which does not notice")
+    for stream in list(world.network.streams):
+        if stream.peer_host == name:
+            stream.fail(errno.ECONNRESET)
 
 
 async def _cut_some(world: World, chance: Random) -> None:

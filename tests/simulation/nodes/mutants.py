@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 from unittest import mock
 
+from cratepy.cluster import driver
+from cratepy.cluster.driver import Driver
 from cratepy.cluster.lease import Lease, Request
+from cratepy.cluster.lease_grants import LeaseGrants
 from cratepy.cluster.service import ClusterService
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.writes.routing import node_writes
@@ -17,6 +21,7 @@ from cratepy.runtime.future import Future
 from cratepy.shards.primary.remote_writes import RemoteWrites
 from cratepy.shards.replication.replica_messages import ReplicaId
 from cratepy.shards.replication.replicas import ReplicaHost
+from cratepy.shards.replication.replicator import Replicator
 from cratepy.storage.core.deduplication import RequestDeduplicator
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.replica.follower import ShardFollower
@@ -81,6 +86,19 @@ def _answers_the_oldest_request(self: Lease, node_id: str, _request: Request, *,
     _record_reply(self, node_id, Request("check"), age_s=age_s)
 
 
+_on_disconnect = Driver._on_disconnect
+
+
+def _takes_a_disconnect_for_a_goodbye(self: Driver, node_id: str) -> None:
+    if self._grants is not None:
+        self._grants.record_release(node_id)
+    _on_disconnect(self, node_id)
+
+
+def _inherits_no_leases(master_id: str, *, inherited_at: float) -> LeaseGrants:
+    return LeaseGrants(master_id, inherited_at=-math.inf)
+
+
 #: An (object, attribute, replacement) patch. All patches of a mutant apply together.
 _Patch = tuple[Any, str, Any]
 CODE_MUTANTS: Final[dict[str, tuple[_Patch, ...]]] = {
@@ -99,6 +117,13 @@ CODE_MUTANTS: Final[dict[str, tuple[_Patch, ...]]] = {
         (node_writes, "FailedAttempt", _retries_under_a_new_id),
     ),
     "the lease never ends": ((ClusterService, "has_lease", True),),
+    "a closed connection is taken for the end of a lease": (
+        (Driver, "_on_disconnect", _takes_a_disconnect_for_a_goodbye),
+    ),
+    "a new master ignores the leases of the old one": ((driver, "LeaseGrants", _inherits_no_leases),),
+    "a primary acknowledges writes under a state that is not settled": (
+        (Replicator, "_hold_primaries", lambda self, old, new, changed: []),
+    ),
     "a late reply is taken for that of a newer request": (
         (Lease, "record_request", _records_as_a_check),
         (Lease, "record_reply", _answers_the_oldest_request),
