@@ -40,6 +40,11 @@ async def _create_table(world: World, primary: Process) -> None:
     await trio.sleep(1)
 
 
+def _speed_up(world: World) -> None:
+    """Make the network and the disks so fast that a failover takes much less than a lease lasts."""
+    world.network.delay_s, world.sync_s = (0.0002, 0.003), 0.004
+
+
 def _list_followers(world: World) -> list[Process]:
     return [node for node in world.living if not node.cluster.is_master]
 
@@ -55,12 +60,14 @@ async def _check_reads(node: Process, *, version: int, table: str = "t") -> None
 
 
 async def _update_after_a_break(world: World, *, is_master: bool, is_primary: bool) -> None:
+    _speed_up(world)
     follower, writer = _list_followers(world)
     lost = find_master(world) if is_master else follower
     await _create_table(world, lost if is_primary else writer)
     break_on_one_side(world, lost.name)
     await wait_until(lambda: lost.cluster.node_id not in writer.cluster.state.nodes)
     version = writer.cluster.state.version
+    await writer.cluster.wait_lease()
     assert await writer.sql(_UPDATE) == 1
     await _check_reads(lost, version=version)
 
@@ -165,7 +172,7 @@ def test_writes_wait_no_longer_than_a_lost_primary_may_be_read(end: str, pause_s
     """A node that stops gives up its lease, and that of a frozen node has ended when it is removed."""
 
     async def script(world: World) -> None:
-        world.network.delay_s, world.sync_s = (0.0002, 0.003), 0.004
+        _speed_up(world)
         follower, writer = _list_followers(world)
         lost = find_master(world) if is_master else follower
         await _create_table(world, lost)

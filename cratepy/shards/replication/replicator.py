@@ -93,6 +93,14 @@ class _Primary:
     leaving: set[str] = field(default_factory=set)
 
 
+@dataclass(frozen=True, slots=True)
+class _Hold:
+    """A primary's wait for the state of ``version`` to be settled, which began at the time ``since``."""
+
+    version: int
+    since: float
+
+
 class Replicator:
     """The replication service of a node. Use only on the event loop."""
 
@@ -130,8 +138,7 @@ class Replicator:
         self._old_partitions = OldPartitions(clock)
         self._recovery_throttle = RecoveryThrottle(cluster)
         self._primaries: dict[_Key, _Primary] = {}
-        #: The held primaries, each with the version of the state that has to be settled first.
-        self._held: dict[_Key, int] = {}
+        self._held: dict[_Key, _Hold] = {}
         #: The primaries on which a caller may be waiting for replicas.
         self._awaited: dict[_Key, None] = {}
         #: For each of those, the seq_no that has been awaited for longest, and since when.
@@ -240,13 +247,13 @@ class Replicator:
                 for routing in new.tables[uuid].routing:
                     is_here = routing.primary is not None and routing.primary.node_id == self._cluster.node_id
                     if is_here and (kept is None or kept[routing.shard] != routing):
-                        self._held[uuid, routing.shard] = new.version
+                        self._held[uuid, routing.shard] = _Hold(new.version, self._clock.monotonic())
                         held.append(uuid)
         return held
 
     def _release_primaries(self) -> None:
         """Let the held primaries whose states are settled acknowledge writes again."""
-        released = [key for key, version in self._held.items() if version <= self._cluster.settled_version]
+        released = [key for key, hold in self._held.items() if hold.version <= self._cluster.settled_version]
         for key in released:
             del self._held[key]
         for uuid in dict.fromkeys(uuid for uuid, _ in released):
@@ -438,7 +445,12 @@ class Replicator:
     def _measure_silences(self, wait: ReplicaWait, primary_state: _Primary, late: list[str]) -> dict[str, float]:
         """Return the seconds of a wait that count against each of the late replicas."""
         now = self._clock.monotonic()
-        return {name: wait.measure_silence(name, primary_state.links.get(name), now) for name in late}
+        silences = {name: wait.measure_silence(name, primary_state.links.get(name), now) for name in late}
+        shard = primary_state.group.shard
+        if _OUTDATED_READERS in silences and (hold := self._held.get((shard.table_uuid, shard.shard))) is not None:
+            # The write may have waited for minutes for a slow replica, whose loss has only now begun the hold.
+            silences[_OUTDATED_READERS] = now - max(wait.begun, hold.since)
+        return silences
 
     def _is_overdue(self, waited_s: float) -> bool:
         """Return True if it is time to stop waiting for replicas.

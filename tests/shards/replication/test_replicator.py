@@ -19,7 +19,7 @@ def test_a_primary_whose_shards_were_replaced_is_demoted(tmp_path):
         transport=None,
         add_applier=lambda applier: None,
         on_settled=[],
-        settled_version=0,
+        settled_version=state.version,
     )
     store = SimpleNamespace(copy=lambda uuid, number: shard)
     guard = HistoryGuard(cluster=cluster, store=store, workers=None)
