@@ -150,6 +150,24 @@ def test_the_first_row_of_a_partition_waits_for_a_node_that_does_not_know_the_pa
     run_scenario(script)
 
 
+def test_a_node_that_has_missed_a_swap_acknowledges_no_write_to_the_old_table() -> None:
+    async def script(world: World) -> None:
+        _speed_up(world)
+        master, (lost, _) = find_master(world), _list_followers(world)
+        for name, node in (("t", lost), ("other", master)):
+            await master.sql(
+                f"CREATE TABLE {name} (id INT PRIMARY KEY, n INT) CLUSTERED INTO 1 SHARDS "
+                f"""WITH (number_of_replicas = 0, "routing.allocation.include._name" = '{node.name}')"""
+            )
+        isolate(world, lost.name)
+        await master.sql("ALTER CLUSTER SWAP TABLE t TO other")
+        assert lost.cluster.has_master
+        with pytest.raises(CrateError):
+            await lost.sql("INSERT INTO t VALUES (1, 1)")
+
+    run_scenario(script)
+
+
 def test_a_node_that_answers_checks_but_applies_no_state_loses_its_lease_before_a_change_is_acknowledged() -> None:
     async def script(world: World) -> None:
         master, (stuck, _) = find_master(world), _list_followers(world)

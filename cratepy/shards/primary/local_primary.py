@@ -37,13 +37,13 @@ def primary_nowait(
 
 
 def may_decide_writes(cluster: ClusterService, copy: Shard) -> bool:
-    """Return True if this primary may answer writes: it has no replicas, or the node holds a lease.
+    """Return True if this copy may answer writes: it is the primary, and the node holds a lease.
 
     Without a lease, a replica may have been promoted. Replicas refuse the operations of a demoted primary. But a write
     that finds no row, a duplicate key or another version logs no operation, and would be answered from outdated rows.
-    Callable from any thread.
+    Even a table without replicas may have been swapped or emptied. Callable from any thread.
     """
-    return copy.global_checkpoint is None or cluster.has_lease
+    return copy.is_primary and cluster.has_lease
 
 
 async def wait_for_primary(
