@@ -496,7 +496,7 @@ class ClusterService:
     def _notify_settled(self) -> None:
         for listener in self.on_settled:
             listener()
-        self._set_visible_state(self._state)
+        self._wake_waiters()
 
     def _notify_new_tables(self, tables: Iterable[TableState], version: int) -> None:
         for listener in self._new_tables_listeners:
@@ -529,8 +529,11 @@ class ClusterService:
     def _set_visible_state(self, state: ClusterState) -> None:
         """Make the state the visible one, and wake the waiters whose predicate it satisfies."""
         self._state = state
+        self._wake_waiters()
+
+    def _wake_waiters(self) -> None:
         for waiter in self._waiters:
-            waiter.check(state)
+            waiter.check(self._state)
         self._waiters = [waiter for waiter in self._waiters if not waiter.is_met.is_set()]
 
     # --- commands ----------------------------------------------------------------------------------------------------
