@@ -75,6 +75,9 @@ async def use_a_deposed_primary(world: World, *, is_moved: bool) -> None:
         for action, node in ((client.append, new), (client.read, old)) if is_moved else ((client.append, old),):
             with trio.move_on_after(_PATIENCE_S), contextlib.suppress(CrateError):
                 await action(node, 0)
+                if not is_moved:
+                    # Whether such a write is then lost depends on which message arrives first.
+                    raise Violation(f"{old.name} has acknowledged a write after another copy was promoted")
     show(held[-1])
     await wait_all_started(world)
     for node in world.living:
