@@ -40,7 +40,7 @@ from cratepy.cluster.state.tools import RECOVERY_FILE, recover_from_file
 from cratepy.cluster.transport.coordination_actions import LEAVE_ACTION
 from cratepy.cluster.transport.network import Network
 from cratepy.cluster.transport.transport import Transport
-from cratepy.errors import NO_MASTER, Condition, CrateError, NoMaster, PublicationTimeout, RequestTimeout
+from cratepy.errors import NO_MASTER, Condition, CrateError, NoMaster, RequestTimeout
 from cratepy.model.catalog.inferred_changes import InferredChange
 from cratepy.model.cluster.commands import Command, ReportMirrors
 from cratepy.model.cluster.new_types import refuse_new_types
@@ -288,17 +288,6 @@ class ClusterService:
         if waiter.state is None:
             raise RequestTimeout(f"the cluster state did not become as expected within {timeout_s:g} s")
         return waiter.state
-
-    async def wait_until_settled(self) -> None:
-        """Wait until no node can answer a read under an older state than this node's present one.
-
-        Call this before telling a client of a change that was seen in the state. Raise PublicationTimeout if this node
-        is cut off first, or after ``DDL_TIMEOUT_S``.
-        """
-        with trio.move_on_after(limits.DDL_TIMEOUT_S):
-            if await self._wait_for_settling(self._state.version):
-                return
-        raise PublicationTimeout(f"The change was made, but {_UNSETTLED}")
 
     async def _wait_for_settling(self, version: int) -> bool:
         """Wait until the state of this version is settled and return True, or return False once the node is cut off."""
@@ -592,7 +581,7 @@ class ClusterService:
         return self._driver is not None and self._driver.has_lease
 
     @property
-    def may_read_by_key(self) -> bool:
+    def may_read(self) -> bool:
         """True if this node has a lease, or has no master and is configured to allow stale reads.
 
         Only then may it return rows of tables. Safe on any thread.
@@ -606,10 +595,10 @@ class ClusterService:
         """
         assert self._driver is not None, "shards open only after the driver has applied a state"
         with trio.move_on_after(LEASE_WAIT_S):
-            while not (self.may_read_by_key or self.is_cut_off):
+            while not (self.may_read or self.is_cut_off):
                 with trio.move_on_after(limits.ISOLATION_WATCH_S):
                     await self._driver.lease_changed.wait()
-        if self.may_read_by_key:
+        if self.may_read:
             return
         if self.health.is_outside:
             raise self._make_outside_error()

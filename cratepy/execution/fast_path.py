@@ -275,7 +275,7 @@ class FastPath:
         kind = bind_statement(plan).kind
         if kind is StatementKind.CONSTANT:
             answer = partial(_answer_on_event_loop, _compute_constant_row)
-        elif not self._cluster.may_read_by_key:
+        elif not self._cluster.may_read:
             return None
         elif kind is StatementKind.KEY_READ:
             answer = partial(_answer_on_event_loop, self._key_reads.read_nowait)

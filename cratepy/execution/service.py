@@ -367,7 +367,7 @@ class ExecutionService:
             return Result(columns=compiled.columns, rows=rows, warnings=tuple(context.warnings))
         if rows is not None:
             return Result(columns=compiled.columns, batches=[rows], warnings=tuple(context.warnings))
-        await self._check_master(compiled.plan)
+        compiled = await self._check_lease(compiled, context)
         if isinstance(compiled.plan, CopyFromPlan | CopyToPlan) and not compiled.plan.waits:
             return self._copy_in_background(replace(compiled, plan=replace(compiled.plan, waits=True)), context)
         if type(compiled.plan) is QueryPlan:
@@ -529,7 +529,7 @@ class ExecutionService:
         """
         if compiled.literals:
             parameter_rows = [compiled.literals] * len(parameter_rows)
-        await self._check_master(compiled.plan)
+        compiled = await self._check_lease(compiled, context)
         run = partial(self._run_bulk, parameter_rows=parameter_rows, timeout_s=timeout_s, stops_at_error=stops_at_error)
         return await self._enforce_keys(compiled, context, run)
 
@@ -605,7 +605,7 @@ class ExecutionService:
         ``admit_item`` is awaited before each execution, and returns its statement. A new plan is needed, for example,
         to find the rows that an earlier item has written to a new partition.
         """
-        await self._check_master(compiled.plan)
+        compiled = await self._check_lease(compiled, context)
         run = partial(self._run_in_turn, parameter_rows=parameter_rows, admit_item=admit_item, timeout_s=timeout_s)
         return await self._enforce_keys(compiled, context, run)
 
@@ -672,7 +672,7 @@ class ExecutionService:
         if self._batch_inserts is None:
             self._batch_inserts = await run_in_thread(self._load_batch_inserts)
         insert = self._batch_inserts.try_insert if is_trial else partial(self._batch_inserts.insert, ids=ids)
-        await self._check_master(compiled.plan)
+        compiled = await self._check_lease(compiled, context)
 
         async def write(job: Job, current: CompiledStatement) -> BatchResult:
             assert isinstance(current.plan, InsertPlan)
@@ -749,15 +749,21 @@ class ExecutionService:
         is_gone = await drop_unfilled_table(plan.insert.table, plan.insert.table_uuid, self._cluster)
         return None if is_gone else plan.insert.table
 
-    async def _check_master(self, plan: Plan) -> None:
-        """Require an elected master if the plan writes. Raises NoMaster.
+    async def _check_lease(self, compiled: CompiledStatement, context: StatementContext) -> CompiledStatement:
+        """Require a lease if the statement writes, and return it as planned for the present state. Raises NoMaster.
 
-        Without a master, a node cannot know whether its writes would be lost.
+        Without one, a node cannot know whether its writes would be lost, or which tables their names mean by now.
         """
-        if not self._cluster.has_master and isinstance(
-            plan, InsertPlan | UpdatePlan | KeyUpdatePlan | DeletePlan | CopyFromPlan | MultiStepPlan
+        if self._cluster.has_lease or not isinstance(
+            compiled.plan, InsertPlan | UpdatePlan | KeyUpdatePlan | DeletePlan | CopyFromPlan | MultiStepPlan
         ):
-            await self._cluster.require_master()
+            return compiled
+        version = self._cluster.state.version
+        await self._cluster.require_master()
+        await self._cluster.wait_lease()
+        if self._cluster.state.version == version or self.rerouting.recompile is None or not compiled.may_recompile:
+            return compiled
+        return await self.rerouting.recompile(compiled, context, (), None)
 
     async def _refresh(self, plan: RefreshPlan) -> Result:
         return await self._writes.refresh(plan)

@@ -19,14 +19,14 @@ from cratepy.shards.lifecycle.invalid_indexes import keep_recording_failures
 from cratepy.shards.lifecycle.lifecycle import ShardLifecycle
 from cratepy.shards.lifecycle.refresh import Refresher
 from cratepy.shards.lifecycle.scrubbing import Scrubber
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.lifecycle.summarizing import summarize_idle_copies
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.mirroring.change_requests import ConvertRows
 from cratepy.shards.mirroring.mirror_service import MirrorService
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.readers import ShardReaders
-from cratepy.shards.replication.checkpoint_requests import CHECKPOINTS, CheckpointRequest, report_checkpoints
+from cratepy.shards.reading.checkpoint_requests import CHECKPOINTS, CheckpointRequest, report_checkpoints
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 from cratepy.shards.replication.history_guard import HistoryGuard
 from cratepy.shards.replication.replicator import Replicator
 from cratepy.shards.snapshots.locations import RepositoryLocations

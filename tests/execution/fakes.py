@@ -56,9 +56,9 @@ from cratepy.model.plan.plans import (
 from cratepy.model.plan.relations import ExchangeInput, OutputColumn, Relation, Scan, ScanColumn, output_columns
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.runtime.clock import SystemClock
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 from cratepy.shards.service import ShardServices
 from cratepy.shards.snapshots.locations import NO_LOCATIONS
 from cratepy.storage.chunks.column_cache import ColumnCache
@@ -145,7 +145,7 @@ class FakeCluster:
         self.node_id = node_id
         self.transport = transport
         self.is_cut_off = self.allows_stale_reads = False
-        self.has_lease = self.may_read_by_key = True
+        self.has_lease = self.may_read = True
         self.tasks = make_supervisor()
         self.time = SimpleNamespace(expiry_ms=lambda: 0, find_problems=ClockProblems)
         self.state = ClusterState()

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from cratepy.errors import CrateError
-from cratepy.shards.replication import checkpoint_requests
+from cratepy.shards.reading import checkpoint_requests
 from cratepy.storage.shard import Shard
 from tests.simulation.nodes.scenarios import find_table, wait_all_started, wait_until
 from tests.simulation.nodes.scripts import fetch, run_script

@@ -14,10 +14,10 @@ from cratepy.execution.system.background_work import list_subscriptions
 from cratepy.model.catalog.mirrors import HashRange
 from cratepy.model.cluster.publications import PublishedTables
 from cratepy.model.cluster.state import ClusterState
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
 from cratepy.shards.mirroring.publisher import ListTables, _list_published_tables
 from cratepy.shards.mirroring.subscriber import Subscriber
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from tests.named_limits import limits
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script

@@ -25,7 +25,7 @@ from cratepy.execution.local_operators import OperatorResult
 from cratepy.execution.scan.sources import Shards, resolve_shards
 from cratepy.model.plan.plans import Phase
 from cratepy.model.plan.relations import output_columns
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -1,7 +1,7 @@
 """Refreshes the tables that set their own ``refresh_interval`` for a statement that has to see their latest writes.
 
 Such a table *may lag*: its scans see its last refresh. All other tables need nothing from this module, because each
-query brings the copies that it reads up to date (:mod:`cratepy.shards.lifecycle.searchable_copies`).
+query brings the copies that it reads up to date (:mod:`cratepy.shards.reading.searchable_copies`).
 
 A read by primary key always sees the newest row. So ``WHERE id = 1`` needs no refresh, unless the query has to fall
 back to a scan. A plan has up to two forms: ``by_key`` fetches rows by key and then runs its ``rest``, and the

@@ -30,7 +30,7 @@ from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import Phase, QueryPlan, StatementContext, key_read
 from cratepy.model.settings.access_paths import AccessPath, is_closed, is_forced, note_path
 from cratepy.plan_analysis.shard_pruning import prune_phases
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 from cratepy.support.backoff import Backoff
 
 if TYPE_CHECKING:

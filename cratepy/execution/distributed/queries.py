@@ -77,7 +77,7 @@ from cratepy.plan_analysis.older_forms import inline_bound_operands
 from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.tasks import run_in_thread
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 from cratepy.support.backoff import Backoff
 
 if TYPE_CHECKING:
@@ -159,7 +159,7 @@ class QueryRunner:
         columns = plan.columns
         try:
             with job.scope():
-                if plan.tables and not self._cluster.may_read_by_key:
+                if plan.tables and not self._cluster.may_read:
                     await self._wait_lease()
                 materialized = {} if materialized is None else materialized
                 may_refresh = bool(plan.tables_to_refresh)

@@ -29,7 +29,7 @@ from cratepy.execution.distributed.unroutable import node_lost_error, node_stopp
 from cratepy.execution.scan.sources import resolve_shards
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.access_paths import take_notes
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -58,7 +58,7 @@ from cratepy.model.plan.walk import (
 from cratepy.plan_analysis.bucket_boundaries import Bucketing, as_bucketing
 from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.plan_analysis.span_conditions import build_span_condition
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 from cratepy.support.records import dataclass
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, END, NULL_TIME, Span, Spans, cover, intersect, subtract, unite
 

@@ -228,7 +228,7 @@ class RowReader:
         copy = self._store.shard(definition.uuid, shard)
         if copy is None or copy.allocation_id != primary.allocation_id or copy.is_sealed:
             return None
-        if copy.global_checkpoint is not None and not self._cluster.may_read_by_key:
+        if copy.global_checkpoint is not None and not self._cluster.may_read:
             return None  # A replica may have been promoted: ``_read_shard`` waits to find out.
         return copy
 
@@ -452,7 +452,7 @@ class RowReader:
             if (
                 copy is not None
                 and not copy.is_sealed
-                and (copy.global_checkpoint is None or self._cluster.may_read_by_key)
+                and (copy.global_checkpoint is None or self._cluster.may_read)
                 and (result := _shard_read_of(copy, request).read_nowait(copy)) is not None
             ):
                 rows, unsynced = result
@@ -469,7 +469,7 @@ class RowReader:
         )
         if copy is None:
             return ShardRows(status="stale")
-        if copy.global_checkpoint is not None and not self._cluster.may_read_by_key:
+        if copy.global_checkpoint is not None and not self._cluster.may_read:
             await self._cluster.wait_lease()
             if not copy.is_primary:
                 return ShardRows(status="stale")

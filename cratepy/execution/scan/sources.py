@@ -66,7 +66,7 @@ from cratepy.types.arrow import arrow_type
 
 if TYPE_CHECKING:
     from cratepy.execution.system.tables import SystemTables
-    from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+    from cratepy.shards.reading.searchable_copies import SearchableCopies
     from cratepy.storage.shard import Shard
 
 #: The matches of a text index that are listed in one step for an aggregation, which takes up to a fifth of a second.

@@ -25,9 +25,9 @@ from cratepy.model.cluster.copy_selection import choose_copies_to_read
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.relations import RowCount
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.primary.primary_routing import any_opening, wait_until_opened
 from cratepy.shards.primary.write_requests import COUNT, Counted, ShardsOf
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 
 
 class TableCounts:

@@ -493,7 +493,7 @@ class WriteService:
         if not await wait_for_routing(self._cluster, are_unsealed, timeout_s=limits.WRITE_RETRY_MAX_S):
             return False
         has_replicas = any(copy.global_checkpoint is not None for copy in self._list_primaries(shards))
-        if has_replicas and not self._cluster.may_read_by_key:
+        if has_replicas and not self._cluster.may_read:
             try:
                 await self._cluster.wait_lease()
             except NoMaster:

@@ -28,9 +28,9 @@ from cratepy.model.cluster.state import ShardCopy
 from cratepy.resources.scheduler import TableThreads
 from cratepy.runtime.abandonment import Abandoned, abandoned_if
 from cratepy.runtime.tasks import run_stoppable
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.primary.local_primary import may_decide_writes, primary_nowait
 from cratepy.shards.primary.write_requests import encode_rows
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 from cratepy.shards.transactions.barriers import wait_for_local_commits
 from cratepy.storage.replica.change_feed import DOUBLE_SUBCOLUMNS, find_rows_in_range
 from cratepy.storage.translog.log_batches import HistoryTrimmed

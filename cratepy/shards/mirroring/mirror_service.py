@@ -27,7 +27,7 @@ from cratepy.shards.primary.durability import Durability
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
-    from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+    from cratepy.shards.reading.searchable_copies import SearchableCopies
     from cratepy.storage.shard import Shard
     from cratepy.storage.store import ShardStore
 

@@ -16,6 +16,7 @@ if this node has rolled the transaction back. While the node has a *lease*, its 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -23,7 +24,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, OutcomeUnknown, ShardFailed, StaleRouting
+from cratepy.errors import CrateError, NoMaster, OutcomeUnknown, ShardFailed, StaleRouting
 from cratepy.model.cluster.references import is_linked_in_snapshot
 from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.tasks import run_in_thread
@@ -89,7 +90,8 @@ class Participant:
         """Return the transaction's parts, or commit it here and return none if it needs only one record."""
         await wait_for_state(self._cluster, request.state_version)
         if not self._cluster.has_lease:
-            await self._cluster.wait_for_renewal()
+            with suppress(NoMaster):  # The drafts are checked below.
+                await self._cluster.wait_lease()
         local = self._drafts.transactions.get(request.transaction_id)
         if local is None or local.loss:
             raise make_abort_error(

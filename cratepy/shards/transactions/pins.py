@@ -185,7 +185,7 @@ class LocalPins:
             await self._drafts.wait_for_commits(copy)
             # A primary with replicas may have been replaced by one of them, unless this node has a lease from the
             # master.
-            if copy.global_checkpoint is not None and not self._cluster.may_read_by_key:
+            if copy.global_checkpoint is not None and not self._cluster.may_read:
                 await self._cluster.wait_lease()
         return self._check_current(shard, copy)
 
@@ -194,7 +194,7 @@ class LocalPins:
         # Newer rows may be in the successor of a copy that is sealed for a resize, in a promoted replica if this node
         # has no lease, or in the commit table while the copy is recovering. Without replicas, there is no checkpoint.
         if copy is not None and copy is find_local_primary(self._cluster, self._store, shard) and not copy.is_sealed:
-            if (copy.global_checkpoint is None or self._cluster.may_read_by_key) and not copy.drafts.is_recovering:
+            if (copy.global_checkpoint is None or self._cluster.may_read) and not copy.drafts.is_recovering:
                 return copy
         raise StaleRouting(f"{describe_shard(self._cluster.state, shard)} has no primary on this node")
 

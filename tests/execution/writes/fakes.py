@@ -45,9 +45,9 @@ from cratepy.model.plan.relations import Item
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.runtime.future import Future
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 from cratepy.storage.io.filesystem import AppendFile, FileSystem, RealFileSystem
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -242,7 +242,7 @@ class FakeCluster:
         self.transport = transport
         self.has_master = True
         self.is_cut_off = self.allows_stale_reads = False
-        self.has_lease = self.may_read_by_key = True
+        self.has_lease = self.may_read = True
         self.on_inferred_change: list[Callable[[Any], None]] = []
         self._shared = shared
 

@@ -35,7 +35,7 @@ from cratepy.shards.lifecycle.workers import Workers
 from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
-    from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+    from cratepy.shards.reading.searchable_copies import SearchableCopies
     from cratepy.storage.shard import Shard
     from cratepy.storage.text.top_k import Hit, ShortSearch
 

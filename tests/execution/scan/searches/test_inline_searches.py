@@ -16,7 +16,7 @@ from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexedSource
 from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SortKey
 from cratepy.model.plan.plans import Phase, QueryPlan, ShardSource, StatementContext
 from cratepy.model.plan.relations import Limit, Relation, Scan, ScanColumn, Sort, TextMatch, TopKLimit, output_columns
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, REAL, TEXT

@@ -6,7 +6,7 @@ must not answer; the statement has to use another copy. Every query passes its c
 
 1. The node has a lease, so no write has been acknowledged without the copy.
 2. The table is not sealed for a resize, whose new shards may have taken writes.
-3. A replica has applied the acknowledged operations in its log (:mod:`cratepy.shards.replication.checkpoint_requests`).
+3. A replica has applied the acknowledged operations in its log (:mod:`cratepy.shards.reading.checkpoint_requests`).
 4. No visible operation can be lost any more. A primary that was opened after a restart of the whole cluster may hold
    unacknowledged ones that no other copy has.
 5. The copy is refreshed if scans lack an acknowledged operation.
@@ -29,7 +29,7 @@ from cratepy.resources.scheduler import TableThreads
 from cratepy.runtime.future import Future
 from cratepy.runtime.tasks import run_in_thread, run_in_turns
 from cratepy.shards.primary.primary_routing import wait_for_routing
-from cratepy.shards.replication.checkpoint_requests import apply_acknowledged
+from cratepy.shards.reading.checkpoint_requests import apply_acknowledged
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -69,7 +69,7 @@ class SearchableCopies:
 
     def prepare_nowait(self, copies: Iterable[Shard]) -> bool:
         """Do what :meth:`prepare` does and return True, or return False if that would wait or take long."""
-        may_read, refreshes = self._cluster.may_read_by_key, 0
+        may_read, refreshes = self._cluster.may_read, 0
         for copy in copies:
             if not may_read or not _is_replicated(copy):
                 return False
@@ -91,7 +91,7 @@ class SearchableCopies:
         """
         if self.prepare_nowait(copies):
             return
-        if not self._cluster.may_read_by_key:
+        if not self._cluster.may_read:
             await self._wait_lease()
             self._check_readable(copies)
         live = [copy for copy in copies if not copy.is_fixed]

@@ -12,7 +12,7 @@ import trio.testing
 
 from cratepy.errors import CopiesBehind, StaleRouting
 from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, TableState
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+from cratepy.shards.reading.searchable_copies import SearchableCopies
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.store import ShardStore
