@@ -96,7 +96,7 @@ def _ask_primaries(cluster: ClusterService, replicas: Sequence[Shard]) -> list[t
         primary = None if table is None else table.routing[replica.shard].primary
         if primary is not None and primary.node_id is not None:
             by_node.setdefault(primary.node_id, []).append(replica)
-    sent = []
+    sent: list[tuple[list[Shard], Future[_Answers]]] = []
     for node_id, asked in by_node.items():
         request = CheckpointRequest([(replica.table_uuid, replica.shard) for replica in asked])
         reply = cluster.transport.request_nowait(node_id, CHECKPOINTS, request, reply_type=Checkpoints)
