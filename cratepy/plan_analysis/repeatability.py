@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.model.plan.expressions import Aggregate, Expression, Window
-from cratepy.model.plan.relations import ASOF, Barrier, Join, Limit, Relation
+from cratepy.model.plan.relations import ASOF, Barrier, Join, Limit, Relation, children
 from cratepy.model.plan.walk import expressions_of, operators, subexpressions
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import TypeKind
@@ -18,14 +18,20 @@ _ORDER_INSENSITIVE_AGGREGATES: Final = frozenset(
 
 def depends_on_row_order(relation: Relation) -> bool:
     """Return True if the result may change with the order in which rows arrive, which differs between executions."""
-    return any(
-        _chooses_rows(operator)
-        or (isinstance(operator, Join) and operator.kind == ASOF)
-        or any(
-            _is_order_sensitive(node) for expression in expressions_of(operator) for node in subexpressions(expression)
-        )
-        for operator in operators(relation)
-    )
+    return any(map(_sees_row_order, operators(relation)))
+
+
+def may_differ_between_runs(operator: Relation) -> bool:
+    """Return True if the operator itself may give other rows when it runs again on the same rows in another order."""
+    if any(is_volatile(expression) for expression in expressions_of(operator)):
+        return True
+    return bool(children(operator)) and _sees_row_order(operator)
+
+
+def _sees_row_order(operator: Relation) -> bool:
+    nodes = (node for expression in expressions_of(operator) for node in subexpressions(expression))
+    is_asof_join = isinstance(operator, Join) and operator.kind == ASOF
+    return _chooses_rows(operator) or is_asof_join or any(map(_is_order_sensitive, nodes))
 
 
 def _chooses_rows(operator: Relation) -> bool:

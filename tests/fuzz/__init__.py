@@ -20,6 +20,8 @@ blocks, so that a few rows reach the code for millions. These are the grammars:
 - ``ranges``: Joins and subqueries on inequalities, bands and overlaps, with forced searches.
 - ``placed_joins``: Joins, set operations, percentiles, totals and deep pages of differently routed tables, which reach
   every exchange with ``--nodes 3``.
+- ``sources``: Every kind of source, from system tables to files, under every operator and as the input of every write.
+  It compares three nodes with one, whatever ``--nodes`` says.
 - ``time``: Timestamps around changes of the clocks in eleven zones, buckets and gap filling.
 - ``nested``: Sorts, limits, windows, joins and unions on top of each other.
 - ``subqueries``: Correlated subqueries that would fail for keys which the statement does not ask for.

@@ -19,6 +19,7 @@ from tests.fuzz.placed_joins import PlacedJoinChecker
 from tests.fuzz.sampling import SamplingChecker
 from tests.fuzz.scalars import ScalarChecker
 from tests.fuzz.servers import Servers
+from tests.fuzz.sources import SourceChecker
 from tests.fuzz.spellings import SpellingChecker
 from tests.fuzz.tables import SEEDS_PER_TABLES
 from tests.fuzz.typed.checking import TypedChecker
@@ -31,6 +32,7 @@ LARGE: Final = "large"
 TYPED: Final = "typed"
 SPELLINGS: Final = "spellings"
 PLACED_JOINS: Final = "placed_joins"
+SOURCES: Final = "sources"
 GRAMMARS: Final = (
     "all",
     "time",
@@ -47,12 +49,14 @@ GRAMMARS: Final = (
     RANGES,
     SPELLINGS,
     PLACED_JOINS,
+    SOURCES,
 )
 #: The turns of the grammar "all", each for one set of tables. In its own turns, the seeds rotate through the grammars
 #: that share the three small tables.
 _TURNS: Final = (
     *("all", DASHBOARDS, OPERANDS, "all", "time", DASHBOARDS, OPERANDS, "all", DASHBOARDS, OPERANDS, "all", SAMPLES),
     *(OPERANDS, LARGE, "all", DASHBOARDS, TYPED, LOOKUPS, JOIN_RULES, RANGES, SPELLINGS, PLACED_JOINS),
+    SOURCES,
 )
 _CHECKERS: Final = {
     DASHBOARDS: DashboardChecker,
@@ -61,6 +65,7 @@ _CHECKERS: Final = {
     PLACED_JOINS: PlacedJoinChecker,
     SAMPLES: SamplingChecker,
     SCALARS: ScalarChecker,
+    SOURCES: SourceChecker,
     SPELLINGS: SpellingChecker,
     TYPED: TypedChecker,
 }

@@ -52,15 +52,19 @@ class Servers:
         self.is_postgres = compatibility == POSTGRES
         self.has_repository = ours is None
         self._stack = contextlib.ExitStack()
-        self._clusters: dict[str, _Nodes] = {}
+        self._clusters: dict[tuple[str, int], _Nodes] = {}
         self._observers: list[Database] = []
 
-    def connect(self, kind: str, *, name: str, schema: str, node: int = 0) -> Database:
-        """Open a session in the cluster of this kind. The number of the ``node`` wraps around."""
-        if kind not in self._clusters:
-            self._clusters[kind] = _Nodes([self._ours]) if self._ours else self._start_cluster(kind)
-            self._observers.append(self.connect(kind, name=kind, schema="sys"))
-        nodes = self._clusters[kind]
+    def connect(self, kind: str, *, name: str, schema: str, node: int = 0, size: int | None = None) -> Database:
+        """Open a session in the cluster of this kind, and of this ``size`` if the run's will not do.
+
+        The number of the ``node`` wraps around.
+        """
+        key = kind, size or self._nodes
+        if key not in self._clusters:
+            self._clusters[key] = _Nodes([self._ours]) if self._ours else self._start_cluster(*key)
+            self._observers.append(self.connect(kind, name=kind, schema="sys", size=size))
+        nodes = self._clusters[key]
         dsn = nodes.dsns[node % len(nodes.dsns)]
         return self.close_later(open_ours(dsn, nodes.logs, name=name, schema=schema, compatibility=self.compatibility))
 
@@ -85,7 +89,7 @@ class Servers:
         return self._observers
 
     def list_log_tails(self) -> list[str]:
-        return [f"{kind} {log.name}: {tail(log)}" for kind, nodes in self._clusters.items() for log in nodes.logs]
+        return [f"{kind} {log.name}: {tail(log)}" for (kind, _), nodes in self._clusters.items() for log in nodes.logs]
 
     def close(self) -> None:
         """Close the connections and stop the clusters. Later connections start new ones."""
@@ -93,8 +97,8 @@ class Servers:
         self._observers.clear()
         self._stack.close()
 
-    def _start_cluster(self, kind: str) -> _Nodes:
-        cluster = Cluster(self.make_directory(), size=self._nodes, settings=(f"path.repo={self.make_directory()}",))
+    def _start_cluster(self, kind: str, size: int) -> _Nodes:
+        cluster = Cluster(self.make_directory(), size=size, settings=(f"path.repo={self.make_directory()}",))
         for node in cluster.nodes:
             node.prefix = () if kind == ORDINARY else (sys.executable, "-m", f"tests.fuzz.{kind}")
         self._stack.enter_context(cluster)

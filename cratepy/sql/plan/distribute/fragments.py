@@ -66,8 +66,8 @@ class Fragment:
     nodes: tuple[str, ...]
     shards: tuple[ShardSource, ...] = ()
     partitioning: Partitioning | None = None
-    #: True if each row derives from one stored row, so the fragment returns nothing on a node without shards of the
-    #: table.
+    #: True if each row derives from one row of a shard, so the fragment returns nothing on a node without shards of
+    #: the table. Only such a fragment may run on more than its ``nodes``; any other would repeat its rows there.
     is_row_local: bool = False
 
     @property

@@ -61,7 +61,6 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import (
-    expressions_of,
     has_subquery_or_recursion,
     map_all_expressions,
     operators,
@@ -70,9 +69,8 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, is_closed, may_try
 from cratepy.plan_analysis.older_forms import without_refinements
-from cratepy.plan_analysis.repeatability import depends_on_row_order, is_repeatable_relation
+from cratepy.plan_analysis.repeatability import depends_on_row_order, is_repeatable_relation, may_differ_between_runs
 from cratepy.plan_analysis.shard_pruning import prune_phases
-from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources.work_budget import count_steps_apart
 from cratepy.sql.plan.cost.estimates import Estimates
@@ -258,21 +256,29 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
 
     The parts below an exchange are added to ``builder`` as finished phases.
     """
+    fragment = _place_operator(relation, builder)
+    # Each node of a join computes a side that may run anywhere. Rows that could differ between them are computed once.
+    if fragment.is_anywhere and may_differ_between_runs(relation):
+        return builder.move_to_handler(fragment)
+    return fragment
+
+
+def _place_operator(relation: Relation, builder: FragmentBuilder) -> Fragment:
     match relation:
         case Scan():
             return _distribute_scan(relation, builder)
         case KeyRead() | RowCount() | ExternalScan() | MaterializedScan():
             return Fragment(relation=relation, nodes=(builder.handler_id,))
         case SystemScan():
-            nodes = system_nodes(builder.state, relation.table, builder.handler_id)
-            return Fragment(relation=relation, nodes=nodes, is_row_local=True)
+            # Any node that runs the scan produces rows, so it must run on exactly these, and is not row-local.
+            return Fragment(relation=relation, nodes=system_nodes(builder.state, relation.table, builder.handler_id))
         case Values() | TableFunction():
-            return _pin_if_volatile(Fragment(relation=relation, nodes=()), relation, builder)
+            return Fragment(relation=relation, nodes=())
         case Filter() if (first := find_nearest_rows(relation)) is not None:
             numbered = distribute_nearest_rows(first, distribute(first.numbered.child, builder), builder)
             return extend_fragment(numbered, with_children(relation, [numbered.relation]))
         case Filter() | Project() | ProjectSet() | Barrier():
-            child = _pin_if_volatile(distribute(relation.child, builder), relation, builder)
+            child = distribute(relation.child, builder)
             return extend_fragment(child, with_children(relation, [child.relation]))
         case Aggregation(child=rows) as groups if id(groups) in builder.repeated:
             return builder.compute_once(
@@ -284,7 +290,7 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
             return distribute_window(relation, distribute(relation.child, builder), builder)
         case Join():
             left, right = distribute_sides(relation, partial(distribute, builder=builder), builder)
-            return _pin_if_volatile(distribute_join(relation, left, right, builder), relation, builder)
+            return distribute_join(relation, left, right, builder)
         case Sort():
             return _apply_on_single_node(relation, builder.move_to_one_node(distribute(relation.child, builder)))
         case Limit():
@@ -313,15 +319,6 @@ def _distribute_scan(scan: Scan, builder: FragmentBuilder) -> Fragment:
     if may_try(AccessPath.SHARD_PRUNING, placement.paths):
         scan = mark_routing_filter(scan, builder.state.tables[scan.table_uuid].definition)
     return Fragment(relation=scan, nodes=nodes, shards=sources, partitioning=partitioning, is_row_local=True)
-
-
-def _pin_if_volatile(fragment: Fragment, operator: Relation, builder: FragmentBuilder) -> Fragment:
-    """Move a fragment that could run anywhere to the handler node if the operator is volatile, so that it runs only
-    once.
-    """
-    if fragment.is_anywhere and any(is_volatile(expression) for expression in expressions_of(operator)):
-        return builder.move_to_handler(fragment)
-    return fragment
 
 
 def _apply_on_single_node(relation: Relation, child: Fragment) -> Fragment:
