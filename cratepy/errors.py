@@ -233,6 +233,12 @@ class StatementTooComplex(SQLParseError):
     sqlstate = "54001"
 
 
+class TextSearchLimit(SQLParseError):
+    """A ``tsvector`` or a ``tsquery`` is too large, or a function of them would take too long."""
+
+    sqlstate = "54000"
+
+
 class IndexTooCostly(CrateError):
     """The expressions of an index take more time or memory than an index may."""
 

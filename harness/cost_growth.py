@@ -2,13 +2,17 @@
 
 A run on tiny tables shows the fixed cost. The query then runs at two sizes, one four times the other, and is a *cliff*
 if the larger costs over eight times as much. It is cancelled early, so that a verdict takes less than a second.
+
+:func:`watch` measures a computation within this process instead, and also how long it would outlive a cancellation.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
+from cratepy.runtime.abandonment import Abandoned, abandoned_if
 from harness.processor_time import Outcome
 
 #: The rows of each table.
@@ -45,3 +49,28 @@ def judge(measure: Callable[[int, float], Outcome]) -> str:
     if errors := [outcome.error for outcome in (smaller, larger) if outcome.error]:
         return CLIFF if "memory" in errors[0] else REFUSED
     return CLIFF if larger.seconds > allow_after(smaller) else LINEAR if larger.rows else SLOW
+
+
+class Work(NamedTuple):
+    """The cost of a computation, in the unit of the clock that measured it."""
+
+    total: float
+    #: The longest stretch in which it did not ask whether it was cancelled.
+    unchecked: float
+
+
+def watch(compute: Callable[[], object], clock: Callable[[], float], *, total_max: float) -> Work:
+    """Run a computation, and cancel it beyond ``total_max``. The clock may give processor time, or count steps."""
+    started = checked = clock()
+    longest = 0.0
+
+    def is_over() -> bool:
+        nonlocal checked, longest
+        now = clock()
+        checked, longest = now, max(longest, now - checked)
+        return now - started > total_max
+
+    with contextlib.suppress(Abandoned), abandoned_if(is_over):
+        compute()
+    is_over()
+    return Work(checked - started, longest)

@@ -41,19 +41,11 @@ _SCALAR_TEXT_BYTES: Final = 24
 _NORMALIZED_GROWTH_MAX: Final = 18
 #: The width and the precision of a specifier of ``format``.
 _FORMAT_SIZES: Final = re.compile(r"%(?:\d+\$)?[-#+ 0,(<]*+(\d{0,9})(?:\.(\d{1,9}))?")
-_TRIGRAM_FUNCTIONS: Final = (
-    "show_trgm",
-    *(
-        form.format(measure)
-        for measure in ("similarity", "word_similarity", "strict_word_similarity")
-        for form in ("{}", "_{}_distance", "_has_{}")
-    ),
-)
 
 
 def parses_json(name: str, arguments: tuple[DataType, ...]) -> bool:
     """Return True if the function may decode the text of a ``json`` or ``jsonb`` argument."""
-    is_json_function = "json" in name or name.startswith("op_") or name in ("_map", "_whole_row")
+    is_json_function = "json" in name or name.startswith("op_") or name in ("_map", "_whole_row", "to_tsvector")
     return is_json_function and any(
         innermost(argument).kind in (TypeKind.JSON, TypeKind.JSONB) for argument in arguments
     )
@@ -231,7 +223,6 @@ WORK_PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
     **dict.fromkeys(("_array_op_@>", "_array_op_<@"), _predict_array_objects),
     "date_format": _objects_per_character(1),
     "is_normalized": lambda text, form="": 0 if text.isascii() else len(text) * (128 if "K" in form.upper() else 24),
-    **dict.fromkeys(_TRIGRAM_FUNCTIONS, _objects_per_character(2)),  # A trigram, and its index.
     "to_number": _objects_per_item(1),
     "translate": _objects_per_item(1, 8),
     "decode": lambda text, form: 4 * len(text) + 2 * OBJECT_BYTES * text.count("\\"),

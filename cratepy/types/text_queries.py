@@ -15,8 +15,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from cratepy.errors import BadRequest, StatementTooComplex
+from cratepy.errors import BadRequest, StatementTooComplex, TextSearchLimit
 from cratepy.resources.work_budget import spend_work
+from cratepy.resources.working_memory import WorkingMemory
 from cratepy.types.parsing import Unparsable
 from cratepy.types.text_vectors import (
     PARSED_CHARACTER_NS,
@@ -30,6 +31,12 @@ from cratepy.types.text_vectors import (
 
 #: The depth of a query's tree, which is walked recursively.
 QUERY_DEPTH_MAX: Final = 64
+#: PostgreSQL's limit on the lexemes and operators of a query.
+QUERY_NODES_MAX: Final = 32_767
+#: The longest query, and the longest text of which one is made.
+QUERY_CHARS_MAX: Final = 1_048_576
+#: The memory of Python's objects for a node while a query is made.
+_NODE_BYTES: Final = 150
 #: PostgreSQL's limit on the ``N`` of ``<N>``.
 DISTANCE_MAX: Final = POSITION_MAX + 1
 #: The parsed queries that are kept, because a scan asks for its query once for each row, and their greatest length.
@@ -83,6 +90,25 @@ class Piece(NamedTuple):
     gap_after: int = 0
 
 
+class NodeCount:
+    """Counts the nodes of a query while it is made, so that a long text is refused before its tree is built."""
+
+    __slots__ = ("_memory", "_nodes")
+
+    def __init__(self) -> None:
+        self._nodes, self._memory = -1, WorkingMemory("a tsquery")  # No operator precedes the first lexeme.
+
+    def add_lexeme(self) -> None:
+        """Count a lexeme, and the operator that joins it to the others."""
+        self.add_operators(2)
+
+    def add_operators(self, count: int) -> None:
+        self._nodes += count
+        if self._nodes > QUERY_NODES_MAX:
+            raise TextSearchLimit(f"A tsquery may have at most {QUERY_NODES_MAX} lexemes and operators")
+        self._memory.add(_NODE_BYTES * count)
+
+
 #: Matches a lexeme (group 1) and the weights or the star after its colon (group 2), as in ``cat:AB*``. Without quotes,
 #: a lexeme has no white space, operator or colon unless a backslash escapes it.
 _OPERAND: Final = re.compile(rf"({QUOTED_LEXEME}|(?![':])(?>[^\s!&|()<:\\]++|\\.)++)(?::([a-dA-D*]*+))?", re.DOTALL)
@@ -116,6 +142,7 @@ def _keep_operand(operand: Lexeme) -> Query:
 
 def read_query_with(text: str, convert: Callable[[Lexeme], Query | None]) -> Query | None:
     """Parse a query, and replace each operand by what ``convert`` gives for it, which is None for a stop word."""
+    check_query_length(len(text))
     spend_work(10 * PARSED_CHARACTER_NS * len(text))
     if not text.strip():
         return None
@@ -131,6 +158,7 @@ class _Parser:
 
     def __init__(self, text: str, convert: Callable[[Lexeme], Query | None]) -> None:
         self._text, self._convert, self._at = text, convert, 0
+        self._count = NodeCount()
 
     def peek(self) -> str:
         """Skip white space, and return the next character, or "" at the end."""
@@ -158,6 +186,7 @@ class _Parser:
         first = self.peek()
         if first == "!":
             self._at += 1
+            self._count.add_operators(1)
             piece = self._parse_operand(depth + 1)
             return piece if piece.query is None else piece._replace(query=Not(piece.query))
         if first == "(":
@@ -169,6 +198,7 @@ class _Parser:
             return piece
         if (operand := _OPERAND.match(self._text, self._at)) is None:
             raise Unparsable(self._text)
+        self._count.add_lexeme()
         self._at, marks = operand.end(), (operand[2] or "").upper()
         weights = sum(1 << weight for weight, letter in enumerate(WEIGHT_LETTERS) if letter in marks)
         return Piece(self._convert(Lexeme(unquote_lexeme(operand[1]), weights, "*" in marks)))
@@ -178,6 +208,11 @@ def check_distance(distance: int) -> int:
     if not 0 <= distance <= DISTANCE_MAX:
         raise BadRequest(f"distance in phrase operator must be an integer value between zero and {DISTANCE_MAX}")
     return distance
+
+
+def check_query_length(length: int) -> None:
+    if length > QUERY_CHARS_MAX:
+        raise TextSearchLimit(f"string is too long for tsquery ({length} characters, max {QUERY_CHARS_MAX})")
 
 
 def check_depth(depth: int) -> None:
@@ -233,22 +268,26 @@ def list_operands(query: Query | None) -> Iterator[Lexeme]:
 
 
 def format_query(query: Query | None) -> str:
-    """Return the canonical string of a query. Raises StatementTooComplex if that could not be parsed again."""
-    return "" if query is None else _format(query, 0, depth=0)
+    """Return the canonical string of a query. Raises a CrateError if that could not be parsed again."""
+    text = "" if query is None else _format(query, 0, NodeCount(), depth=0)
+    check_query_length(len(text))
+    return text
 
 
-def _format(query: Query, lowest_level: int, *, depth: int) -> str:
+def _format(query: Query, lowest_level: int, count: NodeCount, *, depth: int) -> str:
     """Format a query, in parentheses if its operator binds less than ``_OPERATORS[lowest_level]``."""
     check_depth(depth)
     if isinstance(query, Lexeme):
+        count.add_lexeme()
         letters = [letter for weight, letter in enumerate(WEIGHT_LETTERS) if query.weights >> weight & 1]
         marks = "*" * query.is_prefix + "".join(reversed(letters))
         return quote_lexeme(query.text) + (f":{marks}" if marks else "")
     if isinstance(query, Not):
-        return "!" + _format(query.operand, len(_OPERATORS), depth=depth + 1)
+        count.add_operators(1)
+        return "!" + _format(query.operand, len(_OPERATORS), count, depth=depth + 1)
     level = _OPERATORS.index(query.operator)
     has_parentheses = level < lowest_level
-    texts = [_format(operand, level + 1, depth=depth + has_parentheses) for operand in query.operands]
+    texts = [_format(operand, level + 1, count, depth=depth + has_parentheses) for operand in query.operands]
     for at, distance in enumerate(query.distances, 1):
         operator = PHRASE if distance == 1 else f"<{distance}>"
         texts[at] = f"{operator} {texts[at]}"
@@ -279,11 +318,12 @@ def encode_query(text: str) -> bytes:
 
 
 def decode_query(data: bytes) -> str:
-    """Return the query that is given in PostgreSQL's binary format. Raises ValueError or StatementTooComplex."""
+    """Return the query that is given in PostgreSQL's binary format. Raises ValueError or a CrateError."""
+    check_query_length(len(data))
     spend_work(10 * PARSED_CHARACTER_NS * len(data))
     try:
         (count,) = struct.unpack_from(">I", data)
-        query, end = _decode_node(data, 4, depth=0) if count else (None, 4)
+        query, end = _decode_node(data, 4, NodeCount(), depth=0) if count else (None, 4)
     except (struct.error, IndexError) as error:
         raise Unparsable("a tsquery is incomplete") from error
     if end != len(data):
@@ -291,17 +331,19 @@ def decode_query(data: bytes) -> str:
     return format_query(query)
 
 
-def _decode_node(data: bytes, at: int, *, depth: int) -> tuple[Query, int]:
+def _decode_node(data: bytes, at: int, count: NodeCount, *, depth: int) -> tuple[Query, int]:
     """Return the query that begins at an offset, and the offset of its end."""
     check_depth(depth // len(_OPERATORS))  # Each pair of parentheses can hold a chain of each operator.
     if data[at] == _LEXEME_ITEM:
+        count.add_lexeme()
         end = data.index(b"\0", at + 3)
         if data[at + 1] >> len(WEIGHT_LETTERS):
             raise Unparsable("a weight of a tsquery is unknown")
         return Lexeme(check_lexeme(data[at + 3 : end].decode()), data[at + 1], bool(data[at + 2])), end + 1
     header = data[at : at + 2]
     if header == bytes([_OPERATOR_ITEM, _NOT_CODE]):
-        operand, at = _decode_node(data, at + 2, depth=depth + 1)
+        count.add_operators(1)
+        operand, at = _decode_node(data, at + 2, count, depth=depth + 1)
         return Not(operand), at
     operator = next((name for name, code in _CODES.items() if header == bytes([_OPERATOR_ITEM, code])), None)
     if operator is None:
@@ -312,9 +354,9 @@ def _decode_node(data: bytes, at: int, *, depth: int) -> tuple[Query, int]:
         if operator == PHRASE:
             distances.append(min(struct.unpack_from(">H", data, at)[0], DISTANCE_MAX))
             at += 2
-        operand, at = _decode_node(data, at, depth=depth + 1)
+        operand, at = _decode_node(data, at, count, depth=depth + 1)
         operands.append(operand)
-    first, at = _decode_node(data, at, depth=depth + 1)
+    first, at = _decode_node(data, at, count, depth=depth + 1)
     chain = join_queries(operator, [first, *reversed(operands)], distances[::-1])
     assert chain is not None
     return chain, at

@@ -16,7 +16,10 @@ SIZE = 20_000
 
 DOCUMENTS = ["[" + "[]," * (SIZE // 3) + "1]", "[" * 150 + "1," * (SIZE // 2) + "1" + "]" * 150, f'"{"a" * SIZE}"']
 TEXTS = [
-    *(piece * (SIZE // len(piece)) for piece in ("a", "a.", "'\\", "%1$s", "%9999s", "YYYY", "%Y", "a=b&", "\\001")),
+    *(
+        piece * (SIZE // len(piece))
+        for piece in ("a", "a.", "a/", "a&", "'\\", "%1$s", "%9999s", "YYYY", "%Y", "a=b&", "\\001")
+    ),
     *("a", ".", "escape", "g"),
 ]
 #: Values by kind. A kind that is missing here has values of a fixed size.
@@ -29,6 +32,9 @@ VALUES: dict[str, list[Any]] = {
     "json": DOCUMENTS,
     "jsonb": DOCUMENTS,
     "object": [{str(number): number for number in range(SIZE // 10)}, {"a": '"' * SIZE}],
+    "tsvector": ["'a':1", " ".join(f"'{number:04}':{number}" for number in range(1, SIZE // 12))],
+    "tsquery": ["'a'", "'0':*", " & ".join(f"'{number:04}'" for number in range(1, SIZE // 9))],
+    "regconfig": ["english"],
     "bytea": ["\\x" + "00" * (SIZE // 2)],
     "bit": ["1" * SIZE],
     "boolean": [True],

@@ -145,6 +145,8 @@ def test_a_cast_stays_within_the_memory_of_the_node(target: DataType) -> None:
     texts = [
         "1",
         "1" * SIZE,
+        "a&" * SIZE + "a",
+        " ".join(map(str, range(SIZE))),
         "{" + "1," * SIZE + "1}",
         "[" + "[]," * SIZE * 2 + "1]",
         '{"a":[' + "{}," * SIZE * 2 + "1]}",

@@ -47,7 +47,7 @@ _OF_EACH_NODE: Final = {
 SOURCES: Final = {
     **{name: f"SELECT k, s FROM {name}" for name in _TABLES},
     **{name: f"SELECT k, s FROM ⟪({query})∥{name}⟫ t" for name, query in _OF_EACH_NODE.items()},
-    "shards": "SELECT id AS k, table_name AS s FROM sys.shards WHERE \"primary\" AND schema_name = current_schema "
+    "shards": 'SELECT id AS k, table_name AS s FROM sys.shards WHERE "primary" AND schema_name = current_schema '
     f"AND table_name IN ({_TABLE_NAMES})",
     "summits": "SELECT prominence % 40 AS k, country AS s FROM sys.summits WHERE height > 4100",
     "users": "SELECT length(name) AS k, name AS s FROM sys.users",

@@ -9,7 +9,7 @@ A *hit* is a token that the query names. For ``fat & rat`` in "a fat cat ate a r
 
 A token is a triple of its text, its kind and ``is_split``, which is true if the next tokens repeat it in parts, as for
 ``e-mail``. Blanks are tokens too, so the index of a token differs from its *position*, which counts only words. The
-*operands* of a query are its lexemes (stemmed words). ``end_if_abandoned`` raises if the statement was cancelled.
+*operands* of a query are its lexemes (stemmed words).
 """
 
 from __future__ import annotations
@@ -17,23 +17,25 @@ from __future__ import annotations
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 from cratepy.errors import BadRequest, SQLParseError
+from cratepy.functions.text_search.allowance import Allowance
 from cratepy.functions.text_search.lexemes import find_lexeme
-from cratepy.functions.text_search.matching import is_satisfied
-from cratepy.functions.text_search.tokens import Kind, split_tokens
+from cratepy.functions.text_search.matching import NODE_NS, POSITION_NS, is_satisfied
+from cratepy.functions.text_search.tokens import Kind, Token, split_tokens
+from cratepy.resources.working_memory import WorkingMemory
 from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.types.memory_checks import check_result
 from cratepy.types.parsing import BOOLEANS
-from cratepy.types.text_queries import Lexeme, Query, list_operands, read_query
+from cratepy.types.text_queries import Lexeme, list_operands, read_query
 
 #: A cover may have this many tokens for each word of the headline, and always a hundred.
 _COVER_TOKENS_PER_WORD: Final = 10
 _COVER_TOKENS_MIN: Final = 100
-#: The working memory for each character of a text.
-_CHARACTER_BYTES: Final = 64
+#: The memory of Python's objects for a token, and for a hit or a possible fragment.
+_TOKEN_BYTES: Final = 150
+_HIT_BYTES: Final = 250
 #: Matches ``name = value``. The groups are the name, and the value in double quotes, in single quotes or without any.
 _OPTION: Final = re.compile(
     r"""[\s,]*+("[^"]*+"|[^\s=]++)\s*+=\s*+(?:"((?>[^"]|"")*+)"|E?'((?>[^']|'')*+)'|([^\s,]++))""", re.DOTALL
@@ -60,9 +62,7 @@ _Range = tuple[int, int]
 def make_headline(configuration: str, text: str, query: str, options: str = "") -> str:
     """Implement ``ts_headline``."""
     chosen = _read_options(options)
-    # These checks raise if the work, and then the result with its marks, would take too much memory.
-    check_result("ts_headline", len(text), largest_argument=len(text), work_bytes=_CHARACTER_BYTES * len(text))
-    document = _Document(configuration, text, read_query(query), chosen)
+    document = _Document(configuration, text, query, chosen)
     added = len(document.hits) * len(chosen.startsel + chosen.stopsel + chosen.fragmentdelimiter)
     check_result("ts_headline", len(text) + added, largest_argument=len(text))
     if chosen.maxfragments:
@@ -78,6 +78,7 @@ def _read_options(text: str) -> _Options:
     values: dict[str, Any] = {}
     at = 0
     while option := _OPTION.match(text, at):
+        end_if_abandoned()
         at, name = option.end(), option[1].strip('"').lower()
         value = option[4] or (option[2] or "").replace('""', '"') or (option[3] or "").replace("''", "'")
         if name not in _Options._fields:
@@ -104,27 +105,47 @@ def _read_options(text: str) -> _Options:
 class _Document:
     """The tokens of a text, and which of them a query asks for."""
 
-    def __init__(self, configuration: str, text: str, query: Query | None, options: _Options) -> None:
-        self._query, self._options = query, options
-        self.tokens = list(split_tokens(text))
+    def __init__(self, configuration: str, text: str, query: str, options: _Options) -> None:
+        self._query, self._options = read_query(query), options
+        self._allowance, self._memory = Allowance("ts_headline", text, query), WorkingMemory("ts_headline")
+        #: The operands of the query by their texts, and the lengths of those that are prefixes.
+        self._operands: dict[str, list[Lexeme]] = {}
+        for operand in dict.fromkeys(list_operands(self._query)):
+            self._operands.setdefault(operand.text, []).append(operand)
+        self._prefix_lengths = sorted(
+            {len(operand.text) for operand in list_operands(self._query) if operand.is_prefix}
+        )
+        self.tokens: list[Token] = []
         #: For each token that the query names, by its index, its position and the operands that name it.
         self._named: dict[int, tuple[int, list[Lexeme]]] = {}
-        operands = set(list_operands(query))
+        #: The number of words before each token, and finally that of all words.
+        self._words_before = [0]
         position = 0
-        for index, (token, kind, _) in enumerate(self.tokens):
+        for index, token in enumerate(split_tokens(text)):
+            written, kind, is_split = token
+            self._memory.add(_TOKEN_BYTES + len(written))
+            self.tokens.append(token)
+            self._words_before.append(self._words_before[-1] + (kind not in (Kind.BLANK, Kind.TAG) and not is_split))
             # The lexeme is None for a token without a position, such as a blank, and "" for a stop word.
-            if (lexeme := find_lexeme(configuration, token, kind)) is not None:
-                end_if_abandoned()
+            if (lexeme := find_lexeme(configuration, written, kind)) is not None:
                 position += 1
-                if lexeme and (named := [operand for operand in operands if operand.names(lexeme)]):
+                if lexeme and (named := self._find_operands(lexeme)):
+                    self._memory.add(_HIT_BYTES + 8 * len(named))
                     self._named[index] = position, named
         #: The indexes of the hits, in ascending order.
         self.hits = list(self._named)
-        self._are_words = [kind not in (Kind.BLANK, Kind.TAG) and not is_split for _, kind, is_split in self.tokens]
-        #: The number of words before each token, and finally that of all words.
-        self._words_before = [0, *accumulate(self._are_words)]
+
+    def _find_operands(self, lexeme: str) -> list[Lexeme]:
+        """Return the operands of the query that name a lexeme."""
+        named = list(self._operands.get(lexeme, ()))
+        for length in self._prefix_lengths:
+            if length >= len(lexeme):
+                break
+            named += [operand for operand in self._operands.get(lexeme[:length], ()) if operand.is_prefix]
+        return named
 
     def _count_words(self, first: int, last: int) -> int:
+        self._allowance.spend(NODE_NS)
         return self._words_before[last + 1] - self._words_before[first]
 
     def _count_hits(self, first: int, last: int) -> int:
@@ -132,6 +153,7 @@ class _Document:
 
     def _is_good_end(self, index: int) -> bool:
         """Return True if a range may begin or end with this token, which is a hit or a word that is not short."""
+        self._allowance.spend(NODE_NS)
         token, kind, is_split = self.tokens[index]
         is_long_word = kind in (Kind.WORD, Kind.NAME) and not is_split and len(token.encode()) > self._options.shortword
         return is_long_word or index in self._named
@@ -144,11 +166,11 @@ class _Document:
             assert self._query is not None
             seen: dict[Lexeme, list[int]] = {}
             for later in range(number, bisect_left(self.hits, first + tokens_max)):
-                end_if_abandoned()
                 position, operands = self._named[self.hits[later]]
+                self._allowance.spend(NODE_NS * len(operands))
                 for operand in operands:
                     seen.setdefault(operand, []).append(position)
-                if is_satisfied(self._query, lambda operand: seen.get(operand, ())):  # noqa: B023
+                if is_satisfied(self._query, lambda operand: seen.get(operand, ()), self._allowance):  # noqa: B023
                     yield first, self.hits[later]
                     break
 
@@ -195,13 +217,18 @@ class _Document:
 
     def choose_fragments(self) -> list[_Range]:
         """Return up to MaxFragments ranges in their order. Those with the most hits in the fewest words are taken."""
-        candidates = [piece for cover in self._list_covers() for piece in self._split_cover(*cover)]
-        candidates.sort(key=lambda piece: (-self._count_hits(*piece), self._count_words(*piece)))
+        ranks: dict[_Range, tuple[int, int]] = {}
+        for piece in (piece for cover in self._list_covers() for piece in self._split_cover(*cover)):
+            if piece not in ranks:
+                self._memory.add(_HIT_BYTES)
+                ranks[piece] = -self._count_hits(*piece), self._count_words(*piece)
         chosen: list[_Range] = []
-        for first, last in candidates:
-            end_if_abandoned()
+        for first, last in sorted(ranks, key=ranks.__getitem__):
+            if len(chosen) == self._options.maxfragments:
+                break
+            self._allowance.spend(NODE_NS + 2 * POSITION_NS * len(chosen))
             # Take a piece only if it overlaps no chosen fragment. It may then grow as far as its chosen neighbours.
-            if len(chosen) < self._options.maxfragments and all(last < start or end < first for start, end in chosen):
+            if all(last < start or end < first for start, end in chosen):
                 lowest = max([end + 1 for _, end in chosen if end < first], default=0)
                 highest = min([start - 1 for start, _ in chosen if start > last], default=len(self.tokens) - 1)
                 chosen.append(self._extend_fragment(first, last, (lowest, highest)))
@@ -217,6 +244,7 @@ class _Document:
         """Yield the pieces of a cover that begin and end with a hit, and have at most MaxWords words."""
         number = bisect_left(self.hits, first)
         while number < len(self.hits) and (start := self.hits[number]) <= last:
+            self._allowance.spend(2 * NODE_NS)
             end = min(self._reach(start, self._options.maxwords) + 1, last)
             # Go on to the first hit after this piece. "number" counts hits, and advances by at least one.
             number = max(bisect_right(self.hits, end), number + 1)
@@ -238,6 +266,7 @@ class _Document:
         """Return the text of a range with its hits marked. A tag becomes a space, unless the whole text is shown."""
         options, pieces = self._options, []
         for index in range(shown[0], shown[1] + 1):
+            end_if_abandoned()
             token, kind, is_split = self.tokens[index]
             if kind is Kind.TAG and not options.highlightall:
                 pieces.append(" ")

@@ -10,6 +10,7 @@ text between white space, and is the unit that is cached.
 from __future__ import annotations
 
 import functools
+import re
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Final
@@ -17,14 +18,23 @@ from typing import Final
 from cratepy.functions.analysis.words.snowball import build_snowball_stemmer
 from cratepy.functions.analysis.words.stop_words import read_stop_words
 from cratepy.functions.text_search.tokens import Kind, split_tokens, to_lower_case
+from cratepy.resources.working_memory import WorkingMemory
 from cratepy.runtime.abandonment import end_if_abandoned
-from cratepy.types.text_vectors import LEXEME_BYTES_MAX, LEXEME_POSITIONS_MAX, POSITION_MAX, quote_lexeme
+from cratepy.types.text_vectors import (
+    LEXEME_BYTES_MAX,
+    LEXEME_OBJECT_BYTES,
+    LEXEME_POSITIONS_MAX,
+    POSITION_MAX,
+    check_vector_size,
+    quote_lexeme,
+)
 
 #: The runs of characters between spaces whose lexemes a node keeps, in about 10 MB, and their greatest length.
 RUNS_CACHED_MAX: Final = 32_768
 CACHED_RUN_CHARS_MAX: Final = 40
-#: A longer text is not split into a list of runs, which would take many times its memory.
-SPLIT_TEXT_CHARS_MAX: Final = 1_000_000
+#: A text is split into runs in pieces of about this length, because their list takes many times its memory.
+_PIECE_CHARS: Final = 8_192
+_SPACE: Final = re.compile(r"\s")
 #: A longer token is no word of any language, and PostgreSQL does not stem it either.
 _STEMMED_BYTES_MAX: Final = 1_000
 
@@ -88,8 +98,25 @@ def split_lexemes(configuration: str, text: str) -> Iterable[str]:
     """Return the lexeme at each position of a text, which is "" for a stop word."""
     # Each run can usually be analyzed by itself. The exceptions are a tag, which is the only token with spaces in it,
     # and a dot or a tilde at the very start of the text, which can begin a path there but not after a space.
-    if "<" in text or text.startswith((".", "~")) or len(text) > SPLIT_TEXT_CHARS_MAX:
+    if "<" in text or text.startswith((".", "~")):
         return _analyze(configuration, text)
+    if len(text) <= _PIECE_CHARS:
+        return _analyze_runs(configuration, text)
+    return chain.from_iterable(_analyze_pieces(configuration, text))
+
+
+def _analyze_pieces(configuration: str, text: str) -> Iterator[Iterable[str]]:
+    """Yield the lexemes of each piece of a long text. A piece ends before white space."""
+    at = 0
+    while at < len(text):
+        space = _SPACE.search(text, at + _PIECE_CHARS)
+        end = space.start() if space else len(text)
+        # A very long run at the end of a piece is analyzed token by token.
+        yield (_analyze_runs if end - at <= 2 * _PIECE_CHARS else _analyze)(configuration, text[at:end])
+        at = end
+
+
+def _analyze_runs(configuration: str, text: str) -> Iterable[str]:
     end_if_abandoned()
     return chain.from_iterable(
         [
@@ -116,7 +143,8 @@ def _analyze(configuration: str, text: str) -> Iterator[str]:
 def make_vector(configuration: str, *texts: str) -> str:
     """Return the vector of some texts. A free position between them keeps a phrase from spanning two."""
     positions: dict[str, list[int]] = {}
-    last = 0
+    # The size is counted as PostgreSQL does. Positions take little memory, because only 16,383 of them differ.
+    last, size, memory = 0, 0, WorkingMemory("to_tsvector")
     for text in texts:
         position, has_lexemes = last, False
         for position, lexeme in enumerate(split_lexemes(configuration, text), last + 1):
@@ -124,11 +152,16 @@ def make_vector(configuration: str, *texts: str) -> str:
                 continue
             has_lexemes = True
             if (known := positions.get(lexeme)) is None:
+                size += len(lexeme.encode()) + 4
+                check_vector_size(size)
+                memory.add(LEXEME_OBJECT_BYTES + len(lexeme))
                 positions[lexeme] = [min(position, POSITION_MAX)]
             # A lexeme has a limited number of positions. All beyond POSITION_MAX count as that one, which is listed
             # once.
             elif len(known) < LEXEME_POSITIONS_MAX - 1 and known[-1] < POSITION_MAX:
+                size += 2
                 known.append(min(position, POSITION_MAX))
         # Adding True leaves the free position after this text.
         last = position + has_lexemes
+    check_vector_size(size)
     return " ".join([f"{quote_lexeme(key)}:{','.join(map(str, positions[key]))}" for key in sorted(positions)])

@@ -15,6 +15,7 @@ operands by AND, OR or PHRASE. The *row function* is ``is_match``, and the *kern
 from __future__ import annotations
 
 import re
+from array import array
 from collections.abc import Callable, Collection
 from functools import reduce
 from typing import Final, NamedTuple
@@ -30,18 +31,24 @@ from cratepy.functions.kernel_utils import (
     string_scalar,
     to_mask,
 )
+from cratepy.functions.text_search.allowance import Allowance
 from cratepy.functions.text_search.vectors import concatenate
 from cratepy.resources.work_budget import spend_work
+from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.types import lazy_compute as pc
+from cratepy.types.memory_checks import batch_bytes_max
 from cratepy.types.text_queries import AND, OR, PHRASE, Chain, Lexeme, Not, Query, list_operands, read_query
-from cratepy.types.text_vectors import can_find_as_text, find_entries, quote_lexeme
+from cratepy.types.text_vectors import VectorEntries, can_find_as_text, quote_lexeme
 
 #: The kernel reads all vectors once for each lexeme, so it leaves longer queries to the row function.
 KERNEL_LEXEMES_MAX: Final = 64
 #: For fewer rows, the row function is faster than compiling the kernel's patterns.
 _KERNEL_ROWS_MIN: Final = 32
-#: The rough time in nanoseconds for looking a lexeme up in a vector, apart from a nanosecond for each character.
-_LOOKUP_NS: Final = 3_000
+#: The rough times in nanoseconds for looking a lexeme up in a vector, for visiting a node of a query, and for handling
+#: a position.
+LOOKUP_NS: Final = 3_000
+NODE_NS: Final = 500
+POSITION_NS: Final = 100
 
 #: Returns the positions of a lexeme in a text, or None if it occurs there but has been stripped of them.
 FindPositions = Callable[[Lexeme], Collection[int] | None]
@@ -71,7 +78,15 @@ def is_match(vector: str, query: str, *appended: str) -> bool:
         vector = reduce(concatenate, appended, vector)
     elif appended:
         vector = " ".join((vector, *appended))  # Lexemes are found in any order, and joining them properly is slow.
-    return is_satisfied(tree, lambda lexeme: _find_positions(vector, lexeme))
+    entries, allowance = VectorEntries(vector), Allowance("@@", vector, query)
+    found: dict[Lexeme, Collection[int] | None] = {}
+
+    def find(lexeme: Lexeme) -> Collection[int] | None:
+        if lexeme not in found:
+            found[lexeme] = _find_positions(entries, lexeme, allowance)
+        return found[lexeme]
+
+    return is_satisfied(tree, find, allowance)
 
 
 def _reads_positions(query: Query) -> bool:
@@ -80,37 +95,42 @@ def _reads_positions(query: Query) -> bool:
     return _reads_positions(query.operand) if isinstance(query, Not) else bool(query.weights)
 
 
-def _find_positions(vector: str, lexeme: Lexeme) -> Collection[int] | None:
-    spend_work(_LOOKUP_NS + len(vector))
-    found: list[int] = []
-    for _, positions in find_entries(vector, lexeme.text, is_prefix=lexeme.is_prefix):
+def _find_positions(entries: VectorEntries, lexeme: Lexeme, allowance: Allowance) -> Collection[int] | None:
+    allowance.spend(LOOKUP_NS)
+    found: set[int] = set()
+    named = entries.find(lexeme.text, is_prefix=lexeme.is_prefix)
+    for _, positions in named:
         if not positions:
+            allowance.spend(POSITION_NS * len(named))
             return None
-        found += [position for position, weight in positions.items() if lexeme.accepts(weight)]
-    return found
+        allowance.spend(NODE_NS + POSITION_NS * len(positions))
+        found.update([position for position, weight in positions.items() if lexeme.accepts(weight)])
+    return array("H", found)  # It is kept for each operand, so it should be small.
 
 
-def is_satisfied(query: Query, find: FindPositions) -> bool:
+def is_satisfied(query: Query, find: FindPositions, allowance: Allowance) -> bool:
     """Return True if a text satisfies a query. A phrase is false if one of its lexemes has no positions."""
+    allowance.spend(NODE_NS)
     if isinstance(query, Lexeme):
         return (positions := find(query)) is None or bool(positions)
     if isinstance(query, Not):
-        return not is_satisfied(query.operand, find)
+        return not is_satisfied(query.operand, find, allowance)
     if query.operator == PHRASE:
-        return (matches := _locate(query, find)) is not None and not matches.is_empty
-    return (all if query.operator == AND else any)(is_satisfied(operand, find) for operand in query.operands)
+        return (matches := _locate(query, find, allowance)) is not None and not matches.is_empty
+    return (all if query.operator == AND else any)(is_satisfied(part, find, allowance) for part in query.operands)
 
 
-def _locate(query: Query, find: FindPositions) -> _Matches | None:
+def _locate(query: Query, find: FindPositions, allowance: Allowance) -> _Matches | None:
     """Return where a part of a phrase matches, or None if that depends on a lexeme without positions."""
     if isinstance(query, Lexeme):
         return None if (positions := find(query)) is None else _Matches(frozenset(positions))
     if isinstance(query, Not):
-        matches = _locate(query.operand, find)
+        matches = _locate(query.operand, find, allowance)
         return None if matches is None else _negate(matches)
-    left = _locate(query.operands[0], find)
-    for at, operand in enumerate(query.operands[1:]):
-        right = _locate(operand, find)
+    left = _locate(query.operands[0], find, allowance)
+    for at in range(len(query.operands) - 1):
+        right = _locate(query.operands[at + 1], find, allowance)
+        allowance.spend(LOOKUP_NS + POSITION_NS * sum(len(side.ends) for side in (left, right) if side is not None))
         # An AND or a phrase with a part that matches nowhere is false, even if its other part is unknown.
         if query.operator != OR and any(side is not None and side.is_empty for side in (left, right)):
             return _Matches(frozenset())
@@ -162,8 +182,10 @@ def match_array(vectors: pa.Array, queries: pa.Array, *appended: pa.Array) -> Pa
         return None
     vectors = as_large_string(vectors)
     if appended:
-        # An array of one row stands for a constant.
-        others = [as_large_string(array) if len(array) > 1 else string_scalar(array[0].as_py()) for array in appended]
+        # An array of one row stands for a constant, which is copied into each row.
+        if sum(part.nbytes for part in appended if len(part) == 1) * len(vectors) > batch_bytes_max():
+            return None
+        others = [as_large_string(part) if len(part) > 1 else string_scalar(part[0].as_py()) for part in appended]
         vectors = pc.binary_join_element_wise(vectors, *others, string_scalar(" "))
     spend_work(count * vectors.nbytes)
     is_certain, is_possible = _bound_matches(query, vectors)
@@ -179,6 +201,7 @@ def _bound_matches(query: Query, vectors: pa.Array) -> tuple[np.ndarray, np.ndar
         return ~is_possible, ~is_certain
     nowhere: np.ndarray = np.zeros(len(vectors), bool)
     if isinstance(query, Lexeme):
+        end_if_abandoned()
         # Each character is given by its number, so that none has a meaning in the pattern.
         opening = re.sub(r"[^A-Za-z0-9]", lambda found: rf"\x{{{ord(found[0]):x}}}", quote_lexeme(query.text)[:-1])
         # "opening" is the lexeme without its closing quote, so a prefix can end there. A whole lexeme is followed by

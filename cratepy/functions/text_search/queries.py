@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import functools
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from cratepy.errors import SQLParseError
@@ -26,9 +26,11 @@ from cratepy.types.text_queries import (
     PHRASE,
     QUERIES_CACHED_MAX,
     Lexeme,
+    NodeCount,
     Not,
     Piece,
     Query,
+    check_query_length,
     format_query,
     join_pieces,
     join_queries,
@@ -57,6 +59,7 @@ def make_query(make: MakeQuery, configuration: str, text: str) -> str:
 
 @functools.lru_cache(QUERIES_CACHED_MAX)
 def _make_cached(make: MakeQuery, configuration: str, text: str) -> str:
+    check_query_length(len(text))
     spend_work(_CHARACTER_NS * len(text))
     return format_query(make(configuration, text))
 
@@ -64,44 +67,55 @@ def _make_cached(make: MakeQuery, configuration: str, text: str) -> str:
 def read_operators(configuration: str, text: str) -> Query | None:
     """Implement ``to_tsquery``, whose text has the syntax of the type."""
     try:
-        return read_query_with(text, functools.partial(_analyze_operand, configuration))
+        return read_query_with(text, functools.partial(_analyze_operand, configuration, NodeCount()))
     except Unparsable:
         raise SQLParseError(f'syntax error in tsquery: "{text}"') from None
 
 
 def read_words(configuration: str, text: str) -> Query | None:
     """Implement ``plainto_tsquery``, which asks for all words."""
-    return join_queries(AND, [Lexeme(lexeme) for lexeme in split_lexemes(configuration, text) if lexeme])
+    return join_queries(AND, [Lexeme(lexeme) for _, lexeme in _list_lexemes(configuration, text, NodeCount())])
 
 
 def read_phrase(configuration: str, text: str) -> Query | None:
     """Implement ``phraseto_tsquery``, which asks for the words in their order."""
-    return _analyze_operand(configuration, Lexeme(text))
+    return _analyze_operand(configuration, NodeCount(), Lexeme(text))
 
 
 def read_web_search(configuration: str, text: str) -> Query | None:
     """Implement ``websearch_to_tsquery``, which knows quotes, ``or`` and minus signs, and accepts any text."""
     # The word "or" begins a new branch, and all operands within a branch are required.
     branches: list[list[Piece]] = [[]]
-    at = 0
+    count, at = NodeCount(), 0
     while operand := _WEB_OPERAND.match(text, at):
-        query = read_phrase(configuration, operand[3] or operand[2])
+        query = _analyze_operand(configuration, count, Lexeme(operand[3] or operand[2]))
         negations = operand[1].count("-")
         # Beyond the limit, only the parity counts: 19 minus signs give 17 negations, and 20 give 16.
-        for _ in range(min(negations, _NEGATIONS_MAX + negations % 2)):
-            query = query and Not(query)
-        branches[-1].append(Piece(query))
+        if query is not None:
+            for _ in range(min(negations, _NEGATIONS_MAX + negations % 2)):
+                count.add_operators(1)
+                query = Not(query)
+            branches[-1].append(Piece(query))
         at = operand.end()
         if separator := _WEB_OR.match(text, at):
-            branches.append([])
+            if branches[-1]:
+                branches.append([])
             at = separator.end()
     pieces = [join_pieces(AND, branch, ()) for branch in branches if branch]
     return join_pieces(OR, pieces, ()).query if pieces else None
 
 
-def _analyze_operand(configuration: str, operand: Lexeme) -> Query | None:
+def _analyze_operand(configuration: str, count: NodeCount, operand: Lexeme) -> Query | None:
     """Return the phrase of the lexemes in an operand. Each gets the operand's weights, and is a prefix if that is."""
     # A stop word is "" but keeps its position, so "fat the rats" gives 'fat' <2> 'rat'.
-    found = [(at, lexeme) for at, lexeme in enumerate(split_lexemes(configuration, operand.text)) if lexeme]
+    found = list(_list_lexemes(configuration, operand.text, count))
     distances = [min(found[at][0] - found[at - 1][0], DISTANCE_MAX) for at in range(1, len(found))]
     return join_queries(PHRASE, [Lexeme(lexeme, operand.weights, operand.is_prefix) for _, lexeme in found], distances)
+
+
+def _list_lexemes(configuration: str, text: str, count: NodeCount) -> Iterator[tuple[int, str]]:
+    """Yield the position and the lexeme of each word that is no stop word, and count them."""
+    for at, lexeme in enumerate(split_lexemes(configuration, text)):
+        if lexeme:
+            count.add_lexeme()
+            yield at, lexeme

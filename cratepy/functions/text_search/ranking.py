@@ -8,21 +8,22 @@ word in it, and so gives 0.1 / (1 + 1).
 
 A *lexeme* is a stemmed word, and the *operands* of a query are the lexemes or prefixes that it asks for. Weights are
 numbered from 0 for D to 3 for A, and the parameter ``weights`` has the worth of each. A *stripped* lexeme has no
-positions. ``find_entries`` returns pairs of a lexeme and a mapping from its positions to their weights.
+positions. ``VectorEntries.find`` gives pairs of a lexeme and a mapping from its positions to their weights.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise, product
 from typing import Final, NamedTuple
 
 from cratepy.errors import BadRequest
-from cratepy.functions.text_search.matching import is_satisfied
-from cratepy.runtime.abandonment import end_if_abandoned
+from cratepy.functions.text_search.allowance import Allowance
+from cratepy.functions.text_search.matching import LOOKUP_NS, NODE_NS, POSITION_NS, is_satisfied
+from cratepy.resources.working_memory import WorkingMemory
 from cratepy.types.text_queries import OR, Chain, Lexeme, Query, list_operands, read_query
-from cratepy.types.text_vectors import POSITION_MAX, count_entries, find_entries
+from cratepy.types.text_vectors import POSITION_MAX, VectorEntries, count_entries
 
 #: The worth of the weights D, C, B and A.
 DEFAULT_WEIGHTS: Final = (0.1, 0.2, 0.4, 1.0)
@@ -34,6 +35,13 @@ _SERIES_LIMIT: Final = math.pi**2 / 6
 _NEAR_DISTANCE_MAX: Final = 100
 _FAR_CLOSENESS: Final = 1e-30
 _RANK_WITHOUT_PAIRS: Final = 1e-20
+#: Further pairs only raise a rank, and from here on it is 1 as a ``real``.
+_FULL_RANK: Final = 1 - 1e-9
+#: The memory of Python's objects for an occurrence.
+_OCCURRENCE_BYTES: Final = 300
+
+
+_Entry = Sequence[tuple[int, float]]
 
 
 class _Occurrence(NamedTuple):
@@ -65,21 +73,23 @@ def rank_by_frequency(weights: Sequence[float], vector: str, query: str, normali
     # For each operand, this has an *entry* for each lexeme that it names, which lists pairs of a position and a worth.
     # The prefix "ca:*" in "'car':1 'cat':2,5A" has the entries [(1, 0.1)] and [(2, 0.1), (5, 1.0)].
     # A stripped lexeme gets the position 0 and the lowest weight.
-    found = [
-        [
-            [(position, weights[weight]) for position, weight in positions.items()] or [(0, weights[0])]
-            for _, positions in find_entries(vector, text, is_prefix=operand.is_prefix)
-        ]
-        for text, operand in operands
-    ]
+    vector_entries, allowance = VectorEntries(vector), Allowance("ts_rank", vector, query)
+
+    def list_entries(operand: Lexeme) -> Iterator[_Entry]:
+        allowance.spend(LOOKUP_NS)
+        for _, positions in vector_entries.find(operand.text, is_prefix=operand.is_prefix):
+            allowance.spend(LOOKUP_NS + 3 * POSITION_NS * len(positions))
+            yield [(position, weights[weight]) for position, weight in positions.items()] or [(0, weights[0])]
+
+    found = (list_entries(operand) for _, operand in operands)
     if isinstance(tree, Chain) and tree.operator != OR and len(operands) > 1:
-        rank = _measure_nearness(found)
+        rank = _measure_nearness(found, allowance)
     else:
         rank = sum(_measure_frequency(entry) for entries in found for entry in entries) / len(operands)
     return _normalize(rank, vector, normalization, log_base=2)
 
 
-def _measure_frequency(entry: Sequence[tuple[int, float]]) -> float:
+def _measure_frequency(entry: _Entry) -> float:
     """Add up the worth of a lexeme's occurrences. The n-th counts 1 / n², except that the best one counts in full."""
     worths = [worth for _, worth in entry]
     shares = [worth / number**2 for number, worth in enumerate(worths, 1)]
@@ -88,7 +98,7 @@ def _measure_frequency(entry: Sequence[tuple[int, float]]) -> float:
     return sum(shares) / _SERIES_LIMIT
 
 
-def _measure_nearness(found: Sequence[Sequence[Sequence[tuple[int, float]]]]) -> float:
+def _measure_nearness(found: Iterable[Iterable[_Entry]], allowance: Allowance) -> float:
     """Combine the closeness of all pairs of occurrences of different operands, like independent probabilities.
 
     ``found`` has the entries of each operand. The position 0 stands for a stripped lexeme.
@@ -96,9 +106,10 @@ def _measure_nearness(found: Sequence[Sequence[Sequence[tuple[int, float]]]]) ->
     rank: float | None = None
     earlier: list[tuple[int, float]] = []
     for entries in found:
-        for position, worth in (occurrence for entry in entries for occurrence in entry):
-            end_if_abandoned()
-            for other, other_worth in earlier:
+        entry: _Entry = ()
+        for entry in entries:
+            allowance.spend(NODE_NS * len(entry) * len(earlier))
+            for (position, worth), (other, other_worth) in product(entry, earlier):
                 distance = abs((position or POSITION_MAX) - (other or POSITION_MAX))
                 # Two occurrences at the same real position are no pair. Two stripped lexemes count as a far one.
                 if distance == 0 and position and other:
@@ -108,8 +119,9 @@ def _measure_nearness(found: Sequence[Sequence[Sequence[tuple[int, float]]]]) ->
                 closeness = 1 / (1.005 + 0.05 * math.exp(distance / 1.5 - 2)) if is_near else _FAR_CLOSENESS
                 pair = math.sqrt(worth * other_worth * closeness)
                 rank = pair if rank is None else 1 - (1 - rank) * (1 - pair)
-        if entries:
-            earlier += entries[-1]  # As in PostgreSQL, only the last lexeme with a prefix meets the later operands.
+            if rank is not None and rank > _FULL_RANK:
+                return rank
+        earlier += entry  # As in PostgreSQL, only the last lexeme with a prefix meets the later operands.
     return _RANK_WITHOUT_PAIRS if rank is None else rank
 
 
@@ -118,8 +130,13 @@ def rank_by_covers(weights: Sequence[float], vector: str, query: str, normalizat
     tree = read_query(query)
     # For each occurrence in the vector, these are the operands of the query that it satisfies.
     operands: dict[_Occurrence, list[Lexeme]] = {}
+    entries, allowance = VectorEntries(vector), Allowance("ts_rank_cd", vector, query)
+    memory = WorkingMemory("ts_rank_cd")
     for operand in dict.fromkeys(list_operands(tree)):
-        for lexeme, positions in find_entries(vector, operand.text, is_prefix=operand.is_prefix):
+        allowance.spend(LOOKUP_NS)
+        for lexeme, positions in entries.find(operand.text, is_prefix=operand.is_prefix):
+            allowance.spend(NODE_NS + 2 * NODE_NS * len(positions))
+            memory.add(_OCCURRENCE_BYTES * len(positions))
             for position, weight in positions.items():
                 if operand.accepts(weight):
                     operands.setdefault(_Occurrence(position, weight, lexeme), []).append(operand)
@@ -127,7 +144,7 @@ def rank_by_covers(weights: Sequence[float], vector: str, query: str, normalizat
         return 0.0
     occurrences = sorted(operands)
     rank, middles = 0.0, []
-    for first, last in _list_covers(tree, [(found.position, operands[found]) for found in occurrences]):
+    for first, last in _list_covers(tree, [(found.position, operands[found]) for found in occurrences], allowance):
         cover = occurrences[first : last + 1]
         worths = [weights[found.weight] for found in cover]
         harmonic_mean = len(cover) / sum(1 / worth for worth in worths) if all(worths) else 0.0
@@ -143,7 +160,9 @@ def rank_by_covers(weights: Sequence[float], vector: str, query: str, normalizat
     return _normalize(rank, vector, normalization, log_base=math.e)
 
 
-def _list_covers(query: Query, occurrences: Sequence[tuple[int, Sequence[Lexeme]]]) -> Iterator[tuple[int, int]]:
+def _list_covers(
+    query: Query, occurrences: Sequence[tuple[int, Sequence[Lexeme]]], allowance: Allowance
+) -> Iterator[tuple[int, int]]:
     """Yield the indexes of the first and the last occurrence of each cover.
 
     ``occurrences`` has the position of each occurrence and the operands that it satisfies, in the order of the text.
@@ -152,11 +171,11 @@ def _list_covers(query: Query, occurrences: Sequence[tuple[int, Sequence[Lexeme]
     def extend_until_match(indexes: range) -> int | None:
         seen: dict[Lexeme, list[int]] = {}
         for index in indexes:
-            end_if_abandoned()
             position, operands = occurrences[index]
+            allowance.spend(NODE_NS * len(operands))
             for operand in operands:
                 seen.setdefault(operand, []).append(position)
-            if is_satisfied(query, lambda operand: seen.get(operand, ())):
+            if is_satisfied(query, lambda operand: seen.get(operand, ()), allowance):
                 return index
         return None
 

@@ -40,11 +40,16 @@ Token = tuple[str, Kind, bool]
 #: each failed attempt reads them again.
 _LABELS_MAX: Final = 64
 _TAG_ITEMS_MAX: Final = 1_000
-#: After so many characters, the tokenizer asks whether its statement has ended.
-_CHECK_CHARS: Final = 65_536
+#: The most hyphens and tags within a comment, and the most escapes within a tag's string.
+_INNER_ITEMS_MAX: Final = 16_384
+#: A longer token is skipped with its parts, unless it is a tag. A match cannot be interrupted, so the pattern sees only
+#: twice as many characters.
+TOKEN_CHARS_MAX: Final = 8_192
 
 # The patterns use the syntax of the package regex. ``*+``, ``++`` and ``(?>...)`` never give back what they have
-# matched, which avoids backtracking, and ``[A--B]`` is the characters of A that are not in B.
+# matched, which avoids backtracking, and ``[A--B]`` is the characters of A that are not in B. Until such a repetition
+# ends, it keeps some hundred bytes for each turn of a group. A group that may repeat often therefore takes up to 32
+# steps in each turn.
 
 #: As in the C library, the digits of other scripts count as letters.
 LETTER: Final = r"[[\p{Alphabetic}\p{Nd}]--[0-9]]"
@@ -57,20 +62,22 @@ _WORD_WITH_DIGITS: Final = rf"(?={LETTER}*+[0-9]){_WORD}"
 _LABELS: Final = rf"[A-Za-z0-9]++(?:[._\-][A-Za-z0-9]++){{0,{_LABELS_MAX}}}"
 _HOST: Final = rf"{_LABELS}\.[A-Za-z]{{2,}}+(?![0-9])(?::[0-9]++)?"
 _FILE_NAME: Final = r"[A-Za-z0-9_][A-Za-z0-9_\-]*+"
-_EXTENSIONS: Final = rf"(?>\.{_FILE_NAME})"
+_EXTENSIONS: Final = rf"(?>(?:\.{_FILE_NAME}){{1,32}}+)"
 #: One step of a path with its slash, such as ``/notes.txt``, ``/../lib`` or ``/..``.
-_PATH: Final = rf"(?>/(?:\.\.?/|~/){{0,{_LABELS_MAX}}}(?:[.~]?{_FILE_NAME}{_EXTENSIONS}*+|\.\.(?![^/\s])))"
+_PATH_STEP: Final = rf"(?>/(?:\.\.?/|~/){{0,{_LABELS_MAX}}}(?:[.~]?{_FILE_NAME}{_EXTENSIONS}*+|\.\.(?![^/\s])))"
+_PATH: Final = rf"(?>{_PATH_STEP}{{1,32}}+)"
 _EXPONENT: Final = r"[eE][\-+]?[0-9]++"
 #: What follows the name of a tag: plain characters, and strings in double or single quotes.
 _ATTRIBUTES: Final = (
-    r"""(?>[A-Za-z0-9=_#/:.&?%~\s\-]++|"(?>[^"\\]++|\\.)*+"|'(?>[^'\\]++|\\.)*+')""" f"{{0,{_TAG_ITEMS_MAX}}}+"
+    rf"""(?>[A-Za-z0-9=_#/:.&?%~\s\-]++|"(?>[^"\\]++|\\.){{0,{_INNER_ITEMS_MAX}}}+\""""
+    rf"""|'(?>[^'\\]++|\\.){{0,{_INNER_ITEMS_MAX}}}+'){{0,{_TAG_ITEMS_MAX}}}+"""
 )
 #: The patterns in the order in which they are tried. One of them matches at any position.
 _PATTERNS: Final = {
     # An ASCII word before white space or the end. This shortcut spares most words the other patterns.
     "plain": r"[A-Za-z]++(?![\S])",
     # A comment, then <!DOCTYPE ...> or <?xml ...>, and then an ordinary opening or closing tag.
-    "tag": r"<!--(?:(?!<!--).)*?-->"
+    "tag": rf"<!--(?>[^<\-]++|(?!<!--|-->).){{0,{_INNER_ITEMS_MAX}}}+-->"
     rf"|<(?:![dD]|\?x){_ATTRIBUTES}>"
     rf"|<(?:/?[A-Za-z]|[_:])[{ALPHANUMERIC}:_.\-]*+(?:/|\s{_ATTRIBUTES})?>",
     # &amp; or &#38; or &#x26;
@@ -85,7 +92,7 @@ _PATTERNS: Final = {
     rf"|(?:[A-Za-z]++|{_WORD_WITH_DIGITS})(?:{_EXTENSIONS}++{_PATH}*+|{_PATH}++)"
     rf"|(?:[0-9]++|\.\.?|~)?{_PATH}++|~{_FILE_NAME}{_EXTENSIONS}*+{_PATH}*+|\.\.(?![^/\s])",
     # Words with hyphens. A last hyphen is included if a digit follows, as in "e-mail-2".
-    "compound": rf"{_WORD}(?>-{_WORD})++(?P<hyphen>-(?=[0-9]))?",
+    "compound": rf"{_WORD}(?>(?:-{_WORD}){{1,32}}+)++(?P<hyphen>-(?=[0-9]))?",
     "word": _WORD,
     # A version such as 1.2.3, or else a number with an optional sign, fraction and exponent.
     "number": rf"[0-9]++(?>\.[0-9]++){{2,}}+|[\-+]?[0-9]++(?!\.[0-9]++\.[0-9])(?:\.[0-9]++)?(?:{_EXPONENT})?",
@@ -107,11 +114,12 @@ _DIGITS: Final = frozenset("0123456789")
 
 
 @functools.cache
-def _compile() -> tuple[regex.Pattern[str], regex.Pattern[str], regex.Pattern[str]]:
-    """Return the patterns of a token, and of the tags between which a text is code."""
+def _compile() -> tuple[regex.Pattern[str], ...]:
+    """Return the patterns of a token, of the rest of a long one, and of the tags between which a text is code."""
     token = "|".join(f"(?P<{name}>{pattern})" for name, pattern in _PATTERNS.items())
     return (
         regex.compile(token, regex.V1 | regex.DOTALL),
+        regex.compile(rf"[{_INNER}._/~\-]{{1,{TOKEN_CHARS_MAX}}}+", regex.V1),
         regex.compile(r"(?i)<(?:script|style)[\s>]"),
         regex.compile(r"(?i)</(?:script|style)[\s>]"),
     )
@@ -119,11 +127,18 @@ def _compile() -> tuple[regex.Pattern[str], regex.Pattern[str], regex.Pattern[st
 
 def split_tokens(text: str) -> Iterator[Token]:
     """Yield the tokens of a text. Those that are not repeated in parts add up to the text."""
-    pattern, code_start, code_end = _compile()
-    at, checked_at = 0, 0
-    while found := pattern.match(text, at):
+    pattern, long_piece, code_start, code_end = _compile()
+    at = 0
+    while found := pattern.match(text, at, len(text) if text.startswith("<", at) else at + 2 * TOKEN_CHARS_MAX):
+        end_if_abandoned()
         token, name, at = found[0], found.lastgroup, found.end()
-        if name in _KINDS:
+        if len(token) > TOKEN_CHARS_MAX and name not in ("tag", "blank"):
+            yield token, Kind.BLANK, False
+            while piece := long_piece.match(text, at):
+                end_if_abandoned()
+                yield piece[0], Kind.BLANK, False
+                at = piece.end()
+        elif name in _KINDS:
             yield token, _KINDS[name], False
         elif name == "word":
             yield token, _classify_word(token), False
@@ -140,9 +155,6 @@ def split_tokens(text: str) -> Iterator[Token]:
                 end = closing.start() if (closing := code_end.search(text, at)) else len(text)
                 yield text[at:end], Kind.BLANK, False
                 at = end
-        if at - checked_at > _CHECK_CHARS:
-            checked_at = at
-            end_if_abandoned()
 
 
 def _classify_word(word: str) -> Kind:

@@ -10,13 +10,15 @@ a threshold from the session's settings, and ``a <-> b`` calls ``_similarity_dis
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterator
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Mapping, Set
 from typing import Any, Final
 
 import regex
 
-from cratepy.errors import BadRequest
+from cratepy.errors import BadRequest, TextSearchLimit
 from cratepy.functions.signatures import Declaration, Volatility, signatures
+from cratepy.functions.text_search.allowance import Allowance
 from cratepy.functions.text_search.tokens import ALPHANUMERIC, to_lower_case
 from cratepy.model.settings.session_settings import (
     SILENT_SETTINGS,
@@ -25,6 +27,7 @@ from cratepy.model.settings.session_settings import (
     WORD_SIMILARITY_THRESHOLD,
 )
 from cratepy.model.settings.session_values import read_threshold
+from cratepy.resources.working_memory import WorkingMemory
 from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.types.casts import convert
 from cratepy.types.data_types import DOUBLE, REAL
@@ -32,6 +35,13 @@ from cratepy.types.data_types import DOUBLE, REAL
 #: The texts whose trigrams are kept, because one argument is usually the same for all rows, and their greatest length.
 TRIGRAMS_CACHED_MAX: Final = 16
 CACHED_TEXT_CHARS_MAX: Final = 1_000
+#: The distinct trigrams of a text. Sets of them are compared and sorted without a check for cancellation.
+TRIGRAMS_MAX: Final = 500_000
+#: The trigrams of a word that are made at once.
+_PIECE_TRIGRAMS: Final = 1_024
+#: The memory of a trigram in a set, and the rough time in nanoseconds for trying a start of a stretch.
+_TRIGRAM_BYTES: Final = 150
+_START_NS: Final = 300
 #: The protocol level from which nodes know the functions of the operators.
 _LEVEL: Final = 31
 
@@ -43,12 +53,18 @@ def _compile_word() -> regex.Pattern[str]:
     return regex.compile(f"{ALPHANUMERIC}+")
 
 
-def _split_words(text: str) -> Iterator[list[str]]:
-    """Yield the trigrams of each word, which has two spaces before it and one after it."""
+def _split_words(text: str) -> Iterator[tuple[list[str], bool]]:
+    """Yield the trigrams of each word, which has two spaces before it and one after it, and whether they end it.
+
+    A long word comes in several pieces.
+    """
     for word in _compile_word().finditer(to_lower_case(text)):
-        end_if_abandoned()
         padded = f"  {word[0]} "
-        yield [padded[at : at + 3] for at in range(len(padded) - 2)]
+        count = len(padded) - 2
+        for first in range(0, count, _PIECE_TRIGRAMS):
+            end_if_abandoned()
+            end = min(first + _PIECE_TRIGRAMS, count)
+            yield [padded[at : at + 3] for at in range(first, end)], end == count
 
 
 def _collect(text: str) -> frozenset[str]:
@@ -58,7 +74,15 @@ def _collect(text: str) -> frozenset[str]:
 
 @functools.lru_cache(TRIGRAMS_CACHED_MAX)
 def _collect_cached(text: str) -> frozenset[str]:
-    return frozenset[str]().union(*_split_words(text))
+    found: set[str] = set()
+    memory = WorkingMemory("trigrams")
+    for trigrams, _ in _split_words(text):
+        before = len(found)
+        found.update(trigrams)
+        memory.add(_TRIGRAM_BYTES * (len(found) - before))
+        if len(found) > TRIGRAMS_MAX:
+            raise TextSearchLimit(f"A text may have at most {TRIGRAMS_MAX} distinct trigrams")
+    return frozenset(found)
 
 
 def to_real(number: float) -> float:
@@ -81,37 +105,49 @@ def _word_similarity(sought: str, text: str, *, is_strict: bool = False) -> floa
     improves the result.
     """
     wanted = _collect(sought)
-    trigrams: list[str] = []
-    #: For each trigram, the first later index at which a stretch may start.
-    next_starts: list[int] = []
-    #: The last index of each distinct trigram in the stretch.
-    latest: dict[str, int] = {}
-    best, start = 0.0, 0
-    for word in _split_words(text) if wanted else ():
-        next_word = len(trigrams) + len(word)
-        for number, trigram in enumerate(word, 1):
-            latest[trigram] = len(trigrams)
-            trigrams.append(trigram)
-            next_starts.append(next_word if is_strict else len(trigrams))
-            may_end_here = number == len(word) if is_strict else trigram in wanted
-            if not may_end_here:
-                continue
-            end_if_abandoned()
-            # The stretch now ends here. Its score is the shared trigrams, divided by all that it or "sought" has.
-            shared, others = len(wanted.intersection(latest)), len(latest.keys() - wanted)
-            score, candidate = -1.0, start
-            # Try later starts. The score changes only when the start passes the last occurrence of a trigram, so only
-            # those indexes are visited. Each round scores the start "candidate", and then drops the trigram at "at".
-            # A candidate beyond "at" is not scored yet, because the counts still include trigrams before it.
-            for at in sorted(latest.values()):
-                if candidate <= at and shared / (len(wanted) + others) > score:
-                    score, start = shared / (len(wanted) + others), candidate
-                shared -= trigrams[at] in wanted
-                others -= trigrams[at] not in wanted
-                candidate = next_starts[at]
-            latest = {known: at for known, at in latest.items() if at >= start}
-            best = max(best, score)
+    allowance, memory = Allowance("word_similarity", sought, text), WorkingMemory("trigrams")
+    #: The distinct trigrams of the stretch, in the order of their last occurrences. Each has the number of the trigram
+    #: or, if strict, of the word where that is. A stretch starts at such a number.
+    latest: OrderedDict[str, int] = OrderedDict()
+    best, shared, number, longest = 0.0, 0, 0, 0
+    for trigrams, ends_word in _split_words(text) if wanted else ():
+        for place, trigram in enumerate(trigrams, 1):
+            is_wanted = trigram in wanted
+            shared += is_wanted and trigram not in latest
+            latest[trigram] = number
+            latest.move_to_end(trigram)
+            may_end_here = ends_word and place == len(trigrams) if is_strict else is_wanted
+            number += may_end_here or not is_strict
+            if may_end_here:
+                score, dropped = _choose_start(latest, wanted, shared, allowance)
+                for _ in range(dropped):
+                    shared -= latest.popitem(last=False)[0] in wanted
+                best = max(best, score)
+        if len(latest) > longest:
+            memory.add(2 * _TRIGRAM_BYTES * (len(latest) - longest))
+            longest = len(latest)
     return to_real(best)
+
+
+def _choose_start(latest: Mapping[str, int], wanted: Set[str], shared: int, allowance: Allowance) -> tuple[float, int]:
+    """Return the best score of a stretch if its start may move forward, and how many of ``latest`` it then loses.
+
+    The score is the ``shared`` trigrams, divided by all that the stretch or ``wanted`` has. It changes only when the
+    start passes the last occurrence of a trigram.
+    """
+    others, score, dropped, passed, previous = len(latest) - shared, -1.0, 0, 0, -1
+    for trigram, number in latest.items():
+        if shared / len(wanted) <= score:
+            break  # No later start can be better, even if it loses all other trigrams.
+        if number > previous and shared / (len(wanted) + others) > score:
+            score, dropped = shared / (len(wanted) + others), passed
+        if trigram in wanted:
+            shared -= 1
+        else:
+            others -= 1
+        passed, previous = passed + 1, number
+    allowance.spend(_START_NS * passed)
+    return score, dropped
 
 
 def _read_limit(context: Any, setting: str) -> float:

@@ -12,13 +12,16 @@ from typing import Any
 
 from cratepy.errors import BadRequest
 from cratepy.functions.text_search.lexemes import make_vector
+from cratepy.resources.working_memory import WorkingMemory
+from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.types.canonical_strings import json_document
 from cratepy.types.parsing import Unparsable
 from cratepy.types.text_vectors import (
     LEXEME_BYTES_MAX,
     WEIGHT_LETTERS,
+    Positions,
     add_positions,
-    check_lexeme,
+    find_or_add_lexeme,
     format_vector,
     read_vector,
 )
@@ -31,6 +34,7 @@ def concatenate(left: str, right: str) -> str:
     lexemes = read_vector(left)
     offset = max([max(positions, default=0) for positions in lexemes.values()])
     for lexeme, positions in read_vector(right).items():
+        end_if_abandoned()
         moved = [(position + offset, weight) for position, weight in positions.items()]
         add_positions(lexemes.setdefault(lexeme, {}), moved)
     return format_vector(lexemes)
@@ -65,10 +69,14 @@ def strip_positions(vector: str) -> str:
 
 
 def from_lexemes(lexemes: Sequence[str | None]) -> str:
+    found: dict[str, Positions] = {}
+    memory = WorkingMemory("a tsvector")
     try:
-        return format_vector({check_lexeme(lexeme or ""): {} for lexeme in lexemes})
+        for lexeme in lexemes:
+            find_or_add_lexeme(found, lexeme or "", memory)
     except Unparsable:
         raise BadRequest(f"A lexeme cannot be NULL or empty, and has at most {LEXEME_BYTES_MAX} bytes") from None
+    return format_vector(found)
 
 
 def from_json(configuration: str, document: str) -> str:
@@ -79,6 +87,7 @@ def from_json(configuration: str, document: str) -> str:
 def _list_strings(document: Any) -> Iterator[str]:
     waiting = [document]
     while waiting:
+        end_if_abandoned()
         value = waiting.pop()
         if isinstance(value, str):
             yield value

@@ -19,6 +19,7 @@ from cratepy.execution.pending_jobs import Answer, Unanswered
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.http.requests import BodyRefused, Event, Request, RequestParser, inflate
 from cratepy.protocols.http.statements import SqlRequest, parse_body, restore_key_digits
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.server.http.arguments import (
     argument_types,
     bind_arguments,
@@ -127,7 +128,7 @@ class HttpFastPath:
                 return False
             if compiled.numeric_keys:
                 statement = restore_key_digits(statement, compiled.numeric_keys)
-            parameters = bind_arguments(compiled, statement.arguments, types, session.settings)
+            parameters = WorkBudget().run(bind_arguments, compiled, statement.arguments, types, session.settings)
             reply.columns, self._warnings = compiled.columns, compiled.notices
             self._may_overflow = compiled.may_overflow
             if compiled.lossy_parameters and may_lose_input(compiled, statement.body):
@@ -136,6 +137,8 @@ class HttpFastPath:
                 self._warnings += find_cut_keys(compiled, [(value,) for value in statement.arguments])
             self.awaits_answer = True
             outcome = session.start(compiled, parameters, self._send_pending_reply, reply.count_inline_rows)
+        except NeedsWorkerThread:
+            outcome = Unanswered.NEEDS_TASK
         except Exception as error:  # a bug must end only its statement, not the server
             self._write_error(error, request, reply)
             return True

@@ -111,7 +111,8 @@ class SqlReply:
         compiled = compiled or await session.compile(pieces[0][1], types)
         if compiled.numeric_keys:
             request = await trio.to_thread.run_sync(restore_key_digits, request, compiled.numeric_keys)
-        parameters = bind_arguments(compiled, request.arguments, types, session.settings)
+        bind = partial(bind_arguments, compiled, request.arguments, types, session.settings)
+        parameters = await session.convert_parameters(compiled.text, bind)
         answer = partial(self._execute_bound, request, compiled, parameters, on_result)
         if self.client.is_hung_up and self.is_chunked and isinstance(compiled.plan, QueryPlan):
             return await run_while_client_listens(self.client, answer, lambda: self.is_streaming)
@@ -164,7 +165,7 @@ class SqlReply:
             await trio.to_thread.run_sync(arguments.attach_offsets, compiled.parameter_types, session.settings.zone)
         inferred = get_target_types(compiled, arguments.types)
         if arguments.value_count <= limits.BULK_INLINE_VALUES or arguments.matches_types(inferred):
-            values = arguments.convert(inferred)
+            values = await session.convert_parameters(text, partial(arguments.convert, inferred))
         else:
             values = await trio.to_thread.run_sync(arguments.convert, inferred)
         warnings = [*find_cut_keys(compiled, arguments.columns), *await _find_losses(compiled, request)]

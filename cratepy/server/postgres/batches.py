@@ -19,7 +19,7 @@ from typing import Any, Final
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, DocumentMissing
+from cratepy.errors import CrateError, DocumentMissing, JobKilled
 from cratepy.execution.results import BulkItem, Result, run_length_encode
 from cratepy.model.plan.parameter_columns import ParameterColumn, ParameterColumns, concat_column_chunks
 from cratepy.model.plan.plans import CompiledStatement
@@ -27,6 +27,7 @@ from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, RepeatedColumn, concat_binds
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import PreparedStatement, count_parameter_bytes, decode_parameters
 from cratepy.server.postgres.results import send_all, write_notices
@@ -167,11 +168,13 @@ class ExecuteBatch:
         values: Sequence[Sequence[Any]]
         try:
             if self._undecoded_value_count <= limits.BULK_INLINE_VALUES:
-                values = self._decode()
+                values = await session.convert_parameters(self.statement.text, self._decode)
             else:
                 values = await trio.to_thread.run_sync(self._decode)
+        except JobKilled:
+            raise
         except CrateError:
-            values, failure = self._decode_until_error()
+            values, failure = await session.convert_parameters(self.statement.text, self._decode_until_error)
         if len(values) == 1 and not self.returns_rows:
             try:
                 result = await session.execute(self.compiled, values[0])
@@ -225,8 +228,8 @@ class ExecuteBatch:
             self._decodes_eagerly = False
         if self._decodes_eagerly:
             try:
-                self._decoded_groups += self._decode_groups(self._groups[len(self._decoded_groups) :])
-            except CrateError:
+                self._decoded_groups += WorkBudget().run(self._decode_groups, self._groups[len(self._decoded_groups) :])
+            except CrateError, NeedsWorkerThread:
                 self._decodes_eagerly = False
 
     def _decode_groups(self, parts: Sequence[list[list[bytes | None]] | RepeatedBinds]) -> list[list[ParameterColumn]]:

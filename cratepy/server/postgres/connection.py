@@ -533,7 +533,7 @@ class PostgresConnection:
         """Decode the parameters of a Bind, store them in a new portal, and write BindComplete."""
         parameters: list[object] = []
         if message.parameters and compiled is not None:
-            parameters = statement.decode_bind(message)
+            parameters = await self.session.convert_parameters(statement.text, lambda: statement.decode_bind(message))
         replaced = self._portals.get(message.portal)
         if message.portal and (replaced is not None or message.portal in self.session.cursors):
             raise CursorExists(f'cursor "{message.portal}" already exists')

@@ -21,6 +21,7 @@ from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import Bind, FrontendMessage
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.postgres.extended_queries import get_extended_query, peek_execution_frames
@@ -132,9 +133,9 @@ class ExtendedFastPath:
             return False
         try:
             query = get_extended_query(statement, compiled, bind)
-            parameters = decode_parameters(query.decoders, bind.parameters)
-        except CrateError:
-            return False  # the general path reports the error at the right message
+            parameters = WorkBudget().run(decode_parameters, query.decoders, bind.parameters)
+        except CrateError, NeedsWorkerThread:
+            return False  # the general path reports the error at the right message, and has threads
         if statement.warnings:
             return False  # only the general path sends them
         head = query.get_reply_prefix(frames)

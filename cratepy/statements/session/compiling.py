@@ -16,7 +16,6 @@ from itertools import repeat
 from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
-import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, NotJoined, ParsingError, StatementTooComplex
@@ -31,6 +30,7 @@ from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.scheduler import Lane, Scheduler
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget, allow_for_values, budget_for_compiling
 from cratepy.runtime.clock import Clock
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.primary.primary_routing import StateSource
 from cratepy.sql.parse.literal_slots import SplitText
 from cratepy.sql.parse.parser import statement_too_long
@@ -406,13 +406,11 @@ class Compiler:
     async def run_on_thread[T](self, work: Callable[[], T]) -> T:
         """Call ``work`` on a worker thread.
 
-        If the caller is cancelled, the thread stops at the compiler's next step.
+        If the caller is cancelled, the thread stops at the compiler's next step, or within a constant that it computes.
         """
         budget = budget_for_compiling()
         try:
-            return await trio.to_thread.run_sync(
-                budget.run, run_compiler, work, limiter=self._threads, abandon_on_cancel=True
-            )
+            return await run_in_thread(budget.run, run_compiler, work, limiter=self._threads, abandon_on_cancel=True)
         finally:
             budget.is_cancelled = True
 

@@ -134,7 +134,9 @@ from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.protocols.decoding.batches import FlatRows
 from cratepy.protocols.decoding.decoded_rows import Rows
 from cratepy.resources.scheduler import CURRENT_USER, Scheduler
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.runtime.clock import Clock, SystemClock
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.transactions.service import Transactions
 from cratepy.sql.analyze.catalog import list_schemas
 from cratepy.sql.parse.parser import is_valid_without_nested_comments
@@ -691,6 +693,17 @@ class Session:
     async def _compile_as_job[T](self, text: str, work: Callable[[], T]) -> T:
         """Run a slow compilation on a worker thread, as a job that is listed in sys.jobs and can be stopped."""
         return await self.prepare_as_job(text, partial(self.services.compiler.run_on_thread, work))
+
+    async def convert_parameters[T](self, text: str, convert: Callable[[], T]) -> T:
+        """Call ``convert``, which parses the parameters of a statement and must be safe to repeat.
+
+        If a value takes long, as a large ``tsvector`` does, it runs on a thread as a job that can be stopped.
+        """
+        try:
+            return WorkBudget().run(convert)
+        except NeedsWorkerThread:
+            pass
+        return await self.prepare_as_job(text, partial(run_in_thread, convert, abandon_on_cancel=True))
 
     async def prepare_as_job[T](self, text: str, work: Callable[[], Awaitable[T]]) -> T:
         """Await what a statement needs before it starts, as a job that is listed in sys.jobs and can be stopped."""
