@@ -78,8 +78,9 @@ def read_vector(text: str) -> dict[str, Positions]:
         if len(entry[1]) > 2 * LEXEME_BYTES_MAX + 2:  # It is too long even if each character is escaped.
             raise Unparsable(text)
         positions = find_or_add_lexeme(lexemes, unquote_lexeme(entry[1]), memory)
-        for listed in _SOME_POSITIONS.findall(entry[2] or ""):
-            _add_read_positions(positions, _read_positions(listed), memory)
+        if listed := entry[2]:
+            for piece in (listed,) if len(listed) < LEXEME_POSITIONS_MAX else _SOME_POSITIONS.findall(listed):
+                _add_read_positions(positions, _read_positions(piece), memory)
         at = entry.end()
     if text[at:].strip():
         raise Unparsable(text)

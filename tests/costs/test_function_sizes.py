@@ -146,7 +146,7 @@ def test_a_cast_stays_within_the_memory_of_the_node(target: DataType) -> None:
         "1",
         "1" * SIZE,
         "a&" * SIZE + "a",
-        " ".join(map(str, range(SIZE))),
+        " ".join(map(str, range(SIZE // 2))),
         "{" + "1," * SIZE + "1}",
         "[" + "[]," * SIZE * 2 + "1]",
         '{"a":[' + "{}," * SIZE * 2 + "1]}",

@@ -37,7 +37,7 @@ TRIGRAMS_CACHED_MAX: Final = 16
 CACHED_TEXT_CHARS_MAX: Final = 1_000
 #: The distinct trigrams of a text. Sets of them are compared and sorted without a check for cancellation.
 TRIGRAMS_MAX: Final = 500_000
-#: The trigrams of a word that are made at once.
+#: The trigrams of a word that are made at once, and those whose memory is announced at once.
 _PIECE_TRIGRAMS: Final = 1_024
 #: The memory of a trigram in a set, and the rough time in nanoseconds for trying a start of a stretch.
 _TRIGRAM_BYTES: Final = 150
@@ -59,12 +59,13 @@ def _split_words(text: str) -> Iterator[tuple[list[str], bool]]:
     A long word comes in several pieces.
     """
     for word in _compile_word().finditer(to_lower_case(text)):
-        padded = f"  {word[0]} "
-        count = len(padded) - 2
-        for first in range(0, count, _PIECE_TRIGRAMS):
+        end_if_abandoned()
+        padded, first = f"  {word[0]} ", 0
+        while len(padded) - 2 - first > _PIECE_TRIGRAMS:
+            yield [padded[at : at + 3] for at in range(first, first + _PIECE_TRIGRAMS)], False
+            first += _PIECE_TRIGRAMS
             end_if_abandoned()
-            end = min(first + _PIECE_TRIGRAMS, count)
-            yield [padded[at : at + 3] for at in range(first, end)], end == count
+        yield [padded[at : at + 3] for at in range(first, len(padded) - 2)], True
 
 
 def _collect(text: str) -> frozenset[str]:
@@ -75,13 +76,14 @@ def _collect(text: str) -> frozenset[str]:
 @functools.lru_cache(TRIGRAMS_CACHED_MAX)
 def _collect_cached(text: str) -> frozenset[str]:
     found: set[str] = set()
-    memory = WorkingMemory("trigrams")
+    memory, counted = WorkingMemory("trigrams"), 0
     for trigrams, _ in _split_words(text):
-        before = len(found)
         found.update(trigrams)
-        memory.add(_TRIGRAM_BYTES * (len(found) - before))
         if len(found) > TRIGRAMS_MAX:
             raise TextSearchLimit(f"A text may have at most {TRIGRAMS_MAX} distinct trigrams")
+        if len(found) > counted + _PIECE_TRIGRAMS:
+            memory.add(_TRIGRAM_BYTES * (len(found) - counted))
+            counted = len(found)
     return frozenset(found)
 
 
@@ -113,9 +115,11 @@ def _word_similarity(sought: str, text: str, *, is_strict: bool = False) -> floa
     for trigrams, ends_word in _split_words(text) if wanted else ():
         for place, trigram in enumerate(trigrams, 1):
             is_wanted = trigram in wanted
-            shared += is_wanted and trigram not in latest
+            if trigram in latest:
+                latest.move_to_end(trigram)
+            elif is_wanted:
+                shared += 1
             latest[trigram] = number
-            latest.move_to_end(trigram)
             may_end_here = ends_word and place == len(trigrams) if is_strict else is_wanted
             number += may_end_here or not is_strict
             if may_end_here:
@@ -123,7 +127,7 @@ def _word_similarity(sought: str, text: str, *, is_strict: bool = False) -> floa
                 for _ in range(dropped):
                     shared -= latest.popitem(last=False)[0] in wanted
                 best = max(best, score)
-        if len(latest) > longest:
+        if len(latest) > longest + _PIECE_TRIGRAMS:
             memory.add(2 * _TRIGRAM_BYTES * (len(latest) - longest))
             longest = len(latest)
     return to_real(best)
