@@ -55,6 +55,16 @@ def test_statement_timeout_stops_a_compilation(cluster: Cluster) -> None:
     assert "statement_timeout" in logged_error(cluster, "compile_late")
 
 
+@pytest.mark.parametrize("kind", ["tsquery", "tsvector"])
+def test_statement_timeout_stops_the_parsing_of_a_parameter(cluster: Cluster, kind: str) -> None:
+    text = "|".join(["(" * 30 + "a" + ")" * 30] * 16_000) if kind == "tsquery" else "a " * 2_000_000
+    with connect(cluster) as connection:
+        connection.execute("SET statement_timeout = '50ms'")
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            connection.execute(f"SELECT 1 AS parse_{kind}, %s::{kind}", [text])
+    assert "statement_timeout" in logged_error(cluster, f"parse_{kind}")
+
+
 def test_a_client_that_hangs_up_stops_its_compilation(cluster: Cluster) -> None:
     connection = connect(cluster)
     connection.pgconn.nonblocking = 0

@@ -11,8 +11,10 @@ import trio
 
 from cratepy.execution.engine.constants import fold
 from cratepy.resources.work_budget import CompilationCancelled, spend_steps
+from cratepy.runtime.abandonment import Abandoned
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
+from cratepy.types.text_queries import parse_query
 from tests.costs.constructs import NESTED_QUERIES
 from tests.server.fakes import Fakes
 from tests.sql.plan.building import state
@@ -52,15 +54,16 @@ def test_a_short_statement_that_may_be_slow_is_compiled_on_a_thread(text: str) -
     assert _is_compiled_on_a_thread(text)
 
 
-def test_the_thread_of_a_cancelled_compilation_ends() -> None:
+@pytest.mark.parametrize("step", [lambda: spend_steps(1), lambda: parse_query("a & compiled")], ids=["plan", "cast"])
+def test_the_thread_of_a_cancelled_compilation_ends(step: Callable[[], object]) -> None:
     has_started, may_go_on, has_ended = threading.Event(), threading.Event(), threading.Event()
 
     def work() -> None:
         has_started.set()
         may_go_on.wait()
         try:
-            spend_steps(1)
-        except CompilationCancelled:
+            step()
+        except CompilationCancelled, Abandoned:
             has_ended.set()
 
     async def cancel_it() -> None:
