@@ -233,10 +233,10 @@ class StatementTooComplex(SQLParseError):
     sqlstate = "54001"
 
 
-class TextSearchLimit(SQLParseError):
+class TextSearchLimit(CrateError):
     """A ``tsvector`` or a ``tsquery`` is too large, or a function of them would take too long."""
 
-    sqlstate = "54000"
+    code, sqlstate, label = 4000, "54000", "TextSearchLimitException"
 
 
 class IndexTooCostly(CrateError):

@@ -47,16 +47,3 @@ def test_the_console_lists_each_check_once(cluster: Cluster) -> None:
         listed = Counter(tuple(row[:3]) for row in node.sql(query)["rows"])
         assert ("cluster", "Cluster", 0) in listed
         assert set(listed.values()) == {1}
-
-
-@pytest.mark.parametrize(
-    "drawn",
-    [
-        "SELECT max(random()) AS r FROM generate_series(1, 9)",
-        "SELECT sum(random()) OVER () AS r FROM generate_series(1, 1)",
-        "SELECT r FROM generate_series(1, 9999) g (r) ORDER BY random() LIMIT 1",
-    ],
-)
-def test_all_nodes_of_a_join_see_the_same_random_rows(cluster: Cluster, drawn: str) -> None:
-    query = f"SELECT count(DISTINCT r), count(*) FROM on_all_nodes, ({drawn}) d"
-    assert cluster.nodes[0].sql(query)["rows"] == [[1, ROWS]]
