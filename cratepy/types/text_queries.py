@@ -58,9 +58,6 @@ class Lexeme(msgspec.Struct, frozen=True):
     weights: int = 0
     is_prefix: bool = False
 
-    def names(self, lexeme: str) -> bool:
-        return lexeme.startswith(self.text) if self.is_prefix else lexeme == self.text
-
     def accepts(self, weight: int) -> bool:
         return not self.weights or bool(self.weights >> weight & 1)
 

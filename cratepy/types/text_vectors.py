@@ -169,7 +169,7 @@ def _search_entries(vector: str, lexeme: str, *, is_prefix: bool) -> list[tuple[
     spend_work(len(vector))
     quoted = quote_lexeme(lexeme)
     sought = quoted[:-1] if is_prefix else quoted
-    found = []
+    found: list[tuple[str, Positions]] = []
     at = vector.find(sought)
     for _ in range(_SEARCHED_ENTRIES_MAX):
         if at < 0:

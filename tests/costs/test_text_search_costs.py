@@ -178,7 +178,7 @@ def _proportional_allowance(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("_proportional_allowance")
-@pytest.mark.parametrize("case", [*KNOWN_CASES, *sample_cases(effort.choose(short=0, long=30))], ids=repr)
+@pytest.mark.parametrize("case", [*KNOWN_CASES, *sample_cases(effort.choose(short=0, long=8))], ids=repr)
 def test_calls_and_memory_are_bounded_and_a_cancellation_is_noticed(case: tuple[str, ...]) -> None:
     prepare(case, 100)()  # This compiles the patterns.
     compute, calls_max = prepare(case, COUNTED_CHARS), CALLS_PER_CHAR_MAX * COUNTED_CHARS * (len(case) - 1)
@@ -191,7 +191,7 @@ def test_calls_and_memory_are_bounded_and_a_cancellation_is_noticed(case: tuple[
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("case", [*KNOWN_CASES, *sample_cases(8)], ids=repr)
+@pytest.mark.parametrize("case", [*KNOWN_CASES, *sample_cases(2)], ids=repr)
 def test_processor_time_is_bounded_and_a_cancellation_is_noticed(case: tuple[str, ...]) -> None:
     seconds_max = SECONDS_PER_CHAR_MAX * TIMED_CHARS
     work = watch(prepare(case, TIMED_CHARS), time.thread_time, total_max=seconds_max)

@@ -111,7 +111,8 @@ _OF_ONE: Final = (
     "SELECT k + generate_series(0, 1) AS k, s FROM {a} a",
     "WITH twice AS (SELECT k, s FROM {a} a) SELECT * FROM twice UNION ALL SELECT * FROM twice",
     # Whichever row is drawn, all rows of the table have to meet the same one.
-    "SELECT count(DISTINCT a.r)::int AS k, 's' || count(*) AS s FROM spread, (SELECT max(random()) AS r FROM {a} a) a",
+    "SELECT count(DISTINCT a.r)::int AS k, 's' || count(*) AS s FROM spread "
+    "LEFT JOIN (SELECT max(random()) AS r FROM {a} a) a ON spread.id > a.r",
 )
 #: The source is ``{a}``, and the other input is ``{b}``.
 _QUERIES: Final = (

@@ -1,5 +1,6 @@
 """Compares text search and pg_trgm with PostgreSQL's, and searches with an index with those without one."""
 
+import itertools
 import math
 import random
 
@@ -166,7 +167,10 @@ def test_real_texts_give_the_tokens_matches_ranks_and_headlines_of_postgres(sess
             assert configuration != "simple" or search.count("-") > 16, search  # A shortened word has another stem.
             continue
         operands = list(list_operands(read_query(query)))
-        has_repetitions = sum(one.names(other.text) for one in operands for other in operands) > len(operands)
+        has_repetitions = any(
+            other.text.startswith(one.text) if one.is_prefix else other.text == one.text
+            for one, other in itertools.permutations(operands, 2)
+        )
         ranking = (
             f"SELECT id, ts_rank_cd(words, q, %(norm)s), {0 if has_repetitions else 'ts_rank(words, q, %(norm)s)'} "
             "FROM docs, (SELECT %(query)s::tsquery AS q) AS given WHERE words @@ q ORDER BY id",

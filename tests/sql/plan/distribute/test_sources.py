@@ -36,4 +36,4 @@ def test_a_system_table_keeps_its_nodes_in_a_union(table: str, nodes: tuple[str,
 )
 def test_a_side_of_a_join_is_computed_once_if_nodes_could_get_other_rows(side: str, nodes: tuple[str, ...]) -> None:
     rows = side.format("generate_series(1, 99) g (n)")
-    assert find_nodes(f"SELECT count(DISTINCT r) FROM ta, ({rows}) d") == nodes
+    assert find_nodes(f"SELECT id, r FROM ta LEFT JOIN ({rows}) d ON a > r") == nodes
