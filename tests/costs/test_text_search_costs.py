@@ -130,6 +130,7 @@ CASES = {
 }
 KNOWN_CASES = [
     ("to_tsvector", "english", "a/"),
+    *(("to_tsvector", "english", shape) for shape in ("1.", "a.", "a-", "comment", "string of a tag")),
     ("::tsquery", "a&"),
     ("::tsvector", "positions"),
     ("ts_headline", "english", "words", "any"),

@@ -40,8 +40,8 @@ Token = tuple[str, Kind, bool]
 #: each failed attempt reads them again.
 _LABELS_MAX: Final = 64
 _TAG_ITEMS_MAX: Final = 1_000
-#: The most hyphens and tags within a comment, and the most escapes within a tag's string.
-_INNER_ITEMS_MAX: Final = 16_384
+#: The most turns within a comment or a tag's string. Each takes up to 32 hyphens, tags or escapes, or other texts.
+_INNER_TURNS_MAX: Final = 1_024
 #: A longer token is skipped with its parts, unless it is a tag. A match cannot be interrupted, so the pattern sees only
 #: twice as many characters.
 TOKEN_CHARS_MAX: Final = 8_192
@@ -68,16 +68,16 @@ _PATH_STEP: Final = rf"(?>/(?:\.\.?/|~/){{0,{_LABELS_MAX}}}(?:[.~]?{_FILE_NAME}{
 _PATH: Final = rf"(?>{_PATH_STEP}{{1,32}}+)"
 _EXPONENT: Final = r"[eE][\-+]?[0-9]++"
 #: What follows the name of a tag: plain characters, and strings in double or single quotes.
-_ATTRIBUTES: Final = (
-    rf"""(?>[A-Za-z0-9=_#/:.&?%~\s\-]++|"(?>[^"\\]++|\\.){{0,{_INNER_ITEMS_MAX}}}+\""""
-    rf"""|'(?>[^'\\]++|\\.){{0,{_INNER_ITEMS_MAX}}}+'){{0,{_TAG_ITEMS_MAX}}}+"""
+_STRINGS: Final = "|".join(
+    rf"{quote}(?>(?:[^{quote}\\]++|\\.){{1,32}}+){{0,{_INNER_TURNS_MAX}}}+{quote}" for quote in "\"'"
 )
+_ATTRIBUTES: Final = rf"(?>[A-Za-z0-9=_#/:.&?%~\s\-]++|{_STRINGS}){{0,{_TAG_ITEMS_MAX}}}+"
 #: The patterns in the order in which they are tried. One of them matches at any position.
 _PATTERNS: Final = {
     # An ASCII word before white space or the end. This shortcut spares most words the other patterns.
     "plain": r"[A-Za-z]++(?![\S])",
     # A comment, then <!DOCTYPE ...> or <?xml ...>, and then an ordinary opening or closing tag.
-    "tag": rf"<!--(?>[^<\-]++|(?!<!--|-->).){{0,{_INNER_ITEMS_MAX}}}+-->"
+    "tag": rf"<!--(?>(?:[^<\-]++|(?!<!--|-->).){{1,32}}+){{0,{_INNER_TURNS_MAX}}}+-->"
     rf"|<(?:![dD]|\?x){_ATTRIBUTES}>"
     rf"|<(?:/?[A-Za-z]|[_:])[{ALPHANUMERIC}:_.\-]*+(?:/|\s{_ATTRIBUTES})?>",
     # &amp; or &#38; or &#x26;
@@ -95,7 +95,8 @@ _PATTERNS: Final = {
     "compound": rf"{_WORD}(?>(?:-{_WORD}){{1,32}}+)++(?P<hyphen>-(?=[0-9]))?",
     "word": _WORD,
     # A version such as 1.2.3, or else a number with an optional sign, fraction and exponent.
-    "number": rf"[0-9]++(?>\.[0-9]++){{2,}}+|[\-+]?[0-9]++(?!\.[0-9]++\.[0-9])(?:\.[0-9]++)?(?:{_EXPONENT})?",
+    "number": r"[0-9]++\.[0-9]++(?>(?:\.[0-9]++){1,32}+)++"
+    rf"|[\-+]?[0-9]++(?!\.[0-9]++\.[0-9])(?:\.[0-9]++)?(?:{_EXPONENT})?",
     # Any other character, and all after it up to one that could begin a token.
     "blank": rf".[^{ALPHANUMERIC}<\-+&/]*+",
 }
