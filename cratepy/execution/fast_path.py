@@ -147,7 +147,7 @@ class FastPath:
 
     def _send_read(self, plan: QueryPlan, context: StatementContext) -> Future[Rows | None] | Declined | None:
         """Send a read of one key to the node of its row. Return None for any other read."""
-        if not (self._cluster.has_master and self._jobs.has_capacity):
+        if not (self._cluster.has_master and self._jobs.has_capacity(context.user)):
             return _NOT_READY
         try:
             return self._key_reads.start_remote_read(plan, context)

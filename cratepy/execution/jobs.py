@@ -32,13 +32,14 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_error
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import PathNotes, add_notes
+from cratepy.resources.user_shares import Shares
 from cratepy.runtime.abandonment import TRACK_ABANDONED
 from cratepy.runtime.clock import Clock
 
 if TYPE_CHECKING:
     from cratepy.execution.scan.materialized_rows import MaterializedRows
 
-#: Jobs of a node; more are refused with TooManyRequests.
+#: Jobs of a node, including those that wait for a lock and those of open cursors. Each user has a share of them.
 JOBS_MAX: Final = 4_096
 #: The finished phases that ``sys.operations_log`` keeps.
 OPERATIONS_LOG_MAX: Final = 10_000
@@ -242,6 +243,7 @@ class JobRegistry:
         self._clock = clock
         self._jobs_max = jobs_max
         self._jobs: dict[str, Job] = {}
+        self._shares = Shares(jobs_max)
         #: A counter that increases whenever this node starts or logs a statement.
         self.activity_count = 0
         #: Is called with the id of each job of a transaction when it ends.
@@ -259,23 +261,25 @@ class JobRegistry:
         self.on_phase: list[Callable[[CompletionEvent], None]] = []
         self._operations_log: deque[OperationLogEntry] = deque(maxlen=OPERATIONS_LOG_MAX)
 
-    @property
-    def has_capacity(self) -> bool:
-        """Return True if another job can be started without exceeding the limit."""
-        return len(self._jobs) < self._jobs_max
+    def has_capacity(self, user: str) -> bool:
+        """Return True if another job of a user can be started without exceeding their share."""
+        return self._shares.has_room(user)
 
     def count_client_jobs(self) -> int:
         """Return the number of running jobs that are neither refreshes of views nor the requests of subscribers."""
         return sum(not job.context.is_background and job.classification != REPLICATION for job in self._jobs.values())
 
     def start(self, context: StatementContext, *, classification: str, timeout_s: float | None) -> Job:
-        """Register a statement as a running job. Raises TooManyRequests if the node is at its limit.
+        """Register a statement as a running job. Raises TooManyRequests if the user's share is used up.
 
         The user's ceiling on the time of a statement applies even if ``timeout_s`` is None.
         """
         assert context.job_id not in self._jobs, f"job {context.job_id} is already running"
-        if len(self._jobs) >= self._jobs_max:
-            raise TooManyRequests(f"too many statements are running on this node (limit {self._jobs_max})")
+        if not self._shares.has_room(context.user):
+            raise TooManyRequests(
+                f'too many statements are running on this node: user "{context.user}" has used up their share of '
+                f"{self._jobs_max} statements and open cursors"
+            )
         if context.duration_ms_max is not None:
             timeout_s = min(timeout_s or math.inf, context.duration_ms_max / 1000)
         clock = self._clock
@@ -288,6 +292,7 @@ class JobRegistry:
             abandoned=self.abandoned,
         )
         self._jobs[context.job_id] = job
+        self._shares.add(context.user, 1)
         self.activity_count += 1
         return job
 
@@ -298,8 +303,7 @@ class JobRegistry:
         """
         if job.is_finished:
             return
-        job.is_finished = True
-        del self._jobs[job.context.job_id]
+        self.discard(job)
         if job.context.transaction_id:
             self.release_views(job.context.job_id)
         if error is None and job.classification == REPLICATION:
@@ -313,6 +317,7 @@ class JobRegistry:
         if not job.is_finished:
             job.is_finished = True
             del self._jobs[job.context.job_id]
+            self._shares.add(job.context.user, -1)
 
     def log_finished(
         self, context: StatementContext, *, classification: str, started: float, error: str | None, rowcount: int

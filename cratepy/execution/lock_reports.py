@@ -90,14 +90,16 @@ class LockReports:
         return entries
 
     def _list_row_waits(self) -> Iterator[LockEntry]:
-        for wait in self._transactions.queues.list_waits():
-            yield LockEntry(
-                session=wait.session,
-                mode=_format_mode(wait.mode or LockMode.UPDATE),
-                shard=wait.shard,
-                waiting_since_ms=wait.since_ms,
-                blockers=wait.holders,
-            )
+        for group in self._transactions.queues.list_waits():
+            holders = set(group.holders)
+            for session, since_ms in group.waiters:
+                yield LockEntry(
+                    session=session,
+                    mode=_format_mode(group.mode or LockMode.UPDATE),
+                    shard=group.shard,
+                    waiting_since_ms=since_ms,
+                    blockers=tuple(sorted(holders - {session})) if session in holders else group.holders,
+                )
 
     def _list_advisory_locks(self) -> Iterator[LockEntry]:
         keeper = self._transactions.advisory.keeper

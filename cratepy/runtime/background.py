@@ -67,6 +67,8 @@ class Task(Enum):
     COMMIT_RECOVERY = "Applies on new primaries the commits that their predecessors have missed"
     COMMIT_CLEANUP = "Deletes the records of commits whose rows are durable"
     ADVISORY_LOCKS = "Renews the advisory locks of the node's sessions, and disconnects those that have lost one"
+    DEADLOCK_SEARCH = "Searches for the deadlocks of the node's waiting sessions"
+    LOCK_QUEUES = "Passes on the rows that a waiting writer has not used in time"
     TRANSACTION_WATCH = "Ends the transactions whose sessions or nodes are gone"
     UNDO_LOGS = "Undoes the DDL of the transactions whose sessions or nodes are gone"
     ROW_COUNTS = "Exchanges the row counts of tables with other nodes"

@@ -4,7 +4,7 @@ import time
 from concurrent.futures import wait
 from dataclasses import dataclass, replace
 
-from cratepy.shards.transactions.lock_waits import DEADLOCK_CHECK_S
+from cratepy.shards.transactions.deadlocks import DEADLOCK_CHECK_S
 from tests.isolation.reference import record
 from tests.isolation.schedules import CANCEL, DEADLOCK, DISCONNECT, Entry, Failure, Schedule, Step
 from tests.isolation.sessions import POLL_S, Sessions, poll

@@ -8,7 +8,8 @@ streams. Reconnecting is left to :mod:`cratepy.cluster.transport.peers`.
 A request handler may be a synchronous function, which needs no task. Its reply is sent before the next frame is read
 or, if it returns a :class:`~cratepy.runtime.future.Future`, when that completes. A coroutine
 handler runs in a task, which is cancelled when the request's deadline passes, the requester stops waiting or the
-connection breaks. At most ``TRANSPORT_HANDLERS_MAX`` handlers of both kinds may be in progress per connection.
+connection breaks. At most ``TRANSPORT_HANDLERS_MAX`` handlers of both kinds may be in progress per connection, not
+counting those of the ``WAITING_ACTIONS``.
 
 One write can cause a request for each of many shards or tables. Such *batched* requests share one system call, and so
 do their replies (:mod:`cratepy.cluster.transport.held_replies`). They stay separate frames, which every version reads.
@@ -68,6 +69,9 @@ logger = logging.getLogger(__name__)
 TRANSPORT_IN_FLIGHT_MAX: Final = 4_096
 #: Requests from one peer that are handled concurrently. Further requests wait in the socket.
 TRANSPORT_HANDLERS_MAX: Final = 512
+#: The requests that wait for a lock. They count towards neither limit, or they would keep out the request that releases
+#: it. The statements that their sender may run bound them instead.
+WAITING_ACTIONS: Final = frozenset({"transaction/lock", "advisory/acquire"})
 #: A connection asks its peer to confirm the streams that have ended after this many, and otherwise every few seconds.
 STREAMS_PER_CONFIRMATION: Final = 256
 #: Ended streams that a peer may leave unconfirmed before no more are opened to it.
@@ -166,18 +170,24 @@ class OutgoingConnection:
         self._next_number = 0
         self._unanswered_pings = 0
         self._waiting: dict[int, trio.lowlevel.Task | _PendingRequest] = {}
+        #: How many of those are of the ``WAITING_ACTIONS``.
+        self._lock_requests = 0
         self._streams: dict[int, StreamSender] = {}
         #: The keys of the streams whose end the peer is not known to have received, by stream number.
         self._unconfirmed_streams: dict[int, str] = {}
         #: The streams that have ended, in order: the number that a ping needs to confirm each, and the stream's own.
         self._ended_streams: deque[tuple[int, int]] = deque()
 
+    @property
+    def _in_flight(self) -> int:
+        return len(self._waiting) - self._lock_requests
+
     async def request(self, action: str, payload: bytes, *, timeout_s: float) -> bytes:
         """Send a request and return the encoded reply.
 
         Raise PeerUnavailable, RequestTimeout or the handler's error. Cancelling this call cancels the remote handler.
         """
-        if len(self._waiting) >= TRANSPORT_IN_FLIGHT_MAX:
+        if self._in_flight >= TRANSPORT_IN_FLIGHT_MAX:
             raise PeerUnavailable(self.peer_id, sent=False)
         wire = self._select_wire(action, len(payload))
         if wire.is_congested:
@@ -189,8 +199,12 @@ class OutgoingConnection:
             self._send_request(wire, number, action, payload, timeout_s)
         except WireBroken as error:
             raise PeerUnavailable(self.peer_id, sent=True) from error
-        with self.progress.move_on_after(timeout_s):
-            return await self._wait_for_reply(wire, number)
+        self._lock_requests += (is_for_lock := action in WAITING_ACTIONS)
+        try:
+            with self.progress.move_on_after(timeout_s):
+                return await self._wait_for_reply(wire, number)
+        finally:
+            self._lock_requests -= is_for_lock
         raise RequestTimeout(f"{action} was not answered by node {self.peer_id} within {timeout_s:g} s")
 
     def request_nowait(
@@ -202,7 +216,7 @@ class OutgoingConnection:
         detected by :meth:`expire`.
         """
         wire = self._select_wire(action, len(payload))
-        if wire.is_congested or wire.is_broken or len(self._waiting) >= TRANSPORT_IN_FLIGHT_MAX:
+        if wire.is_congested or wire.is_broken or self._in_flight >= TRANSPORT_IN_FLIGHT_MAX:
             return None
         self._next_number += 1
         reply: Future[Any] = Future()
@@ -444,6 +458,8 @@ class IncomingConnection:
         self._registry = streams
         self._now = now
         self._running: dict[int, trio.CancelScope | Future[Any]] = {}
+        #: How many of those are of the ``WAITING_ACTIONS``.
+        self._lock_handlers = 0
         # One-way requests have no number, so their running handlers are keyed by negative numbers.
         self._last_notice = 0
         self._handlers_free = trio.lowlevel.ParkingLot()
@@ -493,7 +509,7 @@ class IncomingConnection:
                     if frame.kind is Kind.REQUEST or frame.kind is Kind.NOTICE:
                         if wire is wires.requests or self._admit(wire, frame):
                             self._on_request(frame, nursery, group)
-                        while carries_work and len(self._running) >= TRANSPORT_HANDLERS_MAX:
+                        while carries_work and len(self._running) - self._lock_handlers >= TRANSPORT_HANDLERS_MAX:
                             await self._handlers_free.park()
                     elif frame.kind is Kind.BARRIER:
                         await wires.pass_barrier(wire, frame.number)
@@ -553,6 +569,7 @@ class IncomingConnection:
                 self._held_replies.discard(number)  # A task may take long.
             scope = trio.CancelScope()
             self._running[number] = scope
+            self._lock_handlers += name in WAITING_ACTIONS
             nursery.start_soon(self._run_handler, number, name, answer, scope, timeout_ms / 1000)
         elif isinstance(answer, Future):
             self._running[number] = answer
@@ -593,6 +610,7 @@ class IncomingConnection:
         finally:
             self._held_replies.discard(number)  # It may have ended without a reply.
             self._coordination_requests.discard(number)
+            self._lock_handlers -= name in WAITING_ACTIONS
             self._release_handler(number)
 
     def _reply(self, number: int, answer: Any) -> None:

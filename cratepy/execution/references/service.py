@@ -106,7 +106,7 @@ class ForeignKeys:
     @contextlib.asynccontextmanager
     async def own_transaction(self, context: StatementContext) -> AsyncIterator[StatementContext]:
         """Give a statement of a session without transactions one, which commits if the block succeeds."""
-        transaction = self._transactions.begin(context.session_id)
+        transaction = self._transactions.begin(context.session_id, context.user)
         transaction.keys.ends_with_statement = True
         try:
             yield replace(context, transaction_id=transaction.id, settings=with_transactions(context.settings))

@@ -63,7 +63,7 @@ class WriteAdmission:
     def may_start_nowait(self, compiled: CompiledStatement, table_uuid: str, user: str) -> bool:
         """Return True if a new write to one table has nothing to wait for, and :meth:`admit` would not refuse it."""
         state = self._cluster.state
-        if not (self._cluster.has_master and self._jobs.has_capacity) or _is_held(state, table_uuid):
+        if not (self._cluster.has_master and self._jobs.has_capacity(user)) or _is_held(state, table_uuid):
             return False
         if get_write_delay_ms(state, table_uuid) or must_announce(state, compiled.plan):
             return False

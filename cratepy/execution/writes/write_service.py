@@ -93,7 +93,6 @@ from cratepy.shards.primary.write_requests import (
     UpdateIndexes,
 )
 from cratepy.shards.primary.writer import PrimaryWriter
-from cratepy.shards.transactions.handler import ActiveStatement
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -141,6 +140,7 @@ class WriteService:
         self._primary = PrimaryWriter(store=store, durability=durability)
         guard = KeyGuard(lambda: cluster.state)
         self._primary.admit, self._primary.has_parents = guard.admit, guard.has_parents
+        self._transactions = reader.transactions
         if reader.transactions is not None:
             self._primary.open_draft = reader.transactions.drafts.join
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)
@@ -225,7 +225,8 @@ class WriteService:
 
     async def write_rows(self, progress: WriteProgress, rows: Result, context: StatementContext) -> Result:
         """Write the rows that this node has found for another node's statement. Errors of rows go to ``progress``."""
-        with ActiveStatement(context, None):  # A wait for a lock belongs to the session, and obeys its timeout.
+        assert self._transactions is not None
+        with self._transactions.enter(context):  # A wait for a lock belongs to the session, and obeys its timeout.
             if isinstance(progress.plan, InsertPlan):
                 await self._inserter.write_rows(progress.plan, rows, context, progress)
             else:

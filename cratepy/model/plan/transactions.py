@@ -51,3 +51,5 @@ class TransactionStamp(msgspec.Struct, frozen=True, array_like=True):
     began_ms: int = 0
     #: True during a TRUNCATE.
     is_truncating: bool = False
+    #: The user whose share of memory its rows and locks take.
+    user: str = ""

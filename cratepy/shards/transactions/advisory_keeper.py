@@ -1,8 +1,9 @@
 """Keeps the advisory locks of the cluster in the master's memory, and grants them in the order of arrival.
 
-A *claim* is one session's request for a key, whether granted or waiting. Its node has to renew it, and disconnects the
-session when it cannot. The master waits longer than that before it gives a silent claim away, and so does a new master
-before its first grant. A key thus never has two holders, and a lost or late message needs no repair.
+A *claim* is one session's request for a key. While it waits, that request stays open. Once it is granted, its node has
+to renew it, and disconnects the session when it cannot. The master waits longer than that before it gives a silent
+claim away, and so does a new master before its first grant. A key thus never has two holders, and a lost or late
+message needs no repair.
 
 If A holds a key in shared mode, B asks for it exclusively, and C asks in shared mode, the queue is A, B, C. C waits
 behind B although it could share with A, so that B does not starve. `advisory_locks` is the side of the sessions.
@@ -10,7 +11,8 @@ behind B although it could share with A, so that B does not starve. `advisory_lo
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections import Counter, OrderedDict
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -20,15 +22,18 @@ import trio
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import StaleRouting, TooManyRequests
 from cratepy.model.cluster.state import ClusterState
-from cratepy.shards.transactions.messages import Ids, LockReply, LockWait, SessionId
+from cratepy.resources.user_shares import Portion, UserPool
+from cratepy.shards.transactions.messages import Ids, LockReply, SessionId, WaitGroup
 
 ACQUIRE: Final = "advisory/acquire"
 RENEW: Final = "advisory/renew"
 RELEASE: Final = "advisory/release"
 
 #: The advisory locks that the sessions of a cluster may hold or wait for.
-ADVISORY_LOCKS_MAX: Final = 10_000
-#: How often claims are renewed, and how long the master keeps the request of a waiter before it is sent again.
+ADVISORY_LOCKS_MAX: Final = 16_000
+#: A session with at most so many may use the reserve of that pool.
+FEW_ADVISORY_LOCKS: Final = 4
+#: How often claims are renewed.
 ADVISORY_RENEWAL_S: Final = 0.5
 #: How long a session may rely on a lock after its node has sent a request that the master confirmed.
 ADVISORY_LEASE_S: Final = 4.0
@@ -46,17 +51,72 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True):
     key: AdvisoryKey
     is_shared: bool
     session: SessionId
+    #: The user whose share it takes.
+    user: str
     since_ms: int
-    waits: bool
+    #: How long the master may keep the request before it answers that the claim still waits. With 0, it refuses.
+    wait_s: float
 
 
 @dataclass(slots=True, eq=False)
 class KeptClaim:
-    """A claim on the master, and the time on trio's clock at which its node last asked for it."""
+    """A claim on the master, and the time on trio's clock at which it was granted, or its node last asked for it."""
 
     claim: Claim
     renewed_at: float
-    granted: trio.Event = field(default_factory=trio.Event)
+    is_granted: bool = False
+    #: Wakes the open request of a waiting claim.
+    woken: trio.Event = field(default_factory=trio.Event)
+
+
+class KeyQueue:
+    """The claims of one key. A grant costs the same, however many hold the key or wait for it."""
+
+    __slots__ = ("exclusive", "holders", "waiting")
+
+    def __init__(self) -> None:
+        #: The granted claims of each session, and the exclusive ones among them.
+        self.holders = Counter[SessionId]()
+        self.exclusive = Counter[SessionId]()
+        self.waiting = OrderedDict[KeptClaim, None]()
+
+    def add(self, kept: KeptClaim) -> None:
+        # A session that holds the key already goes before the waiters. They wait for it, so it would deadlock behind
+        # them. As in PostgreSQL, a request that does not wait goes first only if it asks for a mode that it holds.
+        claim = kept.claim
+        own, own_exclusive = self.holders[claim.session], self.exclusive[claim.session]
+        in_mode = own - own_exclusive if claim.is_shared else own_exclusive
+        self.waiting[kept] = None
+        self.waiting.move_to_end(kept, last=not (own if claim.wait_s else in_mode))
+
+    def remove(self, kept: KeptClaim) -> None:
+        session = kept.claim.session
+        if not kept.is_granted:
+            del self.waiting[kept]
+            return
+        for counts in (self.holders,) if kept.claim.is_shared else (self.holders, self.exclusive):
+            counts[session] -= 1
+            if not counts[session]:
+                del counts[session]
+
+    def grant(self) -> Iterator[KeptClaim]:
+        """Grant the waiting claims up to the first that conflicts with another session's, and yield them."""
+        while self.waiting:
+            kept = next(iter(self.waiting))
+            conflicting = self.exclusive if kept.claim.is_shared else self.holders
+            if len(conflicting) > (kept.claim.session in conflicting):
+                return
+            del self.waiting[kept]
+            kept.is_granted = True
+            self.holders[kept.claim.session] += 1
+            if not kept.claim.is_shared:
+                self.exclusive[kept.claim.session] += 1
+            yield kept
+
+    def list_blockers(self, *, is_shared: bool) -> Collection[SessionId]:
+        """Return the sessions for which the claims of a mode wait."""
+        # A shared claim that could join the holders is blocked only by the first waiter, which is exclusive.
+        return (next(iter(self.waiting)).claim.session,) if is_shared and not self.exclusive else self.holders.keys()
 
 
 class AdvisoryKeeper:
@@ -65,8 +125,14 @@ class AdvisoryKeeper:
     def __init__(self, cluster: ClusterService) -> None:
         self._cluster = cluster
         self.claims: dict[str, KeptClaim] = {}
-        #: The claims of each key: first those that are granted, and then the others in their order.
-        self._queues: dict[AdvisoryKey, list[KeptClaim]] = {}
+        #: The claims that have no open request, and so expire unless they are renewed.
+        self._leased: dict[str, KeptClaim] = {}
+        self._queues: dict[AdvisoryKey, KeyQueue] = {}
+        #: The queues that have waiters, and the waiting claims of each session.
+        self._contended: dict[AdvisoryKey, KeyQueue] = {}
+        self._waiting: dict[SessionId, list[KeptClaim]] = {}
+        self._pool = UserPool(ADVISORY_LOCKS_MAX, small_max=FEW_ADVISORY_LOCKS)
+        self._portions: dict[tuple[SessionId, str], Portion] = {}
         #: Wakes the background task, which rests while this node neither keeps nor holds a lock.
         self.used = trio.Event()
         self._term_began_at = 0.0
@@ -90,7 +156,7 @@ class AdvisoryKeeper:
         # has always been alone.
         self._has_had_peers |= len(new.nodes) > 1 or self._cluster.had_peers_before_start
         if old.coordination.term != new.coordination.term:
-            self.claims, self._queues = {}, {}
+            self.release(list(self.claims))
             self._term_began_at = trio.current_time()
             self._may_have_old_holders = self._has_had_peers
 
@@ -106,35 +172,60 @@ class AdvisoryKeeper:
             return LockReply(is_done=False)
         kept = self.claims.get(claim.id) or self._enqueue(claim)
         kept.renewed_at = trio.current_time()
-        if not kept.granted.is_set():
-            if not claim.waits:
+        if not kept.is_granted:
+            if not claim.wait_s:
                 self.release([claim.id])
                 return LockReply(is_done=True, refused=[claim.id])
-            with trio.move_on_after(ADVISORY_RENEWAL_S):
-                await kept.granted.wait()
-        return LockReply(is_done=kept.granted.is_set() and self.claims.get(claim.id) is kept)
+            kept.woken.set()  # An earlier request for the same claim may still be open.
+            woken = kept.woken = trio.Event()
+            self._leased.pop(claim.id, None)
+            try:
+                with trio.move_on_after(claim.wait_s):
+                    await woken.wait()
+                kept.renewed_at = trio.current_time()
+            finally:
+                if self.claims.get(claim.id) is kept and kept.woken is woken:
+                    self._leased[claim.id] = kept
+        return LockReply(is_done=kept.is_granted and self.claims.get(claim.id) is kept)
 
     def _enqueue(self, claim: Claim) -> KeptClaim:
-        if len(self.claims) >= ADVISORY_LOCKS_MAX:
-            raise TooManyRequests(f"A cluster has at most {ADVISORY_LOCKS_MAX} advisory locks; see sys.locks")
-        kept = self.claims[claim.id] = KeptClaim(claim, trio.current_time())
+        portion = self._portions.get((claim.session, claim.user)) or Portion(self._pool, claim.user)
+        if not portion.try_take(1):
+            raise TooManyRequests(
+                f'User "{claim.user}" has used up their share of the {ADVISORY_LOCKS_MAX} advisory locks of a cluster; '
+                "see sys.locks"
+            )
+        self._portions[claim.session, claim.user] = portion
+        kept = self.claims[claim.id] = self._leased[claim.id] = KeptClaim(claim, trio.current_time())
         self.used.set()
-        queue = self._queues.setdefault(claim.key, [])
-        granted = [other.claim for other in queue if other.granted.is_set()]
-        # A session that holds the key already goes before the waiters. They wait for it, so it would deadlock behind
-        # them. As in PostgreSQL, a request that does not wait goes first only if it asks for a mode that it holds.
-        own_modes = {other.is_shared for other in granted if other.session == claim.session}
-        goes_first = bool(own_modes) if claim.waits else claim.is_shared in own_modes
-        queue.insert(len(granted) if goes_first else len(queue), kept)
-        _grant(queue)
+        self._waiting.setdefault(claim.session, []).append(kept)
+        self._queues.setdefault(claim.key, KeyQueue()).add(kept)
+        self._grant(claim.key)
         return kept
+
+    def _grant(self, key: AdvisoryKey) -> None:
+        queue = self._queues[key]
+        for kept in queue.grant():
+            self._end_wait(kept)
+        if queue.waiting:
+            self._contended[key] = queue
+        else:
+            self._contended.pop(key, None)
+            if not queue.holders:
+                del self._queues[key]
+
+    def _end_wait(self, kept: KeptClaim) -> None:
+        kept.woken.set()
+        self._waiting[kept.claim.session].remove(kept)
+        if not self._waiting[kept.claim.session]:
+            del self._waiting[kept.claim.session]
 
     def _on_renew(self, _source: str, request: Ids) -> Ids:
         """Renew some granted claims, and return those that are lost."""
         self._check_in_charge()
         now, lost = trio.current_time(), []
         for claim_id in request.ids:
-            if (kept := self.claims.get(claim_id)) is not None and kept.granted.is_set():
+            if (kept := self.claims.get(claim_id)) is not None and kept.is_granted:
                 kept.renewed_at = now
             else:
                 lost.append(claim_id)
@@ -143,49 +234,53 @@ class AdvisoryKeeper:
     def release(self, claim_ids: Iterable[str]) -> None:
         """Remove those of some claims that exist, and grant what becomes free."""
         removed = [self.claims.pop(claim_id) for claim_id in claim_ids if claim_id in self.claims]
+        for kept in removed:
+            claim = kept.claim
+            self._leased.pop(claim.id, None)
+            self._queues[claim.key].remove(kept)
+            if not kept.is_granted:
+                self._end_wait(kept)
+            self._portions[claim.session, claim.user].give_back(1)
+            if not self._portions[claim.session, claim.user].amount:
+                del self._portions[claim.session, claim.user]
         for key in dict.fromkeys(kept.claim.key for kept in removed):
-            if queue := [kept for kept in self._queues.pop(key) if kept.claim.id in self.claims]:
-                self._queues[key] = queue
-                _grant(queue)
+            self._grant(key)
 
     def expire(self) -> None:
         """Remove the claims that other nodes have stopped renewing. This node's own releases cannot get lost."""
         oldest = trio.current_time() - ADVISORY_EXPIRY_S
-        silent = [kept.claim for kept in self.claims.values() if kept.renewed_at < oldest]
+        silent = [kept.claim for kept in self._leased.values() if kept.renewed_at < oldest]
         self.release(claim.id for claim in silent if claim.session[0] != self._cluster.node_id)
+        if not self.is_in_charge:
+            for waiting in self._waiting.values():
+                for kept in waiting:
+                    kept.woken.set()  # Its node asks again, and is told to look for the master.
 
     def list_blocked(self) -> Iterator[tuple[Claim, tuple[SessionId, ...]]]:
         """Yield each waiting claim with the other holders of its key, or else with the waiter that blocks it."""
-        for queue in self._queues.values():
-            if queue[-1].granted.is_set():
-                continue
-            granted = [kept.claim for kept in queue if kept.granted.is_set()]
-            holders = tuple(dict.fromkeys(claim.session for claim in granted))
-            is_shared = all(claim.is_shared for claim in granted)
-            waiting = [kept.claim for kept in queue[len(granted) :]]
-            for claim in waiting:
-                # A shared claim that could join the holders is blocked only by the first waiter, which is exclusive.
-                blockers = (waiting[0].session,) if is_shared and claim.is_shared else holders
-                yield claim, tuple(session for session in blockers if session != claim.session)
+        for queue in self._contended.values():
+            by_mode = [tuple(queue.list_blockers(is_shared=is_shared)) for is_shared in (False, True)]
+            for claim in (kept.claim for kept in queue.waiting):
+                blockers = by_mode[claim.is_shared]
+                is_among = claim.session in queue.holders or len(blockers) == 1
+                yield claim, tuple(other for other in blockers if other != claim.session) if is_among else blockers
 
-    def list_waits(self) -> list[LockWait]:
-        """Return the waits for the search for deadlocks."""
-        return [
-            LockWait(session=claim.session, holders=holders, since_ms=claim.since_ms)
-            for claim, holders in self.list_blocked()
-        ]
+    def list_blockers(self) -> set[SessionId]:
+        """Return the sessions that somebody may be waiting for."""
+        return {
+            session
+            for queue in self._contended.values()
+            for is_shared in (False, True)
+            for session in queue.list_blockers(is_shared=is_shared)
+        }
 
-
-def _grant(queue: list[KeptClaim]) -> None:
-    """Grant the claims of a queue up to the first that conflicts with an earlier one of another session."""
-    holders: set[SessionId] = set()
-    exclusive_holders: set[SessionId] = set()
-    for kept in queue:
-        claim = kept.claim
-        conflicting = exclusive_holders if claim.is_shared else holders
-        if not conflicting <= {claim.session}:
-            return
-        kept.granted.set()
-        holders.add(claim.session)
-        if not claim.is_shared:
-            exclusive_holders.add(claim.session)
+    def list_waits(self, sessions: Iterable[SessionId] | None) -> list[WaitGroup]:
+        """Return the waits of some sessions, or of all."""
+        groups: dict[tuple[AdvisoryKey, bool], WaitGroup] = {}
+        for session in self._waiting if sessions is None else sessions:
+            for claim in (kept.claim for kept in self._waiting.get(session, ())):
+                if (group := groups.get(subject := (claim.key, claim.is_shared))) is None:
+                    holders = tuple(self._queues[claim.key].list_blockers(is_shared=claim.is_shared))
+                    group = groups[subject] = WaitGroup(subject=repr(subject), waiters=[], holders=holders)
+                group.waiters.append((session, claim.since_ms))
+        return list(groups.values())

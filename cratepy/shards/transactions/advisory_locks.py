@@ -19,6 +19,7 @@ from functools import partial
 from typing import Final
 
 import trio
+from msgspec.structs import replace
 
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, JobKilled, StaleRouting, TooManyRequests
@@ -36,9 +37,9 @@ from cratepy.shards.transactions.advisory_keeper import (
     Claim,
 )
 from cratepy.shards.transactions.handler import Transaction
-from cratepy.shards.transactions.lock_waits import limit_wait
 from cratepy.shards.transactions.messages import Ids, LockReply
 from cratepy.shards.transactions.primaries import PASSING_ERRORS, retry_through_failover
+from cratepy.shards.transactions.waiting import LOCK_REQUEST_S, Waiting
 
 logger = logging.getLogger(__name__)
 
@@ -77,7 +78,8 @@ class AdvisoryLocks:
     The methods that release locks do not wait. They return the ids of the claims for :meth:`confirm_release`.
     """
 
-    def __init__(self, cluster: ClusterService, clock: Clock) -> None:
+    def __init__(self, cluster: ClusterService, clock: Clock, waiting: Waiting) -> None:
+        self._waiting = waiting
         self._cluster = cluster
         self._clock = clock
         self.keeper = AdvisoryKeeper(cluster)
@@ -89,6 +91,7 @@ class AdvisoryLocks:
         context: StatementContext,
         key: AdvisoryKey,
         *,
+        user: str,
         is_shared: bool,
         waits: bool,
         transaction: Transaction | None,
@@ -96,7 +99,7 @@ class AdvisoryLocks:
     ) -> bool:
         """Take a lock for a transaction, or else for the session. Return False if it would have to wait, and may not.
 
-        Raises the errors of :func:`limit_wait`, TooManyRequests, and ShardUnavailable if there is no master.
+        Raises the errors of :meth:`Waiting.limit`, TooManyRequests, and ShardUnavailable if there is no master.
         """
         if transaction is not None:
             transaction.contact(self._cluster.node_id)  # The session must now end it, to release the lock.
@@ -106,9 +109,9 @@ class AdvisoryLocks:
                 raise TooManyRequests(f"A session holds at most {SESSION_ADVISORY_LOCKS_MAX} advisory locks")
             # A new master grants nothing for some seconds. That is no wait for a lock, so its timeout begins later.
             if not waits or context.lock_timeout_s is not None:
-                held = await self._claim(context, key, is_shared=is_shared, waits=False)
+                held = await self._claim(context, key, user, is_shared=is_shared, waits=False)
             if waits and held is None:
-                held = await self._claim(context, key, is_shared=is_shared, waits=True)
+                held = await self._claim(context, key, user, is_shared=is_shared, waits=True)
             if held is None:
                 return False
             holder.locks[key, is_shared] = held
@@ -121,7 +124,7 @@ class AdvisoryLocks:
         return True
 
     async def _claim(
-        self, context: StatementContext, key: AdvisoryKey, *, is_shared: bool, waits: bool
+        self, context: StatementContext, key: AdvisoryKey, user: str, *, is_shared: bool, waits: bool
     ) -> HeldLock | None:
         """Return the lock that the master grants, or None if it is taken and the session does not wait."""
         claim = Claim(
@@ -130,11 +133,16 @@ class AdvisoryLocks:
             is_shared=is_shared,
             session=(self._cluster.node_id, context.session_id),
             since_ms=self._clock.wall_ms(),
-            waits=waits,
+            user=user,
+            wait_s=LOCK_REQUEST_S if waits else 0,
         )
         ask = partial(self._ask, claim)
         try:
-            return await (limit_wait(self._cluster, claim.session, ask, context.lock_timeout_s) if waits else ask())
+            if not waits:
+                return await ask()
+            return await self._waiting.limit(
+                claim.session, ask, since_ms=claim.since_ms, timeout_s=context.lock_timeout_s
+            )
         except BaseException:
             # The master may have queued or granted the claim although the wait has failed.
             self._send_release([claim.id])
@@ -143,16 +151,27 @@ class AdvisoryLocks:
     async def _ask(self, claim: Claim) -> HeldLock | None:
         """Ask the master until it grants the claim, or return None if it refuses."""
 
-        async def send() -> tuple[LockReply, HeldLock]:
+        async def send(request: Claim) -> tuple[LockReply, HeldLock]:
             # The lease counts from before the request, so it ends here earlier than on the master.
             held = HeldLock(claim, self._cluster.state.coordination.term, trio.current_time() + ADVISORY_LEASE_S)
-            reply = await self._cluster.transport.request(
-                self._get_master(), ACQUIRE, claim, reply_type=LockReply, timeout_s=ADVISORY_LEASE_S
-            )
+            master_id = self._get_master()
+            if request.wait_s > ADVISORY_RENEWAL_S:
+                reply = await self._waiting.request(
+                    master_id, ACQUIRE, request, lambda state: state.master_id == master_id
+                )
+            else:
+                reply = await self._cluster.transport.request(
+                    master_id, ACQUIRE, request, reply_type=LockReply, timeout_s=ADVISORY_LEASE_S
+                )
             return reply, held
 
         while True:
-            reply, held = await retry_through_failover(send, self._cluster)
+            try:
+                reply, held = await send(claim)
+            except PASSING_ERRORS:
+                # These requests are short, so that the wait for the lock does not count as the time for a failover.
+                brief = replace(claim, wait_s=min(claim.wait_s, ADVISORY_RENEWAL_S))
+                reply, held = await retry_through_failover(partial(send, brief), self._cluster)
             if reply.refused:
                 return None
             # A grant that has arrived late is asked for again, because its lease could end before the next renewal.

@@ -30,8 +30,8 @@ from cratepy.errors import CrateError
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.tasks import run_concurrently
 from cratepy.shards.transactions.barriers import group_by_primary, list_shards
+from cratepy.shards.transactions.deadlocks import collect_waits
 from cratepy.shards.transactions.local_drafts import LocalDrafts, Phase
-from cratepy.shards.transactions.lock_waits import collect_waits
 from cratepy.shards.transactions.messages import SessionId, ShardId
 from cratepy.shards.transactions.primaries import PASSING_ERRORS
 
@@ -122,7 +122,8 @@ async def _add_lock_holders(cluster: ClusterService, found: OpenDrafts) -> list[
     waits = await collect_waits(cluster)
     sessions = {found.sessions[key] for key in found.awaited}
     while True:
-        holders = {holder for wait in waits if wait.session in sessions for holder in wait.holders}
+        awaited = (wait for wait in waits if any(session in sessions for session, _ in wait.waiters))
+        holders = {holder for wait in awaited for holder in wait.holders}
         if holders <= sessions:
             break
         sessions |= holders

@@ -16,8 +16,8 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.shards.transactions.lock_waits import collect_waits
-from cratepy.shards.transactions.messages import LockWait
+from cratepy.shards.transactions.deadlocks import collect_waits
+from cratepy.shards.transactions.messages import SessionId
 from cratepy.shards.transactions.primaries import PASSING_ERRORS
 from cratepy.shards.transactions.service import Transactions
 
@@ -60,16 +60,18 @@ async def run_evicting[T](cluster: ClusterService, session_id: int, work: Callab
 
 
 async def _evict_holders(cluster: ClusterService, session_id: int) -> None:
-    # When each of the session's present waits was first seen.
-    since: dict[LockWait, float] = {}
+    # When each of the session's present waits was first seen, by its start and its holders.
+    since: dict[tuple[int, tuple[SessionId, ...]], float] = {}
+    own = cluster.node_id, session_id
     while True:
         await trio.sleep(EVICTION_CHECK_S)
         # While the cluster has a node without transactions, none can hold a lock.
         if lowest_protocol_level(cluster) < Capability.TRANSACTIONS:
             continue
-        waits, now = await collect_waits(cluster), trio.current_time()
-        since = {wait: since.get(wait, now) for wait in waits if wait.session == (cluster.node_id, session_id)}
-        overdue = (wait for wait, first in since.items() if now - first >= limits.OPEN_TRANSACTION_WAIT_S)
-        for node_id, holder_id in sorted({holder for wait in overdue for holder in wait.holders}):
+        groups, now = await collect_waits(cluster, [own]), trio.current_time()
+        waits = [(since_ms, group.holders) for group in groups for _, since_ms in group.waiters]
+        since = {wait: since.get(wait, now) for wait in waits}
+        overdue = (holders for (_, holders), first in since.items() if now - first >= limits.OPEN_TRANSACTION_WAIT_S)
+        for node_id, holder_id in sorted({holder for holders in overdue for holder in holders} - {own}):
             with suppress(*PASSING_ERRORS):
                 await cluster.transport.request(node_id, EVICT, Evict(holder_id), timeout_s=EVICTION_CHECK_S)

@@ -26,6 +26,7 @@ from cratepy.shards.transactions.messages import ShardId
 from cratepy.shards.transactions.moved_rows import MovedIds
 from cratepy.shards.transactions.pending_keys import PendingKeys, WrittenKeys
 from cratepy.shards.transactions.primaries import PrimaryTarget, describe_shard, find_primary
+from cratepy.shards.transactions.waiting import Turn, Waiting
 from cratepy.storage.operations import KeyChanges
 
 
@@ -47,9 +48,11 @@ class OpenLog:
 class Transaction:
     """Where a transaction has drafts, and whether it can still commit. Change it only on the event loop."""
 
-    def __init__(self, transaction_id: str, session_id: int, cluster: ClusterService, began_ms: int) -> None:
+    def __init__(self, transaction_id: str, session_id: int, cluster: ClusterService, began_ms: int, user: str) -> None:
         self.id = transaction_id
         self.session_id = session_id
+        #: The user whose shares it takes from. That is the one who has logged in, so that roles give no more.
+        self.user = user
         self._cluster = cluster
         self._began_ms = began_ms
         #: Rises with each savepoint, and with each rollback to one.
@@ -88,7 +91,14 @@ class Transaction:
         """Return the stamp for a read. Raises the error of :meth:`check`."""
         self.check()
         return TransactionStamp(
-            self.id, self._cluster.node_id, self.session_id, self.step, self.nodes, self._began_ms, self.is_truncating
+            self.id,
+            self._cluster.node_id,
+            self.session_id,
+            self.step,
+            self.nodes,
+            self._began_ms,
+            self.is_truncating,
+            self.user,
         )
 
     def contact(self, node_id: str) -> TransactionStamp:
@@ -152,17 +162,27 @@ class ActiveStatement:
     A context variable spares each layer between the executor and the primaries an argument that it would only pass on.
     """
 
-    __slots__ = ("_token", "context", "transaction")
+    __slots__ = ("_token", "context", "transaction", "turns", "waiting")
 
-    def __init__(self, context: StatementContext, transaction: Transaction | None) -> None:
+    def __init__(self, context: StatementContext, transaction: Transaction | None, waiting: Waiting) -> None:
         self.context = context
         self.transaction = transaction
+        self.waiting = waiting
+        #: The turn that it has got on each shard, and for which other writers wait.
+        self.turns: dict[ShardId, Turn] = {}
 
     def __enter__(self) -> None:
         self._token = ACTIVE_STATEMENT.set(self)
 
     def __exit__(self, *_: object) -> None:
         ACTIVE_STATEMENT.reset(self._token)
+        while self.turns:
+            self.end_turn(next(iter(self.turns)))
+
+    def end_turn(self, shard: ShardId) -> None:
+        """Let the next waiter have the keys that the statement has waited for on a shard, if it has a turn there."""
+        if (turn := self.turns.pop(shard, None)) is not None:
+            self.waiting.end_turn(shard, turn)
 
 
 ACTIVE_STATEMENT: Final[ContextVar[ActiveStatement | None]] = ContextVar("statement", default=None)

@@ -25,9 +25,10 @@ from cratepy import limits
 from cratepy.errors import ShardUnavailable, StaleRouting, TransactionAborted, UnsupportedFeature
 from cratepy.model.catalog.names import COMMIT_TABLE
 from cratepy.model.plan.transactions import TransactionStamp
+from cratepy.resources.user_shares import Portion
 from cratepy.shards.transactions.messages import SessionId, ShardId, Split
 from cratepy.storage.drafts.changes import DraftChanges
-from cratepy.storage.drafts.draft import Draft, DraftBudget
+from cratepy.storage.drafts.draft import Draft, DraftBudget, make_draft_pool
 from cratepy.storage.shard import Shard
 
 
@@ -64,7 +65,7 @@ class LocalTransaction:
     #: The time on trio's clock at which it came here, or was lost.
     since: float
     drafts: dict[ShardId, HeldDraft] = field(default_factory=dict)
-    budget: DraftBudget = field(default_factory=DraftBudget)
+    budget: DraftBudget
     phase: Phase = Phase.OPEN
     #: Requests of earlier steps are refused, because a ROLLBACK TO has overtaken them.
     first_step: int = 0
@@ -90,8 +91,11 @@ class LocalDrafts:
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
         self.transactions: dict[str, LocalTransaction] = {}
+        #: Those that are prepared or committed, in the order of their prepares.
+        self.committing: dict[str, LocalTransaction] = {}
+        self._memory = make_draft_pool()
         #: Is called after a draft has given up locks, with the ids whose deletion it has committed.
-        self.on_release: Callable[[ShardId, Collection[str]], None] = lambda _shard, _deleted: None
+        self.on_release: Callable[[HeldDraft, Collection[str]], None] = lambda _held, _deleted: None
         #: Is called with the id of a transaction that this node has rolled back, and the reason.
         self.on_loss: Callable[[str, str], None] = lambda _id, _reason: None
         #: Returns True if a transaction may not begin to use a shard now.
@@ -111,7 +115,10 @@ class LocalDrafts:
     def get_or_begin(self, stamp: TransactionStamp) -> LocalTransaction:
         if (local := self.find(stamp)) is None:
             local = self.transactions[stamp.id] = LocalTransaction(
-                id=stamp.id, session=(stamp.handler_id, stamp.session_id), since=trio.current_time()
+                id=stamp.id,
+                session=(stamp.handler_id, stamp.session_id),
+                since=trio.current_time(),
+                budget=DraftBudget(Portion(self._memory, stamp.user)),
             )
         return local
 
@@ -154,7 +161,7 @@ class LocalDrafts:
         for held in drafts.values():
             with held.copy.drafts_lock:
                 held.copy.drafts.hand_over(held.draft, stamp.id)
-            self.announce(held.shard)  # Its waiters know it by its former id.
+            self.announce(held)  # Its waiters know it by its former id.
 
     def release(self, held: HeldDraft, committed: DraftChanges | None = None) -> None:
         """Remove a draft from its shard, and let the next writers have its rows."""
@@ -167,12 +174,13 @@ class LocalDrafts:
                 held.copy.drafts.note_reinserted(committed.reinserted_ids, committed.bases)
                 deleted = [*deleted, *committed.reinserted_ids]
             held.copy.drafts.remove(held.draft)
-        self.announce(held.shard, deleted)
+        self.announce(held, deleted)
 
     def end(self, local: LocalTransaction) -> None:
         """Release all that a transaction still holds, and forget it."""
         local.phase = Phase.ENDED
         self.transactions.pop(local.id, None)
+        self.committing.pop(local.id, None)
         for held in local.drafts.values():
             self.release(held)
 
@@ -192,9 +200,13 @@ class LocalDrafts:
         elif local.phase is Phase.OPEN:
             del local.drafts[held.shard]
 
-    def announce(self, shard: ShardId, deleted: Collection[str] = ()) -> None:
-        """Wake those who wait for a shard's drafts."""
-        self.on_release(shard, deleted)
+    def announce(self, held: HeldDraft, deleted: Collection[str] = ()) -> None:
+        """Wake those who wait for a draft, which has given up locks."""
+        self.on_release(held, deleted)
+        self.wake_conditions()
+
+    def wake_conditions(self) -> None:
+        """Have the callers of :meth:`wait_until` test their conditions again."""
         if self._changed:
             self._changed.unpark_all()
 

@@ -24,6 +24,8 @@ from cratepy.model.plan.transactions import LockMode, TransactionStamp, WaitPoli
 from cratepy.storage.drafts.locks import Blocker
 
 LOCK: Final = "transaction/lock"
+END_TURN: Final = "transaction/end_turn"
+BLOCKERS: Final = "transaction/blockers"
 WAITS: Final = "transaction/waits"
 UNDO: Final = "transaction/undo"
 SPLIT: Final = "transaction/split"
@@ -57,13 +59,17 @@ class LockRows(msgspec.Struct, frozen=True, kw_only=True):
 
     shard: ShardId
     ids: list[str]
-    #: What the sender waits for: a lock of some mode, another transaction's draft, or the shard's recovery.
+    #: What the sender waits for: a lock of some mode, a key, another transaction's draft, or the shard's recovery.
     blocker: Blocker
     #: Without a transaction, the rows are only reserved for a moment.
     transaction: TransactionStamp | None
     session: SessionId
-    #: The wall time at which the wait began. It keeps the place in the queue when the request is renewed.
+    #: The wall time at which the wait began.
     since_ms: int
+    #: The time that orders the waiters. It is earlier if the statement has had a turn for the same key in vain.
+    place_ms: int
+    #: The statement's last turn on this primary, which ends once this request has its place.
+    turn: int | None = None
     policy: WaitPolicy = "wait"
     #: The cluster state that the primary must have, so that it knows the foreign key which relies on the lock.
     state_version: int = 0
@@ -76,22 +82,39 @@ class LockReply(msgspec.Struct, frozen=True):
 
     is_done: bool
     refused: list[str] = []
+    #: If the waiter could lock nothing, it has got a turn instead, which it should end with this number.
+    turn: int | None = None
 
 
-class LockWait(msgspec.Struct, frozen=True, kw_only=True):
-    """A session that waits, and the sessions that it waits for."""
+class EndTurn(msgspec.Struct, frozen=True):
+    """Tells a primary that a writer no longer needs the keys that were reserved for it."""
 
-    session: SessionId
+    shard: ShardId
+    turn: int
+
+
+class Sessions(msgspec.Struct, frozen=True):
+    """Some sessions: the reply to ``BLOCKERS``, and the request for their waits. None stands for all."""
+
+    ids: list[SessionId] | None = None
+
+
+class WaitGroup(msgspec.Struct, frozen=True, kw_only=True):
+    """Sessions that wait for the same holders. A waiter that is among those does not wait for itself."""
+
+    #: Tells the group from all others in the cluster.
+    subject: str
+    #: Each with the wall time at which its wait began.
+    waiters: list[tuple[SessionId, int]]
     holders: tuple[SessionId, ...]
-    since_ms: int
     shard: ShardId | None = None
     mode: LockMode | None = None
 
 
-class LockWaits(msgspec.Struct, frozen=True):
+class WaitGroups(msgspec.Struct, frozen=True):
     """The waits for the locks of one node."""
 
-    waits: list[LockWait]
+    groups: list[WaitGroup]
 
 
 class Undo(msgspec.Struct, frozen=True):

@@ -83,7 +83,7 @@ class Participant:
         local.first_step = max(local.first_step, end_step)
         for held in local.list_locking():
             await _compute(local, partial(held.copy.undo_draft, held.draft, request.first_step, end_step))
-            self._drafts.announce(held.shard)
+            self._drafts.announce(held)
 
     async def _on_prepare(self, _source: str, request: Prepare) -> Parts:
         """Return the transaction's parts, or commit it here and return none if it needs only one record."""
@@ -119,6 +119,7 @@ class Participant:
         """Make a transaction's drafts refuse further writes, and return those that hold anything."""
         local.phase = Phase.PREPARED
         local.prepare_count += 1
+        self._drafts.committing[local.id] = local
         for held in list(local.drafts.values()):
             with held.copy.drafts_lock:
                 held.draft.is_prepared = True

@@ -82,6 +82,8 @@ class LocalPins:
         self._durability = durability
         self._drafts = drafts
         self.pins: dict[str, LocalPin] = {}
+        #: The pins that the next commit on each shard has to visit. Those of waiting statements are visited only once.
+        self._unsettled: dict[ShardId, dict[LocalPin, None]] = {}
         #: The last pin of each job whose views have been opened.
         self._by_job: dict[str, LocalPin] = {}
         #: The newest cluster state for which a transaction has been prepared here.
@@ -103,8 +105,17 @@ class LocalPins:
         for pin_id in pin_ids:
             if (pin := self.pins.pop(pin_id, None)) is not None:
                 pin.released.set()
+                for shard in pin.copies:
+                    self._settle(pin, shard)
                 if self._by_job.get(pin.request.job_id) is pin:
                     del self._by_job[pin.request.job_id]
+
+    def _settle(self, pin: LocalPin, shard: ShardId) -> None:
+        """Note that later commits on a shard do not concern a pin."""
+        if (pins := self._unsettled.get(shard)) is not None:
+            pins.pop(pin, None)
+            if not pins:
+                del self._unsettled[shard]
 
     def cancel_unopened(self, shard: ShardId) -> None:
         """End the pins that may still need the drafts of a primary, which is giving those up."""
@@ -114,18 +125,18 @@ class LocalPins:
     async def hold_commit(self, local: LocalTransaction, state_version: int) -> None:
         """Tell the pins of a transaction that has just been prepared, and wait for those that must not contain it."""
         self._commit_state_version = max(self._commit_state_version, state_version)
-        holding = []
-        for pin in self.pins.values():
-            if not (shards := pin.copies.keys() & local.drafts.keys()):
-                continue
-            if pin.views is None:
-                # The pin is still refreshing, so it will report this transaction in step 1.
-                pin.commits[local.id] = local
-                continue
-            # The view of an idle shard fixes its rows only when it is first read. That must precede this commit.
-            for shard in shards:
+        holding: dict[LocalPin, None] = {}
+        for shard in local.drafts:
+            for pin in list(self._unsettled.get(shard, ())):
+                if pin.views is None:
+                    # The pin is still refreshing, so it will report this transaction in step 1.
+                    pin.commits[local.id] = local
+                    continue
+                # The view of an idle shard fixes its rows only when it is first read. That must precede this commit.
                 pin.views[shard].fix_rows()
-            holding.append(pin)
+                holding[pin] = None
+                if pin.released.is_set():
+                    self._settle(pin, shard)
         for pin in holding:
             if not pin.released.is_set():
                 with trio.move_on_at(pin.held_until):
@@ -139,16 +150,14 @@ class LocalPins:
         for shard, copy in copies.items():
             if copy.drafts.is_recovering:  # Its role changed while another shard was awaited, so this raises.
                 self._check_current(shard, copy)
-        committing = [
-            local
-            for local in self._drafts.transactions.values()
-            if local.phase is not Phase.OPEN and not local.drafts.keys().isdisjoint(copies)
-        ]
+        committing = [local for local in self._drafts.committing.values() if not local.drafts.keys().isdisjoint(copies)]
         # A prepared transaction may have overwritten rows of a committed one that is still being applied. The committed
         # ones therefore come first, in their order, so that the later version of a row wins.
         committing.sort(key=lambda local: (local.order is None, local.order))
         pin = LocalPin(request, trio.current_time(), copies, {local.id: local for local in committing})
         self.pins[request.pin_id] = pin
+        for shard in copies:
+            self._unsettled.setdefault(shard, {})[pin] = None
         try:
             await self._refresh(copies.values())
             undecided = self._pin_rows(pin)

@@ -16,6 +16,7 @@ handler node no longer knows it. Each background task returns a `Pause`, which s
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -42,6 +43,10 @@ from cratepy.storage.store import ShardStore
 
 #: How often a node asks whether the transactions and pins that are older than this are still running.
 TRANSACTION_CHECK_S: Final = 1.0
+#: How many it asks about at a time. An end goes unnoticed only if a connection breaks or a node leaves, so it asks
+#: about all of them for a while after that.
+CHECKED_TRANSACTIONS_MAX: Final = 32
+CHECK_ALL_S: Final = 15.0
 #: How long it waits for that answer before it takes the handler node for lost.
 HANDLER_PATIENCE_S: Final = 10.0
 #: How long the reason for a rollback is kept, which is longer than any request of the transaction is under way.
@@ -82,6 +87,11 @@ class TransactionRecovery:
         #: The tables whose new primaries have to ask. It is ahead of the visible cluster state.
         self._marked = frozenset(cluster.state.transactional_tables)
         self._has_had_state = False
+        #: The ids of the transactions and pins whose check is due, and the time until which all are checked each time.
+        self._unchecked: list[str] = []
+        self._checks_all_until = 0.0
+        cluster.transport.on_disconnect(lambda _node_id: self._check_all_soon())
+        cluster.transport.on_incoming_closed(lambda _node_id: self._check_all_soon())
         participant.on_applied = self._note_applied
         store.before_opening(self._gate_new_copy)
         cluster.add_applier(self._apply_state)
@@ -103,6 +113,8 @@ class TransactionRecovery:
         """Make every copy ask before it serves, unless it stays the primary, and so has seen all prepares."""
         self._marked = frozenset(new.transactional_tables)
         is_first, self._has_had_state = not self._has_had_state, True
+        if old.nodes != new.nodes:
+            self._check_all_soon()
 
         def stays_primary(copy: Shard) -> bool:
             shard = copy.table_uuid, copy.shard
@@ -166,7 +178,7 @@ class TransactionRecovery:
         if get_leased_primary(self._cluster, self._store, shard) == (copy, term):
             with copy.drafts_lock:
                 copy.drafts.set_recovering(False)
-            self._drafts.announce(shard)
+            self._drafts.wake_conditions()
 
     async def _ask_for_parts(self, shards: list[ShardId]) -> list[Part]:
         reply: Parts = await send_to_commit_table(self._cluster, messages.PARTS, AskForParts(shards), Parts)
@@ -207,8 +219,8 @@ class TransactionRecovery:
             with held.copy.drafts_lock:
                 # The deletes of the inserted rows have waited for this entry, and may now go on.
                 held.copy.drafts.recorded.pop(held.draft.transaction_id, None)
-        for shard in dict.fromkeys(held.shard for held in applied):
-            self._drafts.announce(shard)
+        for held in applied:
+            self._drafts.announce(held)
         return Pause(0)
 
     async def _send_forget(self, part_ids: list[str]) -> None:
@@ -219,11 +231,25 @@ class TransactionRecovery:
 
     # --- abandoned transactions ---
 
+    def _check_all_soon(self) -> None:
+        self._checks_all_until = trio.current_time() + CHECK_ALL_S
+
+    def _choose_checked(self) -> Collection[str]:
+        """Return the ids of the transactions and pins to check now. Those that are committing are always among them."""
+        checks_all = trio.current_time() < self._checks_all_until
+        if checks_all or not self._unchecked:
+            self._unchecked = [*self._drafts.transactions, *self._pins.pins]
+        count = len(self._unchecked) if checks_all else CHECKED_TRANSACTIONS_MAX
+        chosen = self._unchecked[:count]
+        del self._unchecked[:count]
+        return dict.fromkeys([*chosen, *self._drafts.committing])
+
     async def _end_abandoned(self) -> None:
         """Repeat the commits whose rows could not be written, and ask the handler nodes about all that lasts long."""
         now = trio.current_time()
         by_handler: dict[str, list[str]] = {}
-        for local in list(self._drafts.transactions.values()):
+        checked = self._choose_checked()
+        for local in filter(None, map(self._drafts.transactions.get, checked)):
             for held in local.list_locking():
                 if not self._is_primary(held):
                     self._give_up(local, held)
@@ -236,9 +262,9 @@ class TransactionRecovery:
             elif not local.loss and now - local.since > TRANSACTION_CHECK_S:
                 # A session's id begins with that of its handler node.
                 by_handler.setdefault(local.session[0], []).append(local.id)
-        for pin_id, pin in self._pins.pins.items():
+        for pin in filter(None, map(self._pins.pins.get, checked)):
             if now - pin.since > TRANSACTION_CHECK_S:
-                by_handler.setdefault(pin.request.transaction.handler_id, []).append(pin_id)
+                by_handler.setdefault(pin.request.transaction.handler_id, []).append(pin.request.pin_id)
         if by_handler:
             await run_concurrently(sorted(by_handler), lambda node_id: self._check_with(node_id, by_handler[node_id]))
         with suppress(*_EXPECTED_ERRORS):

@@ -34,13 +34,14 @@ from cratepy.shards.transactions.commit_table import CommitTable, ask_decided
 from cratepy.shards.transactions.handler import ActiveStatement, Transaction
 from cratepy.shards.transactions.local_drafts import LocalDrafts, make_abort_error
 from cratepy.shards.transactions.lock_queues import LockQueues
-from cratepy.shards.transactions.messages import Ids, LockWaits, OpenViews, Pin, Pinned, ShardId, Split, Undo
+from cratepy.shards.transactions.messages import Ids, OpenViews, Pin, Pinned, Sessions, ShardId, Split, Undo, WaitGroups
 from cratepy.shards.transactions.moved_rows import RecentMoves
 from cratepy.shards.transactions.participant import Participant
 from cratepy.shards.transactions.pins import LocalPins
 from cratepy.shards.transactions.primaries import PASSING_ERRORS, find_primary, retry_through_failover
 from cratepy.shards.transactions.recovery import TransactionRecovery
 from cratepy.shards.transactions.undo_logs import UndoLogs
+from cratepy.shards.transactions.waiting import Waiting
 from cratepy.storage.store import ShardStore
 
 #: How long commits wait for a statement that is pinning other nodes. Each retry doubles it, up to the maximum.
@@ -59,6 +60,7 @@ class Transactions:
         self.running: dict[str, Transaction] = {}
         #: The id and the nodes of each running job's pin.
         self._pinned: dict[str, tuple[str, list[str]]] = {}
+        self._pin_ids: set[str] = set()
         self.undo_logs = UndoLogs(cluster, clock)
         self._committer = Committer(cluster, clock, self.undo_logs)
         self.drafts = drafts = LocalDrafts(cluster.node_id)
@@ -79,9 +81,11 @@ class Transactions:
             store=store,
             durability=durability,
             drafts=drafts,
+            clock=clock,
             hurry_forgetting=self._recovery.hurry_forgetting,
         )
-        self.advisory = AdvisoryLocks(cluster, clock)
+        self._waiting = Waiting(cluster, self.queues.end_turn)
+        self.advisory = AdvisoryLocks(cluster, clock, self._waiting)
         self.moves = RecentMoves(cluster, clock)
         #: Counts how the transactions that wrote or locked have ended, and the victims of deadlocks.
         self.counts = Counter[Literal["commits", "rollbacks", "unknown_commits", "deadlocks"]]()
@@ -94,6 +98,8 @@ class Transactions:
             self._recovery.start(self._nursery)
             self._nursery.start_soon(self.undo_logs.run)
             self._nursery.start_soon(self._cluster.tasks.repeat, Task.ADVISORY_LOCKS, self.advisory.renew)
+            self._nursery.start_soon(self._cluster.tasks.repeat, Task.DEADLOCK_SEARCH, self._waiting.search)
+            self._nursery.start_soon(self._cluster.tasks.repeat, Task.LOCK_QUEUES, self.queues.check)
             try:
                 await trio.sleep_forever()
             finally:
@@ -103,18 +109,19 @@ class Transactions:
         for service in (self.pins, self.table, self._participant, self.queues, self.advisory.keeper, self.moves):
             service.register()
         self.undo_logs.register()
-        self._cluster.transport.register(messages.WAITS, Ids, self._on_waits)
+        self._cluster.transport.register(messages.BLOCKERS, Sessions, self._on_blockers)
+        self._cluster.transport.register(messages.WAITS, Sessions, self._on_waits)
         self._cluster.transport.register(messages.RUNNING, Ids, self._on_running)
 
-    def begin(self, session_id: int) -> Transaction:
+    def begin(self, session_id: int, user: str) -> Transaction:
         """Return a new transaction. No other node learns of it before it writes or locks a row."""
-        transaction = Transaction(self._clock.new_id(), session_id, self._cluster, self._clock.wall_ms())
+        transaction = Transaction(self._clock.new_id(), session_id, self._cluster, self._clock.wall_ms(), user)
         self.running[transaction.id] = transaction
         return transaction
 
     def enter(self, context: StatementContext) -> ActiveStatement:
         """Return the context manager for the work of a statement. Raises the error of a failed transaction."""
-        return ActiveStatement(context, self._get(context) if context.transaction_id else None)
+        return ActiveStatement(context, self._get(context) if context.transaction_id else None, self._waiting)
 
     def _get(self, context: StatementContext) -> Transaction:
         if (transaction := self.running.get(context.transaction_id)) is None:
@@ -128,7 +135,7 @@ class Transactions:
         Raises TransactionAborted.
         """
         transaction.check()
-        part = self.begin(transaction.session_id)
+        part = self.begin(transaction.session_id, transaction.user)
         transaction.move_tables(table_uuids, part)
         transaction.contact(self._cluster.node_id)  # Its session has to end it, even if it writes nothing more.
         request = Split(transaction_id=transaction.id, part=part.make_stamp(), table_uuids=sorted(table_uuids))
@@ -252,13 +259,17 @@ class Transactions:
         if (transaction := self.running.get(transaction_id)) is not None:
             self.fail(transaction, reason)
 
-    def _on_waits(self, _source: str, _request: Ids) -> LockWaits:
-        return LockWaits(self.queues.list_waits() + self.advisory.keeper.list_waits())
+    def _on_blockers(self, _source: str, _request: Sessions) -> Sessions:
+        return Sessions(list(self.queues.list_blockers() | self.advisory.keeper.list_blockers()))
+
+    def _on_waits(self, _source: str, request: Sessions) -> WaitGroups:
+        return WaitGroups(self.queues.list_waits(request.ids) + self.advisory.keeper.list_waits(request.ids))
 
     def _on_running(self, _source: str, request: Ids) -> Ids:
-        alive = {key for key, transaction in self.running.items() if transaction.failure is None}
-        alive.update(pin_id for pin_id, _ in self._pinned.values())
-        return Ids([key for key in request.ids if key in alive])
+        def is_alive(key: str) -> bool:
+            return key in self._pin_ids or (key in self.running and self.running[key].failure is None)
+
+        return Ids(list(filter(is_alive, request.ids)))
 
     # --- the views of statements: see cratepy.shards.transactions.pins ---
 
@@ -292,6 +303,7 @@ class Transactions:
                 by_node.setdefault(target.node_id, []).append(shard)
         pin_id, nodes, stamp = self._clock.new_id(), sorted(by_node), self._get(context).make_stamp()
         self._pinned[context.job_id] = pin_id, nodes
+        self._pin_ids.add(pin_id)
         # A single node need not hold back commits for others. With 0, it opens the views in the same request.
         hold_s = hold_s if len(nodes) > 1 else 0
         replies: list[Pinned] = []
@@ -315,6 +327,7 @@ class Transactions:
     def unpin(self, job_id: str) -> None:
         """Release the views of a job, if it has any."""
         pin_id, nodes = self._pinned.pop(job_id, ("", []))
+        self._pin_ids.discard(pin_id)
         for node_id in nodes:
             if node_id == self._cluster.node_id:
                 self.pins.unpin([pin_id])

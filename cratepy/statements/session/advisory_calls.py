@@ -45,6 +45,7 @@ async def call_advisory(session: Session, context: StatementContext, name: str, 
         is_locked = await locks.acquire(
             context,
             tuple(key),
+            user=session.login_user,
             is_shared=call.is_shared,
             waits=call.action == "lock",
             transaction=session.transaction.current if call.ends_with_transaction else None,

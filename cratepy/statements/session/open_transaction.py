@@ -125,7 +125,9 @@ class OpenTransaction:
         """Return the id of the transaction, which this may begin."""
         if self.current is None:
             self.check_cluster()
-            self.current = self._session.services.execution.transactions.begin(self._session.id)
+            self.current = self._session.services.execution.transactions.begin(
+                self._session.id, self._session.login_user
+            )
             self.current.last_savepoint = self.statement_count
         return self.current.id
 

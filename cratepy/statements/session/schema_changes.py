@@ -45,7 +45,7 @@ from cratepy.model.masking import mask_secrets
 from cratepy.model.plan import plans
 from cratepy.runtime.tasks import run_concurrently
 from cratepy.shards.primary.write_barrier import wait_for_earlier_writes
-from cratepy.shards.transactions.lock_waits import collect_waits
+from cratepy.shards.transactions.deadlocks import collect_waits
 from cratepy.statements.session.copied_data import would_commit_half_a_move, would_lose_copy
 from cratepy.statements.session.transaction_block import find_altered_relation
 
@@ -157,7 +157,8 @@ async def run_step(session: Session, plan: plans.Plan, run: Callable[[], Awaitab
             with trio.move_on_after(OWN_LOCKS_CHECK_S):
                 await has_ended.wait()
                 return
-            waits = [wait for wait in await collect_waits(cluster) if (cluster.node_id, session.id) in wait.holders]
+            own = cluster.node_id, session.id
+            waits = [wait for wait in await collect_waits(cluster) if own in wait.holders]
             # These are the uuids of the tables in which others wait for this session's locks.
             blocked = {wait.shard[0] for wait in waits if wait.shard is not None}
             if not has_ended.is_set():

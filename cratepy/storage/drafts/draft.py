@@ -31,10 +31,12 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking, StaleRouting, TransactionAborted, TransactionTooLarge
 from cratepy.model.plan.transactions import LockMode
 from cratepy.resources.memory import LEDGER, Use
+from cratepy.resources.user_shares import Portion, UserPool
 from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
 from cratepy.storage.buffer.publishing import BufferPublisher
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.drafts.holders import HolderIndex, KeyClaim
 from cratepy.storage.head.head_rows import HeadRows
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment.blocks import Layout
@@ -44,11 +46,11 @@ from cratepy.types.value_sizes import value_bytes
 _RECORD_ROW_BYTES: Final = 16
 #: The memory of a row's entries in the dictionaries of a draft and of its buffer.
 _MEMORY_ROW_BYTES: Final = 300
+#: A transaction that holds no more memory than this on a node may use the reserve.
+SMALL_TRANSACTION_BYTES: Final = 64 * limits.KIB
 
 #: The sequence number and the primary term of a committed row, or None if the id has no row.
 BaseVersion = tuple[int, int] | None
-#: The signature of a unique index, and the hash of one of its keys.
-KeyClaim = tuple[str, int]
 
 
 def check_transaction_size(size_bytes: int) -> None:
@@ -60,29 +62,41 @@ def check_transaction_size(size_bytes: int) -> None:
         )
 
 
-class DraftBudget:
-    """Counts what the drafts of one transaction hold on one node. Thread-safe."""
+def make_draft_pool() -> UserPool:
+    """Return the users' shares of the node's memory for drafts."""
+    return UserPool(LEDGER.accounts[Use.TRANSACTIONS].capacity_bytes, small_max=SMALL_TRANSACTION_BYTES)
 
-    def __init__(self) -> None:
+
+class DraftBudget:
+    """Counts what the drafts of one transaction hold on one node, and takes it from the user's share. Thread-safe."""
+
+    def __init__(self, portion: Portion) -> None:
         self.size_bytes = 0
+        self._portion = portion
         self._account = LEDGER.accounts[Use.TRANSACTIONS]
         self._lock = threading.Lock()
 
     def spend(self, size_bytes: int, rows: int) -> None:
         """Count more rows. Raises TransactionTooLarge or CircuitBreaking, and then counts nothing."""
+        memory_bytes = size_bytes + rows * _MEMORY_ROW_BYTES
         with self._lock:
             check_transaction_size(self.size_bytes + size_bytes)
-            if not self._account.try_reserve(size_bytes + rows * _MEMORY_ROW_BYTES, own_bytes=self.size_bytes):
-                raise CircuitBreaking(
-                    "The uncommitted rows of this node exceed their share of its memory. Write fewer rows between "
-                    "commits, or run the load after SET transactions = off"
-                )
-            self.size_bytes += size_bytes
+            if self._portion.try_take(memory_bytes):
+                if self._account.try_reserve(memory_bytes, own_bytes=self.size_bytes):
+                    self.size_bytes += size_bytes
+                    return
+                self._portion.give_back(memory_bytes)
+        raise CircuitBreaking(
+            f'The uncommitted rows and locks of user "{self._portion.user}" exceed their share of this node\'s memory. '
+            "Write fewer rows between commits, or run the load after SET transactions = off"
+        )
 
     def refund(self, size_bytes: int, rows: int) -> None:
+        memory_bytes = size_bytes + rows * _MEMORY_ROW_BYTES
         with self._lock:
             self.size_bytes -= size_bytes
-            self._account.release(size_bytes + rows * _MEMORY_ROW_BYTES)
+            self._account.release(memory_bytes)
+            self._portion.give_back(memory_bytes)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -151,6 +165,8 @@ class Draft:
         self.first_layout: Layout | None = None
         #: Held while a reader's view is built, since several may include a draft that is being committed.
         self.view_lock = threading.Lock()
+        #: The index of its shard, once it has been added there.
+        self.holders: HolderIndex | None = None
         self._budget = budget
         self._cache = cache
         self._ranges: tuple[LiveRange, ...] = ()
@@ -189,6 +205,9 @@ class Draft:
             size_bytes += sum(map(value_bytes, rows.values)) if isinstance(rows, TupleRow) else rows.nbytes
         self._budget.spend(size_bytes, len(ids))
         self._apply(_Entry(step, ids, mode, write, size_bytes))
+        if self.holders is not None:
+            self.holders.add(self, ids, mode)
+            self.holders.add(self, () if write is None else write.claims, LockMode.UPDATE)
 
     def _apply(self, entry: _Entry) -> None:
         """Take an entry's locks and buffer its rows, and note in the entry what is needed to take that back."""
@@ -251,6 +270,8 @@ class Draft:
                 self._clear()
                 for entry in kept:
                     self._apply(entry)
+        if self.holders is not None:
+            self.holders.remove_undone(self)
 
     def _take_back(self, entry: _Entry) -> None:
         """Undo the last entry that is in effect."""

@@ -1,7 +1,7 @@
 """Holds the drafts of one shard, and finds out whether a write has to wait for one of them.
 
-A *draft* is what one transaction has written and locked on the shard. There is no table of locks: a write looks its ids
-up in each of the other drafts. A writer without a transaction has no draft, and gets a short *reservation* instead.
+A *draft* is what one transaction has written and locked on the shard, and ``holders`` finds those that have a key. A
+writer that has waited for a key, and cannot lock it, gets a short *reservation* instead.
 
 Nothing waits here. A write that meets a lock raises :class:`RowLocked` without any effect, and its statement queues in
 :mod:`cratepy.shards.transactions.lock_queues`.
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -22,7 +23,8 @@ import msgspec
 from cratepy.errors import StaleRouting, TransactionAborted
 from cratepy.model.plan.transactions import LockMode, TransactionStamp
 from cratepy.runtime.clock import Clock
-from cratepy.storage.drafts.draft import BaseVersion, Draft, KeyClaim
+from cratepy.storage.drafts.draft import BaseVersion, Draft
+from cratepy.storage.drafts.holders import HolderIndex, LockKey
 
 #: Uncommitted rows get sequence numbers from here on, so that none is taken for the version of a committed row.
 FIRST_DRAFT_SEQ_NO: Final = 2**52
@@ -32,13 +34,15 @@ REINSERTED_IDS_MAX: Final = 1_000
 
 
 class Blocker(msgspec.Struct, frozen=True, array_like=True):
-    """What a write has to wait for. Without a mode or a holder, that is the recovery of the shard's commits."""
+    """What a write has to wait for. Without a mode, a key or a holder, that is the recovery of the shard's commits."""
 
     #: If this is set, the writer has to queue for a lock on its rows.
     mode: LockMode | None = None
-    #: Otherwise it waits until this transaction's draft has another revision, since it may or may not keep a key.
+    #: If this is set, it waits until this transaction's draft has another revision.
     holder: str = ""
     revision: int = 0
+    #: If this is set, it queues for an id or a unique key that another transaction may or may not keep.
+    key: LockKey | None = None
 
 
 class RowLocked(StaleRouting):
@@ -51,23 +55,36 @@ class RowLocked(StaleRouting):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Reservation:
-    """Rows that transactions leave to a writer without one, until it has written them or the time is over."""
+    """Keys that transactions leave to one writer. It is that writer's *turn* unless it spares some transactions."""
 
-    ids: set[str]
+    keys: set[LockKey]
     until: float
     #: Transactions that began up to this time may still lock them.
     spares_until_ms: int
+    #: The writer's transaction, if it has one.
+    owner: str
 
 
 class ShardDrafts:
     """The drafts of one primary. Change them only under its write lock."""
 
-    __slots__ = ("_clock", "_reinserted", "_reserved", "by_id", "is_active", "is_recovering", "next_seq_no", "recorded")
+    __slots__ = (
+        "_clock",
+        "_reinserted",
+        "_reserved",
+        "by_id",
+        "holders",
+        "is_active",
+        "is_recovering",
+        "next_seq_no",
+        "recorded",
+    )
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        #: The drafts that hold locks, by transaction. It is replaced and never changed, so readers need no lock.
+        #: The open drafts by transaction. Only the event loop changes it, and may iterate over it.
         self.by_id: dict[str, Draft] = {}
+        self.holders = HolderIndex()
         #: The committed drafts that the commit table still has. A new primary would apply those again, and thereby
         #: bring back an inserted row that has since been deleted. Such a delete therefore waits.
         self.recorded: dict[str, Draft] = {}
@@ -81,18 +98,20 @@ class ShardDrafts:
         self._reinserted: dict[str, int] = {}
 
     def add(self, draft: Draft) -> None:
-        self.by_id = {**self.by_id, draft.transaction_id: draft}
+        self.by_id[draft.transaction_id], draft.holders = draft, self.holders
         self.is_active = True
 
     def hand_over(self, draft: Draft, transaction_id: str) -> None:
         """Give a draft to another transaction, without releasing its locks."""
+        self.by_id[transaction_id] = draft
+        del self.by_id[draft.transaction_id]
         draft.transaction_id = transaction_id
-        self.by_id = {other.transaction_id: other for other in self.by_id.values()}
 
     def remove(self, draft: Draft) -> None:
         """Release a draft's locks."""
         draft.drop()
-        self.by_id = {key: other for key, other in self.by_id.items() if other is not draft}
+        del self.by_id[draft.transaction_id]
+        self.holders.remove(draft)
         self._update_activity()
 
     def note_reinserted(self, ids: Sequence[str], bases: Mapping[str, BaseVersion]) -> None:
@@ -113,9 +132,6 @@ class ShardDrafts:
         self._update_activity()
 
     def _update_activity(self) -> None:
-        if self._reserved:
-            now = self._clock.monotonic()
-            self._reserved = [reserved for reserved in self._reserved if reserved.ids and reserved.until > now]
         self.is_active = self.is_recovering or bool(self.by_id or self._reserved)
 
     def get_open(self, stamp: TransactionStamp) -> Draft:
@@ -128,50 +144,65 @@ class ShardDrafts:
     def list_holders(self, ids: Collection[str], mode: LockMode, writer: Draft | None) -> Iterator[tuple[str, Draft]]:
         """Yield each of the rows with each other draft that keeps the writer from locking it."""
         held = {} if writer is None else writer.locks
-        for draft in self.by_id.values():
-            if draft is not writer:
-                for row_id in draft.locks.keys() & ids:
-                    # A writer that holds the row in this mode or a stronger one already does not wait again.
-                    if mode.conflicts_with(draft.locks[row_id]) and held.get(row_id, 0) < mode:
-                        yield row_id, draft
+        # The modes that conflict are those from this one on.
+        for row_id, draft in self.holders.find(ids, LockMode.UPDATE + 1 - mode):
+            # A writer that holds the row in this mode or a stronger one already does not wait again.
+            if draft is not writer and held.get(row_id, 0) < mode:
+                yield row_id, draft
 
-    def list_reserved(self, ids: Collection[str], writer: Draft | None) -> list[str]:
-        """Return those of the rows that a transaction has to leave to a writer without one."""
-        if writer is None or not self._reserved:
+    def list_held(self, ids: Collection[str], mode: LockMode, writer: Draft | None) -> set[str]:
+        """Return the rows of :meth:`list_holders`. For one row, this does not visit all who share it."""
+        found = (row_id for row_id, _ in self.list_holders(ids, mode, writer))
+        return set(islice(found, 1) if len(ids) == 1 else found)
+
+    def list_writers[Key: LockKey](self, keys: Collection[Key], writer: Draft | None) -> Iterator[tuple[Key, Draft]]:
+        """Yield each of some ids and unique keys with the other draft that has written it, if there is one."""
+        for key, draft in self.holders.find(keys, LockMode.NO_KEY_UPDATE):
+            if draft is not writer and (key in draft.bases or key in draft.claims):
+                yield key, draft
+
+    def list_reserved(self, keys: Collection[LockKey], writer: Draft | None, *, only_turns: bool) -> list[LockKey]:
+        """Return those of the keys that a writer has to leave to another one."""
+        if not self._reserved:
             return []
         now = self._clock.monotonic()
+        running = [one for one in self._reserved if one.until > now and not (only_turns and one.spares_until_ms >= 0)]
+        if writer is None:
+            return [key for reserved in running for key in reserved.keys.intersection(keys)]
         return [
-            row_id
-            for reserved in self._reserved
-            if reserved.until > now and writer.began_ms > reserved.spares_until_ms
-            for row_id in reserved.ids.intersection(ids)
-            if row_id not in writer.locks
+            key
+            for reserved in running
+            if writer.began_ms > reserved.spares_until_ms and writer.transaction_id != reserved.owner
+            for key in reserved.keys.intersection(keys)
+            if key not in writer.locks and key not in writer.claims
         ]
 
-    def reserve(self, ids: Sequence[str], duration_s: float, *, spares_until_ms: int = -1) -> Reservation:
-        """Keep transactions from locking rows for a while, or a writer without one could wait for ever."""
-        reserved = Reservation(set(ids), self._clock.monotonic() + duration_s, spares_until_ms)
+    def reserve(
+        self, keys: Collection[LockKey], duration_s: float, *, spares_until_ms: int = -1, owner: str = ""
+    ) -> Reservation:
+        """Keep transactions from taking keys for a while, or a writer that cannot lock them could wait for ever."""
+        reserved = Reservation(set(keys), self._clock.monotonic() + duration_s, spares_until_ms, owner)
         self._reserved, self.is_active = [*self._reserved, reserved], True
         return reserved
 
-    def end_reservations(self, ids: Collection[str]) -> None:
-        """Record that a writer without a transaction has had its turn with these rows."""
-        for reserved in self._reserved:
-            # A reservation that spares earlier transactions belongs to a writer that is still queuing, and is kept.
-            if reserved.spares_until_ms < 0:
-                reserved.ids.difference_update(ids)
+    def end_reservation(self, reserved: Reservation) -> None:
+        """Remove a reservation, which then has no keys. One that has lapsed has to be removed too."""
+        reserved.keys.clear()
+        self._reserved = [other for other in self._reserved if other is not reserved]
         self._update_activity()
 
     def check_rows(self, ids: Collection[str], mode: LockMode, writer: Draft | None) -> None:
         """Raise RowLocked unless the writer may change these existing rows."""
-        if any(self.list_holders(ids, mode, writer)) or self.list_reserved(ids, writer):
+        # A write without a transaction does not say whose it is, so it passes all reservations.
+        if any(self.list_holders(ids, mode, writer)) or (writer and self.list_reserved(ids, writer, only_turns=False)):
             raise RowLocked(Blocker(mode))
 
-    def check_keys(self, ids: Collection[str], claims: Collection[KeyClaim], writer: Draft | None) -> None:
-        """Raise RowLocked if it depends on another transaction whether these ids or unique keys exist."""
-        for draft in self.by_id.values():
-            if draft is not writer and not (draft.bases.keys().isdisjoint(ids) and draft.claims.isdisjoint(claims)):
-                raise RowLocked(Blocker(None, draft.transaction_id, draft.revision))
+    def check_keys(self, keys: Collection[LockKey], writer: Draft | None) -> None:
+        """Raise RowLocked if it depends on another writer whether these ids or unique keys exist."""
+        for key, _ in self.list_writers(keys, writer):
+            raise RowLocked(Blocker(key=key))
+        if writer is not None and (reserved := self.list_reserved(keys, writer, only_turns=True)):
+            raise RowLocked(Blocker(key=min(reserved, key=str)))
 
     def check_deletes(self, ids: Collection[str]) -> None:
         """Raise RowLocked if the commit table still has the insert of one of these rows."""
@@ -185,4 +216,4 @@ class ShardDrafts:
 
     def list_committing(self, ids: Collection[str]) -> list[Draft]:
         """Return the drafts that may have committed a newer version of one of these rows."""
-        return [draft for draft in self.by_id.values() if draft.is_prepared and not draft.bases.keys().isdisjoint(ids)]
+        return list(dict.fromkeys(draft for _, draft in self.list_writers(ids, None) if draft.is_prepared))

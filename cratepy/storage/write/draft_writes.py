@@ -75,7 +75,7 @@ def check_locks(
         # inserted, so it need not wait for a transaction that has written its id.
         arbiters = () if batch.rule is None else batch.rule.arbiters or ()
         met = {row for row, reason in decision.failures if isinstance(reason, KeyRefusal) and reason.number in arbiters}
-        drafts.check_keys([row_id for row, row_id in enumerate(ids) if row not in met] if met else ids, (), writer)
+        drafts.check_keys([row_id for row, row_id in enumerate(ids) if row not in met] if met else ids, writer)
     else:
         # As in PostgreSQL, a row that is not committed yet does not exist for an UPDATE or a DELETE.
         missing = {row for row, reason in decision.failures if reason == "missing"}
@@ -90,13 +90,7 @@ def check_locks(
         drafts.check_deletes(ids)
     if unique is not None:
         owners = [reason.owner for _, reason in decision.failures if isinstance(reason, KeyRefusal)]
-        drafts.check_keys(owners, unique.list_claims(decision.accepted), writer)
-    if writer is None and not (batch.rule and batch.rule.is_trial):
-        # A waiting writer reserves its rows, and has now had its turn unless this was only a trial. It keeps the
-        # reservation of the rows that have changed meanwhile, because it will read and write those again.
-        drafts.end_reservations(
-            set(ids) - {batch.ids[row] for row, reason in decision.failures if reason == "conflict"}
-        )
+        drafts.check_keys([*owners, *unique.list_claims(decision.accepted)], writer)
 
 
 def add_to_draft(

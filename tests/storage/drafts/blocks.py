@@ -3,8 +3,9 @@
 from dataclasses import replace
 
 from cratepy.model.plan.transactions import TransactionStamp
+from cratepy.resources.user_shares import Portion
 from cratepy.storage.drafts.changes import collect_changes, decode_changes, encode_changes
-from cratepy.storage.drafts.draft import Draft, DraftBudget
+from cratepy.storage.drafts.draft import Draft, DraftBudget, make_draft_pool
 
 
 class Block:
@@ -12,7 +13,7 @@ class Block:
 
     def __init__(self, shard, name="first"):
         self.shard, self.name, self.step = shard, name, 0
-        self.budget = DraftBudget()
+        self.budget = DraftBudget(Portion(make_draft_pool(), "crate"))
         self.draft = Draft(name, self.budget, shard.cache)
         shard.drafts.add(self.draft)
 

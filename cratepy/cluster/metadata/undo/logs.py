@@ -35,6 +35,7 @@ from cratepy.model.cluster.commands import AnnounceWrite, ChangeUndoLog, Command
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_changes import skip_partitions
 from cratepy.model.cluster.undo_logs import WHOLE, Subject, UndoLog, UndoStamp, UndoStep, index_guards, list_steps
+from cratepy.resources.user_shares import fits_share
 
 #: The steps of one transaction, and of all together. They are in the cluster state, and one change undoes them.
 LOG_STEPS_MAX: Final = 2_000
@@ -71,10 +72,12 @@ def run_recorded(state: ClusterState, recorded: RecordedCommand, apply: Apply) -
     if (step := derive_step(state, after, command, blank)) is None:
         # There is nothing to undo, but a new log is stored anyway, because the session will count on its existence.
         return after if log.id in after.undo_logs else _with_log(after, log)
-    if len(state.undo_steps) >= CLUSTER_STEPS_MAX or len(list_steps(state.undo_steps, log.id)) >= LOG_STEPS_MAX:
+    own = sum(state.undo_logs[kept.log_id].user == log.user for kept in state.undo_steps.values())
+    has_share = fits_share(own + 1, others=len(state.undo_steps) - own, capacity=CLUSTER_STEPS_MAX)
+    if not has_share or len(list_steps(state.undo_steps, log.id)) >= LOG_STEPS_MAX:
         raise TransactionTooLarge(
-            f"A transaction can make at most {LOG_STEPS_MAX} changes to the schema, and all open ones together "
-            f"{CLUSTER_STEPS_MAX}. Commit in between"
+            f"A transaction can make at most {LOG_STEPS_MAX} changes to the schema, and the open ones of a user their "
+            f"share of {CLUSTER_STEPS_MAX}. Commit in between"
         )
     after = replace(after, undo_steps={**after.undo_steps, step.key: step})
     return _with_log(after, replace(log, change_count=log.change_count + 1))

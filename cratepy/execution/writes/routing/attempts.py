@@ -45,7 +45,7 @@ from cratepy.shards.primary.primary_routing import newer_than
 from cratepy.shards.primary.write_requests import WRITE, ShardWrite, ShardWritten, encode_rows, make_done_reply
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.shards.transactions.handler import get_transaction
-from cratepy.shards.transactions.lock_waits import wait_for_rows
+from cratepy.shards.transactions.lock_waits import end_turn, wait_for_rows
 from cratepy.shards.transactions.primaries import PrimaryTarget, find_primary
 from cratepy.storage.drafts.locks import Blocker, RowLocked
 from cratepy.storage.head.series_keys import SeriesIds
@@ -235,6 +235,8 @@ class RetryingWrite:
                 except ATTEMPT_ERRORS as error:
                     self._record_failure(error, sent_at)
                 else:
+                    if not reply.failures:  # Otherwise the statement may read the rows again, and write them then.
+                        end_turn(self._shard_id)
                     if self._transaction is not None:
                         self._transaction.confirm(self._shard_id, target, reply.key_changes)
                     return reply
