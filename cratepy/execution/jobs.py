@@ -277,8 +277,8 @@ class JobRegistry:
         assert context.job_id not in self._jobs, f"job {context.job_id} is already running"
         if not self._shares.has_room(context.user):
             raise TooManyRequests(
-                f'too many statements are running on this node: user "{context.user}" has used up their share of '
-                f"{self._jobs_max} statements and open cursors"
+                f"too many statements are running on this node (limit {self._jobs_max}, including open cursors): "
+                f'user "{context.user}" has used up their share'
             )
         if context.duration_ms_max is not None:
             timeout_s = min(timeout_s or math.inf, context.duration_ms_max / 1000)

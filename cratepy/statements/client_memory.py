@@ -26,9 +26,10 @@ import trio
 from cratepy import limits
 from cratepy.errors import TooManyRequests
 from cratepy.resources.memory import HIGH_PRESSURE, LEDGER, LOW_PRESSURE, Account, Use
+from cratepy.resources.user_shares import Portion, UserPool
 from cratepy.support.records import dataclass
 
-#: A cursor or portal up to this size is never refused for lack of memory, nor are a session's prepared statements.
+#: A cursor or portal up to this size may use the reserve of ``sessions``, and so may a session's prepared statements.
 SESSION_SMALL_BYTES: Final = limits.MIB
 #: A client is slow once it is CLIENT_BEHIND_S behind the pace that would move all it holds in CLIENT_TRANSFER_S.
 CLIENT_TRANSFER_S: Final = 30.0
@@ -45,6 +46,7 @@ class ClientMemory:
         self.replies = Share(LEDGER.accounts[Use.REPLIES], has_spare=_has_spare)
         #: Cursors, suspended portals and prepared statements. See :class:`KeptMemory`.
         self.sessions = Share(LEDGER.accounts[Use.SESSIONS])
+        self.session_shares = UserPool(self.sessions.capacity_bytes, small_max=SESSION_SMALL_BYTES)
         #: What is decoded from the bodies of agents, and results while they are built.
         self.decoded = LEDGER.accounts[Use.DECODED]
         #: What it takes to write decoded rows.
@@ -129,19 +131,35 @@ class Holding:
 
 
 class KeptMemory(Holding):
-    """The bytes of a cursor, a portal or prepared statements, which their session keeps for as long as it likes."""
+    """The bytes of a cursor, a portal or prepared statements, which their session keeps for as long as it likes.
 
-    __slots__ = ()
+    What exceeds the user's share is only lent while the node has room, and takes nothing from the shares of others.
+    """
 
-    def __init__(self, memory: ClientMemory) -> None:
+    __slots__ = ("_portion",)
+
+    def __init__(self, memory: ClientMemory, user: str = "") -> None:
         super().__init__(memory.sessions, Pace())
+        self._portion = Portion(memory.session_shares, user)
+
+    def hold(self, size_bytes: int) -> None:
+        if size_bytes != self.size_bytes:
+            self._fit_share(size_bytes)
+            self.share.resize(self, size_bytes)
+
+    def _fit_share(self, size_bytes: int) -> bool:
+        """Count this many bytes against the user's share, or return False if they exceed it."""
+        if size_bytes > self._portion.amount:
+            return self._portion.try_take(size_bytes - self._portion.amount)
+        self._portion.give_back(self._portion.amount - size_bytes)
+        return True
 
     def grow(self, size_bytes: int) -> None:
-        """Hold this many bytes. Raises TooManyRequests if the others have filled the share, and the node is full."""
+        """Hold this many bytes. Raises TooManyRequests if the user's share, the account and the node are all full."""
         share = self.share
         is_taken = share.held_bytes - self.size_bytes > share.capacity_bytes
-        is_large = size_bytes > max(self.size_bytes, SESSION_SMALL_BYTES)
-        if is_taken and is_large and LEDGER.measure_pressure() > HIGH_PRESSURE:
+        is_lent = size_bytes > self.size_bytes and not self._fit_share(size_bytes)
+        if is_taken and is_lent and LEDGER.measure_pressure() > HIGH_PRESSURE:
             share.refusals += 1
             raise TooManyRequests(
                 "Open cursors and prepared statements hold too much of the node's memory. "

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -21,6 +22,8 @@ _PACKAGE = str(Path(cratepy.__file__).parent)
 _TOOL_ID = 4
 #: The simulated time for which idle waiting is measured. It is longer than any interval at which a waiter might poll.
 IDLE_S = 6.0
+#: Each client sends its request so often, so that new requests meet those that have waited.
+ROUNDS = 2
 
 _SETUP = (
     "SET transactions = on",
@@ -67,6 +70,7 @@ CONTENTIONS = {
     "shared parent": Contention(_LOCK_PARENT, [_block(f"{_ADD_CHILD}; UPDATE parent SET n = n + 1 WHERE id = 1")]),
     "no block": Contention(_UPDATE, [_UPDATE]),
     "no transaction": Contention(_UPDATE, [f"!{_UPDATE}", f"!{_UPSERT}", _block(_UPDATE)]),
+    "no transactions at all": Contention(_UPDATE, [f"!{_UPDATE}"]),
     "several rows": Contention(_UPDATE, ["!UPDATE t SET n = n + 1 WHERE id IN (1, 2)", _block(_UPDATE)]),
     "advisory": Contention(_ADVISORY, [_block(_ADVISORY)]),
     "shared advisory": Contention(_ADVISORY, [_block("SELECT pg_advisory_xact_lock_shared(7)"), _block(_ADVISORY)]),
@@ -142,9 +146,9 @@ class Crowd:
     def __init__(self, world: World) -> None:
         self._world = world
         self._clients: list[PostgresClient] = []
-        self._last_number = 0
+        self._numbers = itertools.count(1)
 
-    async def measure(self, contention: Contention, count: int) -> Costs:
+    async def measure(self, contention: Contention, count: int, *, idle_s: float = IDLE_S) -> Costs:
         """Let so many clients wait, and then finish. Raises Refused if a request fails."""
         while len(self._clients) <= count:
             self._clients.append(await connect(self._world, len(self._clients)))
@@ -155,22 +159,24 @@ class Crowd:
                 for index, client in enumerate(waiters):
                     # Dividing first gives each kind clients on all nodes.
                     kind = contention.waiters[index // len(self._world.living) % len(contention.waiters)]
-                    self._last_number += 1
-                    nursery.start_soon(_send, client, kind.format(number=self._last_number))
-                await trio.sleep(5)
+                    nursery.start_soon(_send, client, kind, list(itertools.islice(self._numbers, ROUNDS)))
+                await trio.sleep(2)
                 with count_work() as idle:
-                    await trio.sleep(IDLE_S)
+                    await trio.sleep(idle_s)
                 assert len(nursery.child_tasks) == count, "all clients have to wait"
                 with count_work() as busy:
                     await holder.query("ROLLBACK")
                     while nursery.child_tasks:  # noqa: ASYNC110 - the count has to end inside the nursery
                         await trio.sleep(0.01)
-        return Costs(idle.steps / IDLE_S, busy.steps / count)
+        return Costs(idle.steps / IDLE_S, busy.steps / count / ROUNDS)
 
 
-async def _send(client: PostgresClient, request: str) -> None:
+async def _send(client: PostgresClient, request: str, numbers: Sequence[int]) -> None:
     if request.startswith("!"):
         await client.query("SET transactions = off")
-    await client.query(request.removeprefix("!"))
+    for number in numbers:
+        # Sent at once, the statements of a block could all run before any other client gets to see its lock.
+        for statement in request.removeprefix("!").format(number=number).split("; "):
+            await client.query(statement)
     if request.startswith("!"):
         await client.query("SET transactions = on")

@@ -160,7 +160,7 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
     # The job has no timeout, because it outlives its DECLARE. The user's ceiling does apply.
     with _limit_time(session, context.job_id):
         result = await session.services.execution.execute(query, context, timeout_s=None)
-    memory = KeptMemory(session.services.client_memory)
+    memory = KeptMemory(session.services.client_memory, session.login_user)
     try:
         memory.grow(result.estimate_bytes())
         settle(session, query, bind_statement(plan.query), context, 0)
