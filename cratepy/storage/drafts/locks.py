@@ -145,9 +145,9 @@ class ShardDrafts:
         """Yield each of the rows with each other draft that keeps the writer from locking it."""
         held = {} if writer is None else writer.locks
         # The modes that conflict are those from this one on.
-        for row_id, draft in self.holders.find(ids, LockMode.UPDATE + 1 - mode):
+        for row_id, draft in self.holders.find(ids, LockMode.UPDATE + 1 - mode, writer):
             # A writer that holds the row in this mode or a stronger one already does not wait again.
-            if draft is not writer and held.get(row_id, 0) < mode:
+            if held.get(row_id, 0) < mode:
                 yield row_id, draft
 
     def list_held(self, ids: Collection[str], mode: LockMode, writer: Draft | None) -> set[str]:
@@ -157,8 +157,8 @@ class ShardDrafts:
 
     def list_writers[Key: LockKey](self, keys: Collection[Key], writer: Draft | None) -> Iterator[tuple[Key, Draft]]:
         """Yield each of some ids and unique keys with the other draft that has written it, if there is one."""
-        for key, draft in self.holders.find(keys, LockMode.NO_KEY_UPDATE):
-            if draft is not writer and (key in draft.bases or key in draft.claims):
+        for key, draft in self.holders.find(keys, LockMode.NO_KEY_UPDATE, writer):
+            if key in draft.bases or key in draft.claims:
                 yield key, draft
 
     def list_reserved(self, keys: Collection[LockKey], writer: Draft | None, *, only_turns: bool) -> list[LockKey]:
