@@ -92,7 +92,7 @@ _MUTANTS = {
 def test_the_comparison_finds_work_that_grows(name):
     contention, owner, attribute, make = _MUTANTS[name]
     with mock.patch.object(owner, attribute, make(getattr(owner, attribute))):
-        assert find_growth([contention], nodes=1, many=effort.choose(short=60, long=600))
+        assert find_growth([contention], nodes=1, many=effort.choose(short=120, long=600))
 
 
 _COUNT = "UPDATE t SET n = n + 1 WHERE id = {} RETURNING n"
