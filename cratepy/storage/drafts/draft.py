@@ -166,7 +166,7 @@ class Draft:
         #: Held while a reader's view is built, since several may include a draft that is being committed.
         self.view_lock = threading.Lock()
         #: The index of its shard, once it has been added there.
-        self.holders: HolderIndex | None = None
+        self.holders: HolderIndex[Draft] | None = None
         self._budget = budget
         self._cache = cache
         self._ranges: tuple[LiveRange, ...] = ()

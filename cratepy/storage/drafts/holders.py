@@ -10,12 +10,9 @@ Change the index only under the shard's write lock. A search needs no lock, beca
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from cratepy.model.plan.transactions import LockMode
-
-if TYPE_CHECKING:
-    from cratepy.storage.drafts.draft import Draft
 
 #: A draft with more locks and unique keys than this is large.
 INDEXED_KEYS_MAX: Final = 256
@@ -26,7 +23,15 @@ KeyClaim = tuple[str, int]
 LockKey = str | KeyClaim
 
 
-class HolderIndex:
+class Holder(Protocol):
+    """What the index reads of a draft, which itself reports to the index."""
+
+    began_ms: int
+    locks: dict[str, int]
+    claims: set[KeyClaim]
+
+
+class HolderIndex[Draft: Holder]:
     """The drafts that may hold each key. The drafts themselves tell whether they do."""
 
     __slots__ = ("_by_mode", "_large", "_listed", "newest_began_ms")
@@ -94,7 +99,7 @@ class HolderIndex:
                         yield key, draft
 
 
-def _get_mode(draft: Draft, key: LockKey) -> int:
+def _get_mode(draft: Holder, key: LockKey) -> int:
     """Return the strongest mode in which a draft holds a key, or 0."""
     if isinstance(key, str):
         return draft.locks.get(key, 0)

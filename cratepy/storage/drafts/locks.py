@@ -84,7 +84,7 @@ class ShardDrafts:
         self._clock = clock
         #: The open drafts by transaction. Only the event loop changes it, and may iterate over it.
         self.by_id: dict[str, Draft] = {}
-        self.holders = HolderIndex()
+        self.holders: HolderIndex[Draft] = HolderIndex()
         #: The committed drafts that the commit table still has. A new primary would apply those again, and thereby
         #: bring back an inserted row that has since been deleted. Such a delete therefore waits.
         self.recorded: dict[str, Draft] = {}
