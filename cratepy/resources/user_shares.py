@@ -18,10 +18,10 @@ USER_SHARE: Final = 0.75
 POOL_RESERVE_FRACTION: Final = 16
 
 
-def fits_share(own: int, *, others: int, capacity: int) -> bool:
+def fits_share(held: int, *, others: int, capacity: int) -> bool:
     """Return True if a user may hold so much of a pool, of which all other users together hold ``others``."""
     # The subtraction rounds the share up, so that the last unit of a pool can be taken.
-    return own <= (left := capacity - others) - int(left * (1 - USER_SHARE))
+    return held <= (left := capacity - others) - int(left * (1 - USER_SHARE))
 
 
 class Shares:
@@ -34,15 +34,15 @@ class Shares:
 
     def has_room(self, user: str, amount: int = 1) -> bool:
         """Return True if the user's share has room for so much more."""
-        own = self._by_user.get(user, 0)
-        return fits_share(own + amount, others=self._total - own, capacity=self._capacity)
+        held = self._by_user.get(user, 0)
+        return fits_share(held + amount, others=self._total - held, capacity=self._capacity)
 
     def add(self, user: str, amount: int) -> None:
         """Count more for a user, or less if the amount is negative."""
         self._total += amount
-        if own := self._by_user.pop(user, 0) + amount:
-            assert own > 0
-            self._by_user[user] = own
+        if held := self._by_user.pop(user, 0) + amount:
+            assert held > 0
+            self._by_user[user] = held
 
 
 class UserPool:

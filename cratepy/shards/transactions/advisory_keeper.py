@@ -84,10 +84,10 @@ class KeyQueue:
         # A session that holds the key already goes before the waiters. They wait for it, so it would deadlock behind
         # them. As in PostgreSQL, a request that does not wait goes first only if it asks for a mode that it holds.
         claim = kept.claim
-        own, own_exclusive = self.holders[claim.session], self.exclusive[claim.session]
-        in_mode = own - own_exclusive if claim.is_shared else own_exclusive
+        held, held_exclusive = self.holders[claim.session], self.exclusive[claim.session]
+        in_mode = held - held_exclusive if claim.is_shared else held_exclusive
         self.waiting[kept] = None
-        self.waiting.move_to_end(kept, last=not (own if claim.wait_s else in_mode))
+        self.waiting.move_to_end(kept, last=not (held if claim.wait_s else in_mode))
 
     def remove(self, kept: KeptClaim) -> None:
         session = kept.claim.session

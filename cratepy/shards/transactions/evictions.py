@@ -62,16 +62,16 @@ async def run_evicting[T](cluster: ClusterService, session_id: int, work: Callab
 async def _evict_holders(cluster: ClusterService, session_id: int) -> None:
     # When each of the session's present waits was first seen, by its start and its holders.
     since: dict[tuple[int, tuple[SessionId, ...]], float] = {}
-    own = cluster.node_id, session_id
+    waiter = cluster.node_id, session_id
     while True:
         await trio.sleep(EVICTION_CHECK_S)
         # While the cluster has a node without transactions, none can hold a lock.
         if lowest_protocol_level(cluster) < Capability.TRANSACTIONS:
             continue
-        groups, now = await collect_waits(cluster, [own]), trio.current_time()
+        groups, now = await collect_waits(cluster, [waiter]), trio.current_time()
         waits = [(since_ms, group.holders) for group in groups for _, since_ms in group.waiters]
         since = {wait: since.get(wait, now) for wait in waits}
         overdue = (holders for (_, holders), first in since.items() if now - first >= limits.OPEN_TRANSACTION_WAIT_S)
-        for node_id, holder_id in sorted({holder for holders in overdue for holder in holders} - {own}):
+        for node_id, holder_id in sorted({holder for holders in overdue for holder in holders} - {waiter}):
             with suppress(*PASSING_ERRORS):
                 await cluster.transport.request(node_id, EVICT, Evict(holder_id), timeout_s=EVICTION_CHECK_S)

@@ -157,8 +157,8 @@ async def run_step(session: Session, plan: plans.Plan, run: Callable[[], Awaitab
             with trio.move_on_after(OWN_LOCKS_CHECK_S):
                 await has_ended.wait()
                 return
-            own = cluster.node_id, session.id
-            waits = [wait for wait in await collect_waits(cluster) if own in wait.holders]
+            holder = cluster.node_id, session.id
+            waits = [wait for wait in await collect_waits(cluster) if holder in wait.holders]
             # These are the uuids of the tables in which others wait for this session's locks.
             blocked = {wait.shard[0] for wait in waits if wait.shard is not None}
             if not has_ended.is_set():

@@ -79,11 +79,13 @@ class HolderIndex[Draft: Holder]:
             if not drafts:
                 del self._by_mode[mode][key]
 
-    def find[Key: LockKey](self, keys: Collection[Key], weakest: int, own: Draft | None) -> Iterator[tuple[Key, Draft]]:
+    def find[Key: LockKey](
+        self, keys: Collection[Key], weakest: int, writer: Draft | None
+    ) -> Iterator[tuple[Key, Draft]]:
         """Yield each of the keys with each other draft that holds it in the mode ``weakest`` or a stronger one."""
         large = self._large.copy()
         for draft in large:
-            if draft is own:
+            if draft is writer:
                 continue
             for key in filter(draft.claims.__contains__, keys) if draft.claims else ():
                 yield key, draft
@@ -95,7 +97,7 @@ class HolderIndex[Draft: Holder]:
             for key in filter(holders.__contains__, keys) if holders else ():
                 for draft in tuple(holders.get(key, ())):
                     # A draft that has strengthened its lock is listed under both modes.
-                    if draft is not own and draft not in large and _get_mode(draft, key) == mode:
+                    if draft is not writer and draft not in large and _get_mode(draft, key) == mode:
                         yield key, draft
 
 

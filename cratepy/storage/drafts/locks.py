@@ -166,7 +166,11 @@ class ShardDrafts:
         if not self._reserved:
             return []
         now = self._clock.monotonic()
-        running = [one for one in self._reserved if one.until > now and not (only_turns and one.spares_until_ms >= 0)]
+        running = [
+            reserved
+            for reserved in self._reserved
+            if reserved.until > now and not (only_turns and reserved.spares_until_ms >= 0)
+        ]
         if writer is None:
             return [key for reserved in running for key in reserved.keys.intersection(keys)]
         return [

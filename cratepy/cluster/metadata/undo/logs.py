@@ -72,8 +72,8 @@ def run_recorded(state: ClusterState, recorded: RecordedCommand, apply: Apply) -
     if (step := derive_step(state, after, command, blank)) is None:
         # There is nothing to undo, but a new log is stored anyway, because the session will count on its existence.
         return after if log.id in after.undo_logs else _with_log(after, log)
-    own = sum(state.undo_logs[kept.log_id].user == log.user for kept in state.undo_steps.values())
-    has_share = fits_share(own + 1, others=len(state.undo_steps) - own, capacity=CLUSTER_STEPS_MAX)
+    user_steps = sum(state.undo_logs[kept.log_id].user == log.user for kept in state.undo_steps.values())
+    has_share = fits_share(user_steps + 1, others=len(state.undo_steps) - user_steps, capacity=CLUSTER_STEPS_MAX)
     if not has_share or len(list_steps(state.undo_steps, log.id)) >= LOG_STEPS_MAX:
         raise TransactionTooLarge(
             f"A transaction can make at most {LOG_STEPS_MAX} changes to the schema, and the open ones of a user their "
