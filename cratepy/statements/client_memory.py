@@ -138,7 +138,7 @@ class KeptMemory(Holding):
 
     __slots__ = ("_portion",)
 
-    def __init__(self, memory: ClientMemory, user: str = "") -> None:
+    def __init__(self, memory: ClientMemory, user: str) -> None:
         super().__init__(memory.sessions, Pace())
         self._portion = Portion(memory.session_shares, user)
 

@@ -259,7 +259,9 @@ def test_a_cursor_and_a_subquery_keep_only_rows_that_fit() -> None:
     def result() -> Result:
         return Result(columns=COLUMNS, batches=shared_texts(1_000).partitions[0])
 
-    cursor = Cursor(result(), job_id="job", memory=KeptMemory(ClientMemory()), is_scrollable=True, is_holdable=False)
+    cursor = Cursor(
+        result(), job_id="job", memory=KeptMemory(ClientMemory(), "crate"), is_scrollable=True, is_holdable=False
+    )
     with pytest.raises(CircuitBreaking, match="the rows of a cursor"):
         trio.run(cursor._read, 1)
     with pytest.raises(CircuitBreaking, match="the result of a subquery"):

@@ -114,7 +114,7 @@ class PostgresConnection:
         self._open_connections = open_connections
         self._statements: dict[str, PreparedStatement] = {}
         #: Counts the named ones.
-        self._statement_memory = KeptMemory(session.services.client_memory)
+        self._statement_memory = KeptMemory(session.services.client_memory, session.login_user)
         self._portals: dict[str, Portal] = {}
         self._batch: ExecuteBatch | None = None
         self._skips_until_sync = False
@@ -548,7 +548,7 @@ class PostgresConnection:
             message.result_formats,
             user=self.session.user,
             parameter_bytes=count_parameter_bytes(message),
-            memory=KeptMemory(self.session.services.client_memory),
+            memory=KeptMemory(self.session.services.client_memory, self.session.login_user),
         )
         self._client.write(encoder.BIND_COMPLETE)
 

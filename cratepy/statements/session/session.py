@@ -391,10 +391,10 @@ class Session:
         self.uses_advisory_locks = False
         #: The statements created by SQL PREPARE, by name.
         self.prepared: dict[str, PreparePlan] = {}
-        self.prepared_memory = KeptMemory(services.client_memory)
+        self.prepared_memory = KeptMemory(services.client_memory, self.login_user)
         #: The temporary functions in PL/pgSQL, by name.
         self.routines: dict[str, Routine] = {}
-        self.routine_memory = KeptMemory(services.client_memory)
+        self.routine_memory = KeptMemory(services.client_memory, self.login_user)
         #: The sequence values that this session allocated last, as passed to :class:`StatementContext`.
         self.sequence_values: dict[str, int] = {}
         self.backend_pid = -1

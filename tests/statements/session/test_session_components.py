@@ -137,7 +137,9 @@ def test_a_scrollable_cursor_supports_every_direction(is_streamed: bool) -> None
     columns = columns_of(("a", BIGINT), ("b", TEXT))
     rows = [(i, "x") for i in range(10)]
     result = big_result(10, 3)(None) if is_streamed else Result(columns=columns, rows=list(rows))  # type: ignore[arg-type]
-    cursor = Cursor(result, job_id="j", memory=KeptMemory(ClientMemory()), is_scrollable=True, is_holdable=False)
+    cursor = Cursor(
+        result, job_id="j", memory=KeptMemory(ClientMemory(), "crate"), is_scrollable=True, is_holdable=False
+    )
     assert fetch(cursor, "forward", 3) == [0, 1, 2]
     assert fetch(cursor, "backward", 1) == [1]
     assert fetch(cursor, "absolute", 5) == [4]
@@ -157,7 +159,11 @@ def test_a_scrollable_cursor_supports_every_direction(is_streamed: bool) -> None
 
 def test_a_forward_only_cursor_drops_passed_rows_and_keeps_its_position_after_an_error() -> None:
     cursor = Cursor(
-        big_result(10, 3)(None), job_id="j", memory=KeptMemory(ClientMemory()), is_scrollable=False, is_holdable=False
+        big_result(10, 3)(None),
+        job_id="j",
+        memory=KeptMemory(ClientMemory(), "crate"),
+        is_scrollable=False,
+        is_holdable=False,
     )  # type: ignore[arg-type]
     assert fetch(cursor, "forward", 4) == [0, 1, 2, 3]
     with pytest.raises(CursorIsForwardOnly):
