@@ -78,7 +78,7 @@ class FakeShard:
 
     is_primary = True
     replication = SimpleNamespace(was_fully_replicated=True)
-    is_replica = False
+    is_replica = is_fixed = is_sealed = has_unapplied_operations = needs_refresh_for_query = False
     global_checkpoint = in_doubt_seq_no = cold = summary = None
 
     def __init__(self, table_uuid: str, shard: int, values: Sequence[int], *, batch_rows: int = 65_536) -> None:

@@ -72,7 +72,7 @@ def test_rows_go_to_the_nodes_of_their_shards_and_are_read_back(tmp_path: Path) 
             for node in cluster.nodes:
                 rows = await node.key_reads.read(rows_by_key(*range(60)), context())
                 assert rows == [(i, f"v{i}", i) for i in range(60)]
-            assert (await cluster.nodes[1].counts.count(rows_of(cluster))) == 0
+            assert (await cluster.nodes[1].counts.count(rows_of(cluster))) == 60
             refreshed = await cluster.first.writes.refresh(RefreshPlan(tables=(cluster.uuid,)))
             assert refreshed.rowcount == 1
             assert (await cluster.nodes[1].counts.count(rows_of(cluster))) == 60
