@@ -74,7 +74,7 @@ class BoundStatement:
 
     @cached_property
     def scanned_tables(self) -> frozenset[tuple[str, str]]:
-        """The uuid of each table that is read as of its last refresh, with that of the partition or table itself."""
+        """The uuid of each table that is scanned, with that of the partition or table itself."""
         return frozenset(find_scanned_tables(self._plan, has_key_reads=True))
 
 

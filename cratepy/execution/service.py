@@ -825,7 +825,7 @@ class ExecutionService:
         return await self._parts.profiles.collect(job_id, plan, self._cluster)
 
     async def count_rows(self, uuid: str, name: RelationName) -> int:
-        """Return the number of rows of a table or partition as of its last refresh. ``name`` is for errors."""
+        """Return the number of rows of a table or partition. ``name`` is for errors."""
         return await self._queries.count(RowCount(table_uuid=uuid, table=name, columns=()))
 
     async def wait_for_running_queries(self) -> None:

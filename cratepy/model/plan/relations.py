@@ -109,7 +109,7 @@ class PartitionColumn(msgspec.Struct, frozen=True):
 
 
 class Scan(msgspec.Struct, frozen=True, tag_field="$", tag="scan", kw_only=True, dict=True):
-    """Reads the rows of a user table as of the last refresh of each shard.
+    """Reads the rows of a user table.
 
     The source may use ``filter`` to skip blocks and rows (zone maps, text index), but the reader must evaluate it again
     on the returned rows. ``limit`` lets a source stop early; it may return more. ``matches`` are evaluated by the text
@@ -164,7 +164,7 @@ class KeyRead(msgspec.Struct, frozen=True, tag_field="$", tag="key", kw_only=Tru
 
 
 class RowCount(msgspec.Struct, frozen=True, tag_field="$", tag="rows", kw_only=True, dict=True):
-    """Returns a user table's row count, as of the last refresh of each shard, as one row.
+    """Returns a user table's row count as one row.
 
     It runs only on the handler node.
     """

@@ -35,7 +35,7 @@ from cratepy.model.settings.session_settings import DUMP, RESTORE
 from cratepy.shards.lifecycle.refresh import refresh_interval_ms
 from cratepy.statements.logins import admit_by_secret
 from cratepy.statements.session.dump_omissions import warn_of_omissions
-from cratepy.statements.session.dumps import creates_view, describe_default_owner, plan_refresh
+from cratepy.statements.session.dumps import creates_view, describe_default_owner
 from cratepy.statements.session.open_transaction import is_transactional
 
 if TYPE_CHECKING:
@@ -88,6 +88,7 @@ def admit(
     if session.transaction.is_enabled and type(compiled.plan) is not plans.TransactionPlan:
         _check_transaction(session, compiled, bound)
         needs_refresh &= not is_transactional(bound)  # Pinning refreshes by itself.
+    is_refreshed |= settings.dump_mode == DUMP
     unseen = _find_unseen_writes(session, bound, is_refreshed=is_refreshed) if needs_refresh else []
     if needs_refresh and (bound.stores_result or is_export) and session.serves_client:
         unseen += [(set(), uuid) for uuid in _list_refreshing_tables(session.services.cluster.state, bound)]
@@ -224,9 +225,7 @@ async def _prepare(session: Session, compiled: CompiledStatement, unseen: list[t
     Return a warning if a dump has not been told what it leaves out, or an isolation level is not provided.
     """
     warning = None
-    if session.settings.dump_mode == DUMP and (refresh := plan_refresh(compiled)):
-        await session.execute(refresh)
-    elif unseen:
+    if unseen:
         refresh_unseen = partial(session.services.execution.freshness.refresh, {uuid for _, uuid in unseen})
         await session.prepare_as_job(compiled.text, refresh_unseen)
         for refreshed, uuid in unseen:

@@ -2,22 +2,10 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.dump_hints import NO_OWNERS
 from cratepy.model.cluster.commands import CreateView
-from cratepy.model.plan.plans import CommandPlan, CompiledStatement, CreateMaterializedViewPlan, Plan, RefreshPlan
-from cratepy.model.plan.scanned_tables import find_scanned_tables
-
-
-def plan_refresh(compiled: CompiledStatement) -> CompiledStatement | None:
-    """Return the REFRESH after which a statement sees every acknowledged write, or None if it scans no table.
-
-    Unlike the refresh for reading one's own writes, this one must fail the statement if it fails.
-    """
-    tables = tuple(sorted({uuid for _, uuid in find_scanned_tables(compiled.plan)}))
-    return replace(compiled, plan=RefreshPlan(tables=tables), columns=None, may_recompile=False) if tables else None
+from cratepy.model.plan.plans import CommandPlan, CreateMaterializedViewPlan, Plan
 
 
 def warn_of_losses(notices: tuple[str, ...]) -> tuple[str, ...]:

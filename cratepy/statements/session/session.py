@@ -275,7 +275,7 @@ class Execution(Protocol):
         """Return a context manager within which all of a session's writes to a table are on one side of a rewrite."""
 
     async def count_rows(self, uuid: str, name: RelationName) -> int:
-        """Return the number of rows of a table or partition as of its last refresh."""
+        """Return the number of rows of a table or partition."""
 
     def are_clients_busy(self) -> bool:
         """Return True if this node runs at least as many statements of clients as it has processors."""

@@ -66,7 +66,7 @@ class ApiCall:
         self.schemas = tuple(dict.fromkeys(names))
         #: The warnings of the statements so far.
         self.annotations: list[str] = []
-        #: Whether a query refreshes its tables first, so that it sees every acknowledged write.
+        #: Whether a query sees every acknowledged write even in tables that set a ``refresh_interval``.
         self.is_refreshed = False
         if parameters.text("timeout"):
             self._shorten_timeout(parameters.duration_ms("timeout"))

@@ -1,4 +1,4 @@
-"""Tests that a PostgreSQL session reads its own writes.
+"""Tests that a PostgreSQL session reads its own writes in a table that sets a ``refresh_interval``.
 
 Other sessions see them after a refresh, which they can request.
 """

@@ -6,8 +6,8 @@ The query for a table returns the exported values and, as its last column, the r
 
 The files get their final names together at the end. A statement that fails or is killed leaves no files, and the files
 of an earlier export remain until they are replaced. The handler node writes them, unless the directory is shared or in
-a bucket (``shared_export.py``). It exports the rows visible as of the last refresh. File names, options and messages
-follow the CrateDB docs for "COPY TO", ``FileWriterProjector`` and ``LocalFsFileOutput``.
+a bucket (``shared_export.py``). File names, options and messages follow the CrateDB docs for "COPY TO",
+``FileWriterProjector`` and ``LocalFsFileOutput``.
 """
 
 from __future__ import annotations
