@@ -374,6 +374,18 @@ def test_a_state_with_users_is_read(tmp_path: Path) -> None:
     ]
 
 
+def test_a_state_with_a_departed_node_is_read(tmp_path: Path) -> None:
+    """``state_5`` is from the master of three nodes, of which one was killed while it had a lease."""
+    unpack(Path(__file__).parent / "fixtures" / "state_5.tar.gz", tmp_path)
+    log = StateLog(tmp_path / "_state", cluster_name=None)
+    state = log.state
+    log.close()
+    (departed,) = state.coordination.departed
+    assert len(state.nodes) == 2
+    assert departed not in state.nodes
+    assert "keeper" in state.roles
+
+
 def test_a_state_with_partitions_is_read(tmp_path: Path) -> None:
     """``state_4`` was written by the first version that has partitions, as diffs against a state without any."""
     unpack(Path(__file__).parent / "fixtures" / "state_4.tar.gz", tmp_path)
