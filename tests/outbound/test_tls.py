@@ -159,6 +159,13 @@ def test_a_client_sends_only_to_a_server_with_the_right_name_and_chain(client, c
     assert reached == ["good"]
 
 
+def test_the_error_of_a_bucket_says_why_its_certificate_is_refused(certificates, monkeypatch):
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificates / "ca.pem"))
+    reason = r"certificate is not valid \(NotValidForName"
+    with _serve(certificates, "other name") as (port, _), pytest.raises(Exception, match=reason):
+        _read_bucket(f"https://127.0.0.1:{port}", None)
+
+
 def test_a_receiver_with_its_own_authority_does_not_trust_those_of_the_system(certificates, monkeypatch):
     monkeypatch.setenv("SSL_CERT_FILE", str(certificates / "ca.pem"))
     with _serve(certificates, "good") as (port, _), pytest.raises(Exception, match="certificate verify failed"):

@@ -20,6 +20,7 @@ from cratepy import limits
 from cratepy.errors import RepositoryFailed, StoreUnavailable
 from cratepy.model.cluster.repositories import MASKED, Repository
 from cratepy.storage.repository.environment import hide_cloud_variables
+from cratepy.storage.repository.library_errors import describe_library_error
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoredObject
 from cratepy.storage.repository.panics import convert_panics
 
@@ -222,7 +223,7 @@ class RemoteStore:
 
     def _repository_error(self, error: Exception) -> RepositoryFailed:
         """Convert a library error to RepositoryFailed or StoreUnavailable, masking the repository's secrets."""
-        text = self._proxy_failure() or str(error).partition("\n\nDebug source:")[0]
+        text = self._proxy_failure() or describe_library_error(error)
         for secret in self._secrets:
             for written in {secret, secret.replace("\\n", "\n"), quote(secret, safe=""), quote(secret)}:
                 text = text.replace(written, MASKED)

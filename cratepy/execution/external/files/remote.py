@@ -25,6 +25,7 @@ from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.outbound.http_client import send_get
 from cratepy.outbound.store_proxy import StoreProxy
 from cratepy.storage.repository.environment import hide_cloud_variables
+from cratepy.storage.repository.library_errors import describe_library_error
 from cratepy.storage.repository.panics import convert_panics
 
 #: The redirects that the request for a file follows.
@@ -222,9 +223,7 @@ def _translate_errors(what: str, proxy: StoreProxy | None = None) -> Iterator[No
     except CrateError:
         raise
     except Exception as error:
-        reason = (
-            (proxy and proxy.last_failure()) or str(error).partition("\n\nDebug source:")[0] or type(error).__name__
-        )
+        reason = (proxy and proxy.last_failure()) or describe_library_error(error) or type(error).__name__
         shown, secrets = split_secrets(what)
         raise RemoteFailed(
             f"{shown}: {mask_secrets(mask_error(reason, secrets))[: limits.REPOSITORY_ERROR_CHARACTERS]}"
