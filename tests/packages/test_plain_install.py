@@ -27,7 +27,7 @@ for module in pkgutil.walk_packages(cratepy.__path__, "cratepy."):
         print(error.name)
 """
 #: What the extras install, and what a program that uses the fixtures has.
-OPTIONAL = {"botocore", "opentelemetry.exporter", "opentelemetry.sdk", "pytest", "quickjs"}
+OPTIONAL = {"botocore", "opentelemetry.exporter", "opentelemetry.sdk", "pytest", "quickjs", "requests"}
 #: A few modules may each look once for the same optional one.
 SEARCHES_MAX = 3
 QUERIES = {

@@ -104,18 +104,19 @@ def test_a_rolling_restart_keeps_all_rows(tmp_path: Path) -> None:
         assert cluster.nodes[1].sql("SELECT count(*) FROM t")["rows"] == [[600]]
 
 
-def test_without_a_majority_reads_continue_and_writes_are_refused_immediately(tmp_path: Path) -> None:
+def test_without_a_majority_only_system_tables_answer(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         _fill(cluster.nodes[0])
         alone = cluster.nodes[0]
         for node in cluster.nodes[1:]:
             node.kill()
         _wait("it notices", lambda: _ready(alone, "master") == 503)
-        assert _ready(alone, "joined") == 200
+        assert _ready(alone, "joined") == 503
         # This is the last state that it saw. The master may have noticed the first death before its own.
         assert alone.sql("SELECT name FROM sys.nodes")["rowcount"] in (2, 3)
-        own = alone.sql("SELECT a FROM t WHERE a = 1")["rows"] if _holds(alone, 1) else [[1]]
-        assert own == [[1]]
+        with pytest.raises(SqlError, match="no_master_block") as refused:
+            alone.sql("SELECT count(*) FROM t")
+        assert (refused.value.status, refused.value.code) == (503, 5031)
         for statement in ("INSERT INTO t (a) VALUES (1000)", "CREATE TABLE other (a INTEGER)", "DELETE FROM t"):
             with pytest.raises(SqlError) as refused:
                 alone.sql(statement, timeout_s=5)
@@ -124,13 +125,6 @@ def test_without_a_majority_reads_continue_and_writes_are_refused_immediately(tm
             node.start()
         cluster.wait_ready()
         assert alone.sql("SELECT count(*) FROM t")["rows"] == [[600]]
-
-
-def _holds(node: Node, key: int) -> bool:
-    try:
-        return bool(node.sql("SELECT a FROM t WHERE a = ?", [key], timeout_s=30)["rows"])
-    except SqlError:
-        return False
 
 
 def test_one_survivor_bootstraps_a_new_cluster_and_another_joins_it(tmp_path: Path) -> None:
