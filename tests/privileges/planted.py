@@ -73,6 +73,8 @@ _TEMPLATES = (
     "UPDATE vault.wages SET [pay = -1|pay = note::int|short = note|mode = 1|mode = NULL|pay = own.fail(note)"
     "|fixed = details|details<'declared'> = note|code = 'wages' || '_value'] [WHERE id = 1]",
     "[UPDATE vault.wages SET mode = 0|DELETE FROM vault.wages] WHERE [id = 1 AND] note::int = 0",
+    "DELETE FROM vault.wages WHERE [note::regclass|note::regnamespace|note::regtype|note::regrole|currval(note)"
+    "|current_setting(note)|has_table_privilege(note, 'select')|has_database_privilege(note, 'connect')] IS NULL",
     "UPDATE vault.wages SET mode = 0 WHERE set_config('application_name', note, false) <> ''; SHOW application_name",
     "UPDATE vault.shifts SET id = 2, note = [note|note::int] WHERE id = 1",
     f"{_UPSERT} [pay = -1|pay = w.note::int|mode = 1|mode = 0 WHERE w.note::int = 0]",
@@ -146,7 +148,9 @@ async def check_secrets(node: LocalNode, user: User) -> list[str]:
         for mode in (("on",) if "BEGIN;" in script else ("off", "on") if "UPDATE vault.shifts" in script else ("off",))
     ]
     replies += [(text, await _run_bulk(node, text, user)) for text in _expand_all(_BULK)]
-    answers = await _check_questions(node, user) + await _check_own_keys(node, user)
+    answers = (
+        await _check_questions(node, user) + await _check_constraints(node, user) + await _check_own_keys(node, user)
+    )
     await node.run('ALTER TABLE vault.wages SET ("blocks.read" = true, "blocks.write" = true)')
     replies += [(script, await node.attempt(script, user.name)) for script in _expand_all(_WITH_BLOCKS)]
     await node.run('ALTER TABLE vault.wages RESET ("blocks.read", "blocks.write")')
@@ -196,6 +200,15 @@ async def _check_questions(node: LocalNode, user: User) -> list[str]:
     if not user.may("DML", "vault.wages") or not (is_allowed or user.is_denied("DQL", "vault.wages")):
         return []
     return [f"{user.name}: {script}: {reply}" for script, reply in replies if ("ERROR" in reply) == is_allowed]
+
+
+async def _check_constraints(node: LocalNode, user: User) -> list[str]:
+    """Check that a user who is denied DQL cannot put a question to the rows as a constraint."""
+    if not user.is_denied("DQL", "vault.wages"):
+        return []
+    script = "ALTER TABLE vault.wages ADD CONSTRAINT asked CHECK (pay > 1) NOT VALID"
+    reply = await node.attempt(script, user.name)
+    return [] if "ERROR" in reply else [f"{user.name}: {script}: {reply}"]
 
 
 async def _check_own_keys(node: LocalNode, user: User) -> list[str]:

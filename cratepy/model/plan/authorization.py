@@ -419,8 +419,16 @@ def _owns_view(access: Access, state: ClusterState, table_uuid: str) -> bool:
     return view is not None and view.owner == access.user
 
 
+def _adds_check(old: TableDefinition, new: TableDefinition) -> bool:
+    """Return True if a table gets a CHECK that it lacks. Renaming a column changes the text of its checks too."""
+    names = {column.oid: column.name for column in old.columns}
+    if any(names.get(column.oid, column.name) != column.name for column in new.columns):
+        return not {check.name for check in new.checks} <= {check.name for check in old.checks}
+    return not {check.sql for check in new.checks} <= {check.sql for check in old.checks}
+
+
 def _authorize_changed_table(new: TableDefinition, state: ClusterState, access: Access) -> None:
-    """Check a table's new foreign keys and owner, and refuse to change what a hidden materialized view reads."""
+    """Check a table's new constraints and owner, and refuse to change what a hidden materialized view reads."""
     table = state.current(new.uuid)
     if table is None:
         return
@@ -428,6 +436,8 @@ def _authorize_changed_table(new: TableDefinition, state: ClusterState, access: 
     known = list_enforced_keys(old)
     added = (key for key in list_enforced_keys(new) if not any(_is_same_key(earlier, key) for earlier in known))
     _authorize_keys(old.name, added, access, has_values=True)
+    if _adds_check(old, new) and access.is_denied("DQL", old.name.schema, old.name.name):
+        _require(access, "DQL", old.name)  # Even with NOT VALID, it answers a question about each updated row.
     if old.materialized and new.materialized and old.materialized.owner != new.materialized.owner:
         _authorize_new_owner(new.materialized.owner, "materialized view", access)
     _refuse_hidden_views((name for name, _ in find_broken_views(state, old, new)), access)

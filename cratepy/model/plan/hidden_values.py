@@ -16,10 +16,10 @@ from cratepy.errors import (
     DuplicateKey,
     ForeignKeyViolation,
     MissingPrivilege,
+    NothingDrawn,
     NotNullViolation,
     OperationOnInaccessibleRelation,
     PartitionBlocked,
-    RelationUnknown,
     SequenceExhausted,
     TooManySeries,
     TransactionTooLarge,
@@ -30,9 +30,9 @@ from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 
-#: The classes of SQLSTATEs that a value can cause: features, cardinality, data, constraints, functions, names of keys,
-#: limits, and RAISE.
-_STATES_OF_VALUES: Final = ("0A", "21", "22", "23", "38", "42", "54", "P0")
+#: The classes of SQLSTATEs that a value can cause: features, cardinality, data, constraints, functions, names of
+#: databases, schemas and other objects, limits, and RAISE.
+_STATES_OF_VALUES: Final = ("0A", "21", "22", "23", "38", "3D", "3F", "42", "54", "P0")
 #: The errors among those that quote no value, or decide themselves who gets to see one.
 _WITHOUT_VALUES: Final = (
     DuplicateKey,
@@ -40,7 +40,6 @@ _WITHOUT_VALUES: Final = (
     MissingPrivilege,
     NotNullViolation,
     OperationOnInaccessibleRelation,
-    RelationUnknown,
     SequenceExhausted,
     TooManySeries,
     TransactionTooLarge,
@@ -53,6 +52,8 @@ def hide_values(error: CrateError, table: RelationName, state: ClusterState, use
         return error
     if isinstance(error, CheckViolation) and error.subject:
         return reword(error, f'new row for relation "{table.name}" violates check constraint "{error.subject}"')
+    if isinstance(error, PartitionBlocked):
+        return reword(error, f"A partition of {table} is blocked. Only a user with DQL on it is told which")
     return reword(error, f"The statement has failed for a row of {table}. Only a user with DQL on it is told why")
 
 
@@ -100,7 +101,7 @@ def may_see_refresh_errors(view: MaterializedView, access: Access) -> bool:
 def may_quote_values(error: CrateError) -> bool:
     """Return True unless an error is known to have no value of a row. The name of a partition consists of some."""
     has_state = error.sqlstate.startswith(_STATES_OF_VALUES) and not isinstance(error, _WITHOUT_VALUES)
-    return has_state or isinstance(error, PartitionBlocked)
+    return has_state or isinstance(error, PartitionBlocked | NothingDrawn)
 
 
 def reword(error: CrateError, message: str) -> CrateError:
