@@ -5,6 +5,7 @@ Such a statement must not start again when a shard has moved. Its query only rea
 
 from __future__ import annotations
 
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, MultiStepPlan, Plan, QueryPlan, UpdatePlan
 
 
@@ -20,13 +21,13 @@ def list_later_queries(plan: Plan) -> list[QueryPlan]:
     return []
 
 
-def find_counterpart(query: QueryPlan, old: Plan, new: Plan) -> QueryPlan | None:
+def find_counterpart(query: QueryPlan, old: Plan, new: Plan, state: ClusterState) -> QueryPlan | None:
     """Return the query of the new plan that takes the place of a later query of the old plan.
 
     Return None if the schema has changed, so that the query would not fit the parts of the old plan around it.
     """
     before, after = list_later_queries(old), list_later_queries(new)
-    if _interface(old) != _interface(new) or list(map(_interface, before)) != list(map(_interface, after)):
+    if [_interface(plan, state) for plan in (old, *before)] != [_interface(plan, state) for plan in (new, *after)]:
         return None
     return after[before.index(query)]
 
@@ -38,32 +39,33 @@ def find_source_query(step: QueryPlan | InsertPlan | UpdatePlan | DeletePlan) ->
     return step.query if isinstance(step, InsertPlan) else step.find
 
 
-def _interface(plan: Plan) -> object:
+def _interface(plan: Plan, state: ClusterState) -> object:
     """Return the tables and columns through which the parts of a plan pass rows, without the nodes that they run on.
 
-    The ids of a plan's columns change whenever a table gets a column, so they count only where they are oids.
+    The ids of a plan's columns change whenever a table gets a column, so they count only where they are oids. A table
+    that has been resized counts as the same.
     """
     match plan:
         case QueryPlan():
             columns = [(column.name, column.type) for column in plan.columns]
             return (
                 columns,
-                plan.tables,
-                [(subplan.slot, subplan.kind, _interface(subplan.plan)) for subplan in plan.subplans],
+                set(map(state.current_uuid, plan.tables)),
+                [(subplan.slot, subplan.kind, _interface(subplan.plan, state)) for subplan in plan.subplans],
             )
         case MultiStepPlan():
-            return plan.first_parameter, [_interface(step) for step in plan.steps]
+            return plan.first_parameter, [_interface(step, state) for step in plan.steps]
         case InsertPlan():
-            return plan.table_uuid, _returned(plan), plan.conflict and plan.conflict.query_inputs
+            return state.current_uuid(plan.table_uuid), _returned(plan), plan.conflict and plan.conflict.query_inputs
         case UpdatePlan():
             oids = {column.oid for column in plan.table_columns}
             return (
-                plan.table_uuid,
+                state.current_uuid(plan.table_uuid),
                 _returned(plan),
                 [column.id if column.id in oids else None for column in plan.find.columns],
             )
         case DeletePlan():
-            return plan.table_uuid, _returned(plan), plan.find.columns
+            return state.current_uuid(plan.table_uuid), _returned(plan), plan.find.columns
         case _:
             return None
 

@@ -119,7 +119,7 @@ class RoutingRetrier:
                 again = await self._recompile_for_new_routing(
                     replace(compiled, is_described=False), job.context, stale, job.statement_state
                 )
-                if (counterpart := find_counterpart(query, compiled.plan, again.plan)) is None:
+                if (counterpart := find_counterpart(query, compiled.plan, again.plan, self._cluster.state)) is None:
                     raise
                 compiled, query = again, counterpart
         raise ShardUnavailable(f"routing kept changing; gave up after {limits.ROUTING_RETRIES_MAX} attempts")

@@ -14,6 +14,7 @@ from cratepy.shards.reading import checkpoint_requests
 from cratepy.storage.shard import Shard
 from tests.simulation.nodes.scenarios import find_table, wait_all_started, wait_until
 from tests.simulation.nodes.scripts import fetch, run_script
+from tests.simulation.test_fresh_reads import open_session, run
 
 #: Each returns the greatest ``n``, if the table has one row for each number from 1 on.
 _QUERIES = (
@@ -162,6 +163,28 @@ def test_no_query_misses_a_write_during_a_resize() -> None:
         assert written > 5
 
     run_script(script, nodes=3)
+
+
+def test_a_write_with_a_search_goes_on_through_resizes() -> None:
+    async def script(node) -> None:
+        await _create_table(node, "CLUSTERED INTO 2 SHARDS")
+        await node.sql(_ROW.format(n=1))
+        updates, is_resizing = 0, True
+
+        async def update(session) -> None:
+            nonlocal updates
+            while is_resizing:
+                assert await run(session, "UPDATE t SET n = n + 1 WHERE MATCH (words, 'common')") == (1, [])
+                updates += 1
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(update, open_session(node))
+            for shards in (3, 1, 2):
+                await node.sql(f"ALTER TABLE t SET (number_of_shards = {shards})")
+            is_resizing = False
+        assert await fetch(node, "SELECT n FROM t") == [(1 + updates,)]
+
+    run_script(script)
 
 
 def test_only_a_search_builds_a_text_segment() -> None:

@@ -17,7 +17,7 @@ def hide_added_columns(state: ClusterState, earlier: ClusterState) -> ClusterSta
     """Return the state in which the tables that have only gained columns or keys since ``earlier`` lack those."""
     tables = dict(state.tables)
     for uuid, table in state.tables.items():
-        before = earlier.tables[uuid].definition if uuid in earlier.tables else table.definition
+        before = _find_earlier(table.definition, earlier)
         if before is not table.definition and _has_only_grown(before, table.definition):
             definition = replace(
                 table.definition,
@@ -29,6 +29,16 @@ def hide_added_columns(state: ClusterState, earlier: ClusterState) -> ClusterSta
             )
             tables[uuid] = replace(table, definition=definition)
     return replace(state, tables=tables)
+
+
+def _find_earlier(table: TableDefinition, earlier: ClusterState) -> TableDefinition:
+    """Return a table as statements saw it in an earlier state, or as it is if they did not.
+
+    The hidden target of a resize has no columns of its own, so the table that it has replaced counts.
+    """
+    uuids = (table.uuid, *(former.uuid for former in table.formerly))
+    found = (earlier.tables[uuid].definition for uuid in uuids if uuid in earlier.tables)
+    return next((definition for definition in found if not definition.is_hidden), table)
 
 
 def _has_only_grown(before: TableDefinition, after: TableDefinition) -> bool:
