@@ -150,7 +150,7 @@ def test_a_rollup_has_system_columns(db):
 @pytest.mark.parametrize(
     ("block", "undo"), [("CLOSE", "OPEN"), ('SET ("blocks.read" = true)', 'RESET ("blocks.read")')]
 )
-def test_the_stored_rows_are_read_with_a_warning_while_the_table_cannot_be(db, block, undo):
+def test_the_stored_rows_are_read_only_on_request_while_the_table_cannot_be(db, block, undo):
     db.fill()
     yearly = "SELECT date_trunc('year', hour) AS year, sum(total) AS total FROM hourly GROUP BY 1"
     db.run(f"CREATE MATERIALIZED VIEW yearly {ONE_SHARD} AS {yearly}")
@@ -159,10 +159,11 @@ def test_the_stored_rows_are_read_with_a_warning_while_the_table_cannot_be(db, b
     db.insert(("2200-01-01", "a", 16))
     db.run("REFRESH TABLE readings", f"ALTER TABLE readings {block}")
     for view in ("hourly", "yearly"):
-        db.notices.clear()
+        with pytest.raises(psycopg.Error, match="materialized_view_reads = 'stored'"):
+            db.run(f"SELECT sum(total) FROM {view}")
+        db.run("SET materialized_view_reads = 'stored'")
         assert db.run(f"SELECT sum(total) FROM {view}") == [(15,)]
-        assert "shows the rows of its last refresh" in db.notices[0]
-        assert len(db.notices) == 1
+        db.run("RESET materialized_view_reads")
         with pytest.raises(psycopg.Error, match="doesn't support or allow READ"):
             db.run(f"REFRESH MATERIALIZED VIEW {view}")
     db.run(f"ALTER TABLE readings {undo}")

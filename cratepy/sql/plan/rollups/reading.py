@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from cratepy.errors import CrateError, TypeMismatch, UnsupportedFeature, ViewNotPopulated
+from cratepy.errors import ClusterBlock, CrateError, RelationClosed, TypeMismatch, UnsupportedFeature, ViewNotPopulated
 from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.materialized_views import RECOMPUTED
 from cratepy.model.catalog.names import RelationName
@@ -226,11 +226,10 @@ class _Rewriter:
             return compute_system_columns(
                 scan, rollup, self._new_id, lambda stored_scan: self._expand(stored_scan, reader)
             )
-        # A refresh must fail if it cannot read the source. A reader still gets what the view has stored.
-        blocked = self._find_blocked_source(rollup) if self._is_fresh and not self._catalog.maintained_uuid else None
-        is_fresh = self._is_fresh and blocked is None
+        if self._is_fresh and not self._catalog.maintained_uuid:  # A refresh gets the error of its scan.
+            self._check_sources(rollup)
         if self._is_fresh or rollup.join is not None:
-            self._describe_for_owner(table.definition, reads_joined=True, reads_first=is_fresh)
+            self._describe_for_owner(table.definition, reads_joined=True, reads_first=self._is_fresh)
         inputs = GroupInputs(rollup, self._new_id)
         keys = [Item(self._new_id(), key.name, _find(inputs, key.expression)) for key in rollup.groups.keys]
         outputs = [_find_output(rollup, column) for column in scan.columns]
@@ -250,7 +249,7 @@ class _Rewriter:
         if parts is not None:
             having = parts.complete_conditions(having)
             results = [parts.complete_output(found[0], result) for found, result in zip(outputs, results, strict=True)]
-        read = self._add_read(rollup, str(rollup.table.name), is_fresh=is_fresh)
+        read = self._add_read(rollup, str(rollup.table.name), is_fresh=self._is_fresh)
         if reader is not None:
             progress = rollup.progress
             usable_from = progress.start if progress.start > progress.kept_from else NULL_TIME
@@ -259,9 +258,6 @@ class _Rewriter:
         splitting = find_splitting_times(rollup, [item for item in rollup.groups.aggregates if item.id in used])
         if splitting or (parts is not None and parts.may_leave_out and rollup.progress.has_expired_rows):
             self.reads[-1] = replace(self.reads[-1], warning=self._describe_warning(rollup, splitting))
-        if blocked is not None:
-            text = f"A materialized view shows the rows of its last refresh, because its source is {blocked}"
-            self.reads[-1] = replace(self.reads[-1], warning=ReadWarning(text=text, is_due=True, expired_times=()))
         history = {} if parts is None else parts.history
         groups = self._read_groups(inputs, read, rollup.groups.scan, self._exclude_skipped(rollup), history)
         if parts is not None and join is not None:
@@ -272,13 +268,15 @@ class _Rewriter:
         items = tuple(Item(to.id, to.name, result) for to, result in zip(scan.columns, results, strict=True))
         return Project(_filter(groups, having), items)
 
-    def _find_blocked_source(self, rollup: Rollup) -> str | None:
-        """Return why the table or a view below a rollup cannot be read, or None if they all can."""
+    def _check_sources(self, rollup: Rollup) -> None:
+        """Raise an error if the table or a view below a rollup cannot be read, and so neither its latest changes."""
+        advice = f"SET {VIEW_READS} = 'stored' reads the rows of its last refresh"
         for level in rollup.levels:
             source = self._state.tables[level.groups.scan.table_uuid].definition
-            if source.is_closed or source.settings.get("blocks.read") is True:
-                return "closed" if source.is_closed else "blocked for reads"
-        return None
+            if source.is_closed:
+                raise RelationClosed(f"The source of a materialized view is closed. {advice}")
+            if source.settings.get("blocks.read") is True:
+                raise ClusterBlock(f"The source of a materialized view is blocked for reads. {advice}")
 
     def _describe_warning(self, rollup: Rollup, splitting: Spans) -> ReadWarning:
         """Return the warning for a read of values that cannot be merged, or that rows at ``splitting`` times spoil."""
