@@ -66,8 +66,6 @@ class ApiCall:
         self.schemas = tuple(dict.fromkeys(names))
         #: The warnings of the statements so far.
         self.annotations: list[str] = []
-        #: Whether a query sees every acknowledged write even in tables that set a ``refresh_interval``.
-        self.is_refreshed = False
         if parameters.text("timeout"):
             self._shorten_timeout(parameters.duration_ms("timeout"))
 
@@ -132,7 +130,7 @@ class ApiCall:
         """Run a query during the ``with`` block, and yield its result as batches."""
         compiled = await self._compile(text, arguments)
         result = await self.session.execute(
-            replace(compiled, text=shown or text), [value for _, value in arguments], is_refreshed=self.is_refreshed
+            replace(compiled, text=shown or text), [value for _, value in arguments], is_refreshed=True
         )
         try:
             if result.rows is None:

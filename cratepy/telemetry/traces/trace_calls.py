@@ -30,7 +30,6 @@ Handler = Callable[[TraceQueries, TraceParameters], Awaitable[bytes]]
 async def answer(call: Call, handler: Handler, *, schema: str | None = None, table: str | None = None) -> Reply:
     """Answer a request, whose path may have named a schema and a table. Raises CrateError."""
     api = await open_call(call, None)
-    api.is_refreshed = True  # A trace would otherwise seem to lack the spans that have just arrived.
     parameters = TraceParameters(api.parameters, now_us=call.session.services.clock.wall_ms() * 1000)
     name = table_name(
         schema or parameters.text("schema") or choose_schema(call), table or parameters.text("table") or _DEFAULT_TABLE

@@ -215,12 +215,11 @@ def test_a_large_result_is_complete_and_may_be_compressed(api):
     api.node.sql("DROP TABLE api_large.m")
 
 
-def test_a_query_sees_what_was_acknowledged_a_second_ago(api, cluster):
+def test_a_query_sees_every_acknowledged_sample_even_in_a_table_that_may_lag(api, cluster):
     write_lines(api.node, "api_fresh", f"m v=0 {START}")
     api.node.sql("ALTER TABLE api_fresh.m SET (refresh_interval = 0)")
     assert Api(api.node, "api_fresh").query("m_v", START + 10) == {"m_v{}": 0}
     assert request(cluster.nodes[0], "POST", "/write?db=api_fresh&precision=s", f"m v=1 {START + 1}")[0] == 204
-    time.sleep(1)
     assert Api(api.node, "api_fresh").query("m_v", START + 10) == {"m_v{}": 1}
     api.node.sql("DROP TABLE api_fresh.m")
 
