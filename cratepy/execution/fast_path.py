@@ -273,10 +273,10 @@ class FastPath:
             return None
         answer: Callable[[QueryPlan, StatementContext], Rows | pa.RecordBatch | None]
         kind = bind_statement(plan).kind
+        if not self._cluster.may_read:
+            return None  # Even a constant may come from a view that has been replaced.
         if kind is StatementKind.CONSTANT:
             answer = partial(_answer_on_event_loop, _compute_constant_row)
-        elif not self._cluster.may_read:
-            return None
         elif kind is StatementKind.KEY_READ:
             answer = partial(_answer_on_event_loop, self._key_reads.read_nowait)
         elif self._phases.is_short(plan):

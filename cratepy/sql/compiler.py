@@ -185,6 +185,7 @@ def compile_text(
                 state_version=state.version,
                 reads_catalog=analysis.reads_catalog,
                 calls_user_functions=analysis.calls_user_functions,
+                uses_user_objects=catalog.has_user_relation or analysis.calls_user_functions,
                 notices=analysis.notices,
                 needs_transaction=has_key_checks,
                 sees_blob_parts=session.sees_blob_parts,

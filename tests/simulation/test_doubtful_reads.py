@@ -55,12 +55,17 @@ def test_a_node_that_is_cut_off_gives_no_rows_until_it_is_back(replicas: int) ->
     async def script(world: World) -> None:
         node = world.processes[(await _create_table(world, replicas))[0]]
         await node.sql("CREATE TABLE days (day INT) PARTITIONED BY (day)")
+        await node.sql("CREATE VIEW rate AS SELECT 19 AS percent")
+        with mock.patch("cratepy.functions.sandbox.calls.check_function"):  # The simulation starts no sandbox.
+            await node.sql("CREATE FUNCTION tax() RETURNS INT LANGUAGE javascript AS 'function tax() { return 19 }'")
+        unscanned = ("SELECT day FROM days", "SELECT percent FROM rate", "SELECT tax()")
         isolate(world, node.name)
         await wait_until(lambda: node.cluster.is_cut_off)
-        for text in (*_SCANS, _BY_KEY, "SELECT day FROM days", "COPY t TO DIRECTORY '/nowhere'"):
+        for text in (*_SCANS, _BY_KEY, *unscanned, "COPY t TO DIRECTORY '/nowhere'"):
             with pytest.raises(NoMaster, match="no_master_block"):
                 await run(open_session(node), text)
         await _expect(node, "SELECT count(*) FROM sys.cluster")
+        await _expect(node, "SELECT 1")
         world.cut({})
         await wait_members(world, 3)
         await wait_all_started(world)

@@ -159,7 +159,7 @@ class QueryRunner:
         columns = plan.columns
         try:
             with job.scope():
-                if plan.tables and not self._cluster.may_read:
+                if not self._cluster.may_read and (plan.tables or (job.statement and job.statement.uses_user_objects)):
                     await self._wait_lease()
                 materialized = {} if materialized is None else materialized
                 may_refresh = bool(plan.tables_to_refresh)

@@ -1079,6 +1079,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     #: True if a function in the statement needs :attr:`StatementContext.catalog`.
     reads_catalog: bool = False
     calls_user_functions: bool = False
+    #: True if the statement names a user's table, view or function. Its node then needs a lease to answer it.
+    uses_user_objects: bool = False
     #: True if ``text`` is compiled again when the routing is stale. Otherwise the statement fails.
     may_recompile: bool = True
     #: True if the statement could violate a foreign key. It is then planned for a transaction, and has to get one.

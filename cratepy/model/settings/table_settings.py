@@ -91,7 +91,7 @@ _DECLARATIONS: Final = (
         "How often a materialized view is refreshed in the background, such as '5 minutes', or 'never'.",
     ),
     _declare(
-        "refresh_interval", "time", "1000ms",
+        "refresh_interval", "time", None,
         "If a table sets this, queries that do not read by primary key see its last refresh, which runs this often. 0 "
         "turns those refreshes off. Otherwise every query sees every acknowledged write.",
     ),

@@ -186,6 +186,8 @@ class CatalogView:
         self._types_of_views: set[int] = set()
         #: True once a lookup has failed only because the object is hidden from the user.
         self.has_hidden_object = False
+        #: True once a lookup has found a relation that is not a system table.
+        self.has_user_relation = False
         #: The message of an error for a missing privilege that the statement has turned into a notice.
         self.tolerated_refusal = ""
         self.search_path = search_path
@@ -489,6 +491,7 @@ class CatalogView:
         """Return the user or system relation with this qualified name, or None. Privileges are not checked."""
         found = self.state.look_up(_find_relation, name)
         if found is not None:
+            self.has_user_relation = True
             return found
         columns = system_tables().get(name) if name.schema in SYSTEM_SCHEMAS else None
         if columns is not None and self._has_postgres_types:

@@ -209,4 +209,4 @@ def test_a_terminal_gets_a_progress_bar(monkeypatch, capsys):
 
 def test_help_fits_a_screen_and_config_finds_a_setting():
     assert len(command("--help").stdout.splitlines()) <= 24
-    assert re.search(r"table +refresh_interval +time +1000ms .* become visible", command("config", "refresh").stdout)
+    assert re.search(r"table +refresh_interval +time .* see its last refresh", command("config", "refresh").stdout)
