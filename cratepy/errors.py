@@ -239,6 +239,12 @@ class TextSearchLimit(CrateError):
     code, sqlstate, label = 4000, "54000", "TextSearchLimitException"
 
 
+class SettingsTooLarge(CrateError):
+    """The settings of a session, or those that its savepoints keep, would take too much memory."""
+
+    code, sqlstate, label = 4000, "54000", "SettingsTooLargeException"
+
+
 class IndexTooCostly(CrateError):
     """The expressions of an index take more time or memory than an index may."""
 

@@ -29,6 +29,7 @@ from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import Rows, rows_of_batch, try_run_in_python
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.searches.top_k import InlineSearches
+from cratepy.execution.slow_constants import has_slow_constants
 from cratepy.execution.statement_views import needs_pin
 from cratepy.execution.writes.admission import WriteAdmission
 from cratepy.execution.writes.routing.pending import Outcome, PendingWrite, resolve_outcome
@@ -119,6 +120,8 @@ class FastPath:
             return Unanswered.NEEDS_TASK
         if compiled.columns is not None and type(plan) is not UpdatePlan:
             return Unanswered.NEEDS_TASK
+        if not isinstance(plan, InsertPlan) and has_slow_constants(plan.find, context):
+            return Unanswered.NEEDS_TASK
         return self._begin_write(plan, compiled, context, on_answer)
 
     def _begin_read(
@@ -128,7 +131,7 @@ class FastPath:
 
         Return ``NEEDS_TASK`` if the query is not such a read or cannot start inline.
         """
-        if bind_statement(plan).kind is not StatementKind.KEY_READ:
+        if bind_statement(plan).kind is not StatementKind.KEY_READ or has_slow_constants(plan, context):
             return Unanswered.NEEDS_TASK
         pending = run_path(AccessPath.EVENT_LOOP, context, self._send_read, plan, context)
         if pending is None:
@@ -275,7 +278,7 @@ class FastPath:
         kind = bind_statement(plan).kind
         if kind is StatementKind.CONSTANT:
             answer = partial(_answer_on_event_loop, _compute_constant_row)
-        elif not self._cluster.may_read:
+        elif not self._cluster.may_read or has_slow_constants(plan, context):
             return None
         elif kind is StatementKind.KEY_READ:
             answer = partial(_answer_on_event_loop, self._key_reads.read_nowait)

@@ -86,7 +86,7 @@ from cratepy.execution.writes.inserts import StaleInBulk
 from cratepy.execution.writes.progress import WriteProgress
 from cratepy.execution.writes.replaced_tables import explain_for_plan, restart_unwritten_bulk
 from cratepy.execution.writes.write_service import WriteService
-from cratepy.functions.evaluate import evaluate_expression
+from cratepy.functions.evaluate import KNOWN_CONSTANTS, evaluate_expression
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.machines import get_machine_id
 from cratepy.model.cluster.rule_states import GroupState
@@ -733,6 +733,8 @@ class ExecutionService:
             self._fail_job(job, raised)  # A variable for the result would make a cycle that no reply ends.
             await self._undo_creation(job, before)
             raise
+        finally:
+            KNOWN_CONSTANTS.set(None)  # The task of a session outlives its statements.
 
     async def _finish_keys(self, job: Job, context: StatementContext) -> None:
         """Run the checks and actions of foreign keys for the rows that a statement has written."""

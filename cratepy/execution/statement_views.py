@@ -17,6 +17,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import StaleRouting
 from cratepy.execution.bound_statement import StatementKind, bind_statement
 from cratepy.execution.jobs import Job
+from cratepy.execution.slow_constants import compute_slow_constants
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.derived import derive
@@ -42,10 +43,12 @@ class StatementViews:
         # A direct write is INSERT … VALUES, or an UPDATE or DELETE by primary key. It runs no query that needs a view.
         if bind_statement(plan).kind is StatementKind.DIRECT_WRITE or (type(plan) is QueryPlan and not needs_pin(plan)):
             return
-        state = self._cluster.state
         # Parameters may rule out shards only for a single query. The queries of a larger statement get further
         # parameters, which are not known yet.
         is_single = len(job.unread_queries) == 1
+        if is_single:
+            await compute_slow_constants(job.unread_queries[0], context)
+        state = self._cluster.state
         shards = {
             shard
             for query in job.unread_queries

@@ -10,9 +10,11 @@ from __future__ import annotations
 import functools
 from collections import ChainMap
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from typing import Any, Final, assert_never
 
 from cratepy.errors import CircuitBreaking, CrateError
+from cratepy.functions.call_costs import announce_call
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.operators import any_of, make_comparator
 from cratepy.functions.signatures import Declaration
@@ -53,6 +55,33 @@ _LAZY_FUNCTIONS: Final = frozenset({"op_and", "op_or", "coalesce", "if", BIND, B
 PreparedExpression = Callable[[Row, StatementContext], Any]
 
 
+class KnownConstants:
+    """The values or errors of constant expressions that were evaluated in advance, for one statement's context."""
+
+    __slots__ = ("context", "outcomes")
+
+    def __init__(self, context: StatementContext) -> None:
+        self.context = context
+        #: By the id of the expression, which is kept alive with its outcome.
+        self.outcomes: dict[int, tuple[Expression, Any]] = {}
+
+    def has(self, expression: Expression, context: StatementContext) -> bool:
+        """Return True if the expression was evaluated for the values that this context has."""
+        own = self.context
+        is_same = own.job_id == context.job_id and own.parameters is context.parameters
+        return is_same and id(expression) in self.outcomes and own.subquery_values == context.subquery_values
+
+    def get_value(self, expression: Expression) -> Any:
+        """Return the value of an expression, or raise its error."""
+        if isinstance(outcome := self.outcomes[id(expression)][1], CrateError):
+            raise outcome
+        return outcome
+
+
+#: Set by :mod:`cratepy.execution.slow_constants` for the task of a statement that has slow constants.
+KNOWN_CONSTANTS: Final[ContextVar[KnownConstants | None]] = ContextVar("known_constants", default=None)
+
+
 def prepare_expression(expression: Expression) -> PreparedExpression:
     """Return a function that evaluates an expression, for a plan that needs its value in every execution.
 
@@ -72,7 +101,8 @@ def prepare_expression(expression: Expression) -> PreparedExpression:
 
 def _prepare_call(call: Call) -> PreparedExpression:
     arguments = list(map(prepare_expression, call.arguments))
-    takes_null = declaration_of(call.function).takes_null
+    declaration = declaration_of(call.function)
+    takes_null = declaration.takes_null
     compute: Callable[..., Any] | None = None
 
     def evaluate(row: Row, context: StatementContext) -> Any:
@@ -81,6 +111,7 @@ def _prepare_call(call: Call) -> PreparedExpression:
         if not takes_null and None in values:
             return None
         end_if_abandoned()
+        announce_call(declaration, values)
         # This comes after the test for NULL, because a function may have no implementation for an untyped NULL.
         compute = compute or row_function(call.function, tuple(a.type for a in call.arguments), call.type)
         return compute(*values)
@@ -99,6 +130,8 @@ def evaluate_expression(expression: Expression, row: Row, context: StatementCont
             return context.parameters[expression.index]
         case SubqueryValue():
             return context.subquery_values[expression.slot]
+        case _ if (known := KNOWN_CONSTANTS.get()) is not None and known.has(expression, context):
+            return known.get_value(expression)
         case Cast():
             return _evaluate_cast(expression, row, context)
         case Call():
@@ -163,6 +196,7 @@ def _evaluate_call(expression: Call, row: Row, context: StatementContext) -> Any
     if not declaration.takes_null and None in arguments:
         return None
     end_if_abandoned()  # A few rows can take minutes if their values are large.
+    announce_call(declaration, arguments)
     compute = row_function(function, tuple(a.type for a in expression.arguments), expression.type)
     return compute(context, *arguments) if declaration.takes_context else compute(*arguments)
 
@@ -183,6 +217,7 @@ def _evaluate_in_list(expression: InList, row: Row, context: StatementContext) -
     """Evaluate ``operand IN (…)`` in three-valued logic, where None is NULL."""
     operand = evaluate_expression(expression.operand, row, context)
     items = [evaluate_expression(item, row, context) for item in expression.items]
+    announce_call(declaration_of("op_="), (operand, *items))
     return any_of(make_comparator("=", expression.operand.type), operand, items)
 
 

@@ -27,7 +27,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
+from cratepy.functions.evaluate import KNOWN_CONSTANTS, NO_COLUMNS, evaluate_expression
 from cratepy.functions.scalar.operators import array_depth, flatten_levels
 from cratepy.functions.scalar.text.pattern_values import list_matches
 from cratepy.model.plan.expressions import Column, Literal, Parameter
@@ -271,6 +271,8 @@ def evaluate_values(term: Term, context: StatementContext | None) -> list[Any] |
                 return None
             elif type(constant) is Parameter and context is not None:
                 values.append(convert_parameter(context.parameters[constant.index], constant.type))
+            elif context is not None and (known := KNOWN_CONSTANTS.get()) and known.has(constant, context):
+                values.append(known.get_value(constant))
             else:
                 values.append(term.prepared_values[index](NO_COLUMNS, context or NO_STATEMENT))
                 # A short list such as "(repeat('a', 1000000), repeat('b', 1000000), …)" can take a lot of memory.

@@ -40,6 +40,11 @@ def is_volatile(expression: Expression, *, counts_user_functions: bool = True) -
     return _calls_any(expression, _VOLATILE_OR_WITH_EFFECT, or_user_function=counts_user_functions)
 
 
+def is_volatile_function(function: str) -> bool:
+    """Return True if any call of the function makes an expression volatile."""
+    return function in _VOLATILE_OR_WITH_EFFECT or function.startswith(USER_FUNCTION)
+
+
 def is_immutable(expression: Expression) -> bool:
     """Return True if the expression's value depends on nothing but its columns, in any statement."""
     return not any(

@@ -44,7 +44,7 @@ class ClientMemory:
     def __init__(self) -> None:
         self.requests = Share(LEDGER.accounts[Use.REQUESTS])
         self.replies = Share(LEDGER.accounts[Use.REPLIES], has_spare=_has_spare)
-        #: Cursors, suspended portals and prepared statements. See :class:`KeptMemory`.
+        #: Cursors, suspended portals, prepared statements and large settings. See :class:`KeptMemory`.
         self.sessions = Share(LEDGER.accounts[Use.SESSIONS])
         self.session_shares = UserPool(self.sessions.capacity_bytes, small_max=SESSION_SMALL_BYTES)
         #: What is decoded from the bodies of agents, and results while they are built.
@@ -131,7 +131,7 @@ class Holding:
 
 
 class KeptMemory(Holding):
-    """The bytes of a cursor, a portal or prepared statements, which their session keeps for as long as it likes.
+    """The bytes of a cursor, a portal, prepared statements or settings, which a session keeps as long as it likes.
 
     What exceeds the user's share is only lent while the node has room, and takes nothing from the shares of others.
     """
@@ -162,8 +162,8 @@ class KeptMemory(Holding):
         if is_taken and is_lent and LEDGER.measure_pressure() > HIGH_PRESSURE:
             share.refusals += 1
             raise TooManyRequests(
-                "Open cursors and prepared statements hold too much of the node's memory. "
-                "Close some, or raise memory.limit."
+                "Open cursors, prepared statements and settings hold too much of the node's memory. "
+                "Close or reset some, or raise memory.limit."
             )
         self.hold(size_bytes)
 

@@ -17,6 +17,8 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError, Fault, RelationUnknown, ValueConversionError
+from cratepy.resources.work_budget import spend_work
+from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.types import intervals, parsing, shapes
 from cratepy.types.canonical_strings import json_text, jsonb_text, parse_jsonb
 from cratepy.types.data_types import (
@@ -58,6 +60,10 @@ from cratepy.types.written_times import explain_ambiguity
 #: The types for which casts remember whether their values have another form inside an object.
 KEY_TYPES_CACHED_MAX: Final = 1024
 
+#: The rough time for a character that a cast parses, and for an element or a key that it converts.
+_PARSED_CHAR_NS: Final = 32
+_ITEM_NS: Final = 500
+
 _OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
 #: A cast to one of these kinds can make a large value of a small one.
 _MAY_PAD: Final = frozenset({TypeKind.CHARACTER, TypeKind.BIT, TypeKind.ARRAY})
@@ -76,7 +82,10 @@ def convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool
     """
     if value is None or source == target:
         return value
+    end_if_abandoned()  # An array may have millions of elements.
     try:
+        if type(value) is list or type(value) is dict:
+            spend_work(_ITEM_NS * len(value))
         if target.kind in _MAY_PAD or (type(value) is str and len(value) >= limits.LARGE_VALUE_BYTES):
             _check_size(value, source, target)
         return _convert(value, source, target, is_implicit)
@@ -92,7 +101,9 @@ def convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool
 
 
 def _check_size(value: Any, source: DataType, target: DataType) -> None:
-    """Raise CircuitBreaking if the result of a cast would need too much memory."""
+    """Raise CircuitBreaking if the result of a cast would need too much memory, and announce its parsing."""
+    if type(value) is str and target.kind not in CHARACTER_KINDS:
+        spend_work(_PARSED_CHAR_NS * len(value))
     size, work = cast_bytes(value, target)
     if size + work >= limits.LARGE_VALUE_BYTES:
         given = len(value) if isinstance(value, str) else 0

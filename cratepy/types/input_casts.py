@@ -27,6 +27,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, ValueConversionError
+from cratepy.resources.work_budget import spend_work
+from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.types import lazy_compute as pc
 from cratepy.types import parsing
 from cratepy.types.array_casts import Kernel
@@ -43,6 +45,8 @@ _NESTED_KINDS: Final[dict[type, frozenset[TypeKind]]] = {
     list: frozenset({TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, TypeKind.OIDVECTOR}),
     dict: frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE}),
 }
+#: The rough time for reading one element of an array.
+_ELEMENT_NS: Final = 500
 #: What Arrow raises for a Python value that does not fit an array.
 ARROW_ERRORS: Final = (pa.ArrowException, OverflowError, ValueError)
 
@@ -69,6 +73,7 @@ def read_argument(value: Any, data_type: DataType) -> Any:
 
     A string may have the spellings that only parameters have. An object is not looked into.
     """
+    end_if_abandoned()  # This may be one of millions of elements.
     kind = data_type.kind
     if value is None or kind == TypeKind.UNDEFINED:
         return value
@@ -88,6 +93,7 @@ def read_argument(value: Any, data_type: DataType) -> Any:
         if kinds == {int} and element.is_integer:
             _convert_item([min(value), max(value)], data_type)  # This checks the range of all.
             return value
+        spend_work(_ELEMENT_NS * len(value))
         return [read_argument(item, element) for item in value]
     if kind == TypeKind.GEO_POINT and type(value) is list and None in value:
         return convert_raw(value, data_type)

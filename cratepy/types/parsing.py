@@ -17,6 +17,8 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import DatetimeOverflow, RowOverflow
+from cratepy.resources.work_budget import spend_work
+from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.support.decoders import make_json_decoder
 from cratepy.types import intervals
 from cratepy.types.canonical_strings import parse_time_of_day
@@ -31,6 +33,12 @@ from cratepy.types.temporal import (
 )
 from cratepy.types.time_zones import OFFSET_MAX_S, TimeZone, find_zone_or_abbreviation, offset_text
 from cratepy.types.written_times import split_written_time, to_iso_timestamp
+
+#: The longest text of an interval. The patterns that prepare it hold the interpreter's lock for their whole search.
+INTERVAL_TEXT_CHARS_MAX: Final = 128 * limits.KIB
+#: The rough time for a character of an interval, and for an element of an array in PostgreSQL's syntax.
+_INTERVAL_CHAR_NS: Final = 300
+_ARRAY_ITEM_NS: Final = 1_000
 
 _decode_point: Final = make_json_decoder(tuple[float | None, float | None]).decode
 _decode_list: Final = make_json_decoder(list[Any]).decode
@@ -332,6 +340,9 @@ def parse_interval_fields(text: str) -> list[int]:
     It may be in the format of standard SQL (``1-2 3 4:05:06``), PostgreSQL (``1 year 2 mons``) or ISO 8601
     (``P1Y2M3DT4H``). A fraction of a month or a day is carried down, and the time is rounded to microseconds.
     """
+    if len(text) > INTERVAL_TEXT_CHARS_MAX:
+        raise DatetimeOverflow(f"The text of an interval may have at most {INTERVAL_TEXT_CHARS_MAX} characters")
+    spend_work(_INTERVAL_CHAR_NS * len(text))
     bare = text.strip()
     period = _PERIOD.fullmatch(bare) or _EXTENDED_PERIOD.fullmatch(bare) or _BASIC_PERIOD.fullmatch(bare)
     if period is not None:
@@ -481,6 +492,8 @@ def _parse_array_items(text: str, position: int, depth: int, plain_item: re.Patt
     if text.startswith("}", position):
         return position + 1, items
     while True:
+        end_if_abandoned()
+        spend_work(_ARRAY_ITEM_NS)
         item: Any
         if text.startswith("{", position):
             position, item = _parse_array_items(text, position, depth + 1, plain_item)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import sys
+import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -79,20 +80,21 @@ CONTENTIONS = {
 
 @dataclass(slots=True)
 class Work:
-    """The calls, the resumed tasks and the rounds of loops in the product's code, on all threads."""
+    """The calls, the resumed tasks and the rounds of loops in the product's code."""
 
     steps: int = 0
 
 
 @contextmanager
-def count_work() -> Iterator[Work]:
+def count_work(*, is_loop_only: bool = False) -> Iterator[Work]:
+    loop = threading.get_ident()
     work, monitoring = Work(), sys.monitoring
     events = monitoring.events.PY_START, monitoring.events.PY_RESUME, monitoring.events.JUMP
 
     def count(code: CodeType, *_: int) -> object:
         if not code.co_filename.startswith(_PACKAGE):
             return monitoring.DISABLE
-        work.steps += 1
+        work.steps += not is_loop_only or threading.get_ident() == loop
         return None
 
     monitoring.use_tool_id(_TOOL_ID, "contention")

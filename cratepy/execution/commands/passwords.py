@@ -13,6 +13,7 @@ from cratepy import limits
 from cratepy.errors import VersionConflict
 from cratepy.execution.commands.statements import run_command
 from cratepy.execution.results import Result
+from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.model.catalog.passwords import make_verifier
 from cratepy.model.cluster.commands import AlterRole, CreateRole, CreateToken
 from cratepy.model.plan.expressions import Expression
@@ -45,7 +46,8 @@ async def run_role_command(
         return Result(columns=compiled.columns, rows=[(secret,)], rowcount=1)
     if plan.password is not None:
         assert isinstance(command, CreateRole | AlterRole)
-        if (password := value_of(plan.password, context)) is not None:
+        password = await compute_inline_or_in_thread(context, value_of, plan.password, context)
+        if password is not None:
             return await _submit_with_verifier(command, password, cluster)
         if isinstance(command, AlterRole):
             command = replace(command, password="")

@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy.execution.engine.constants import compute_constants
+from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.plans import QueryPlan, StatementContext
@@ -25,7 +26,7 @@ _SLEEP: Final = "pg_sleep"
 _WITHOUT_CALLS: Final = frozenset({str, int, bool, NoneType, DataType, OutputColumn, Column, Literal})
 
 
-def count_sleep_seconds(plan: QueryPlan, context: StatementContext) -> float:
+async def count_sleep_seconds(plan: QueryPlan, context: StatementContext) -> float:
     """Return the total seconds that the plan's ``pg_sleep`` calls with constant arguments ask for, or 0.
 
     Each call counts once, whatever the number of rows. NULL and negative arguments count as 0.
@@ -33,7 +34,8 @@ def count_sleep_seconds(plan: QueryPlan, context: StatementContext) -> float:
     arguments = derive(plan, _find_sleeps)
     if not arguments:
         return 0.0
-    return sum(max(value, 0.0) for value in compute_constants(arguments, context) if value is not None)
+    values = await compute_inline_or_in_thread(context, compute_constants, arguments, context)
+    return sum(max(value, 0.0) for value in values if value is not None)
 
 
 def _find_sleeps(plan: QueryPlan) -> list[Expression]:

@@ -57,6 +57,7 @@ from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.sources import resolve_shards
 from cratepy.execution.scan.table_counts import TableCounts
+from cratepy.execution.slow_constants import compute_slow_constants
 from cratepy.execution.writes.progress import WriteProgress
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.hidden_values import hide_values_of_views
@@ -167,7 +168,8 @@ class QueryRunner:
                     plan, context = await self._run_subplans(job, plan, context, state_version, materialized)
                 if may_refresh:  # The other nodes must know of a copy that the refresh has left out.
                     state_version = self._cluster.state.version
-                sleep_s = count_sleep_seconds(plan, context)
+                await compute_slow_constants(plan, context)
+                sleep_s = await count_sleep_seconds(plan, context)
                 if sleep_s > 0:
                     await trio.sleep(sleep_s)
                 result = OperatorResult(rows=await self._read_directly(plan, context))
@@ -295,6 +297,7 @@ class QueryRunner:
                 raise
             materialized.clear()
             return await self._run_subplans(job, plan.subplans[-1].plan, context, state_version, materialized)
+        await compute_slow_constants(plan, context)
         fetch = partial(self._fetch_inputs, execute, materialized, state_version=state_version)
         plan = await self._freshness.prepare_query(plan, context, fetch)
         if plan.lookups is not None:

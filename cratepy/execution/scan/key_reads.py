@@ -24,6 +24,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.local_operators import run_operators
 from cratepy.execution.rows.executor import RowInput, try_run_in_python
 from cratepy.execution.scan.row_reader import Row, RowReader
+from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.partitions import all_shard_keys, has_cold_partitions, resolve_shard_key, shard_key_of_id
@@ -208,7 +209,11 @@ class KeyReads:
         if max(count, len(key_values)) > limits.NESTED_KEY_READS_MAX:
             return None
         is_quick = 0 < count <= limits.GET_INLINE_KEYS and not context.calls_user_functions
-        keys = evaluate() if is_quick else await run_in_thread(evaluate)
+        keys = await (
+            compute_inline_or_in_thread(context, evaluate)
+            if is_quick
+            else run_in_thread(evaluate, abandon_on_cancel=True)
+        )
         if keys is None or len(keys.ids) > limits.PRIMARY_KEY_GETS_MAX:  # An id may have to be sought in every shard.
             return None
         keys = self._skip_closed(prepared.definition, keys)

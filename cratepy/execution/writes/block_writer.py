@@ -61,6 +61,7 @@ from cratepy.model.plan.plans import PRIMARY_KEY, StatementContext
 from cratepy.model.plan.transactions import LockMode
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, take_path
 from cratepy.resources.scheduler import TableThreads
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_stoppable
 from cratepy.storage.head.series_keys import SeriesIds
@@ -172,7 +173,7 @@ class BlockWriter:
             started: StartedWrite | None = None
             try:
                 if is_small and may_inline and not context.calls_user_functions and not layout.has_costly_analyzers:
-                    grown = fill()
+                    grown = WorkBudget().run(fill)
                 elif starts_write:
                     work = partial(self._fill_and_start_write, fill, program, block, only_if_new=only_if_new)
                     grown, started = await run_stoppable(work, limiter=self._threads.for_table(program.table))
@@ -180,6 +181,9 @@ class BlockWriter:
                     grown = await run_stoppable(fill, limiter=self._threads.for_table(program.table))
             except SequenceValuesNeeded as lacking:
                 wanted = lacking.counts
+                continue
+            except NeedsWorkerThread:  # The few rows have large values. The next round begins with an empty block.
+                may_inline = False
                 continue
             if not grown:
                 if started is None:

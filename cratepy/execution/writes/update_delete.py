@@ -37,6 +37,7 @@ from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.column_values import evaluate_constants, to_storage_array
 from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result
 from cratepy.execution.scan.table_counts import TableCounts
+from cratepy.execution.slow_constants import compute_slow_constants
 from cratepy.execution.writes.batched_changes import BatchedChanges, explain_later_writes
 from cratepy.execution.writes.bulk_rows import bulk_values
 from cratepy.execution.writes.followed_rows import FollowedRows, keep_rows
@@ -122,6 +123,7 @@ class UpdateDeleteExecutor:
         """
         reader = plan.table, self._cluster.state, context.user
         with hiding_values(*reader), WriteProgress(self._services, plan) as progress:
+            await compute_slow_constants(plan.find, context)
             if (answer := await try_single_row_write(lambda: self._singles.begin(plan, context))) is not None:
                 return result_of_answer(plan.returning, answer)
             if isinstance(plan, UpdatePlan):
@@ -536,7 +538,8 @@ class UpdateDeleteExecutor:
             items = await run(self.change, plan, context, parameter_rows, stops_at_error=stops_at_error)
             return _mark_missing_keys(plan, items, context, parameter_rows)
         # A key that contains NULL matches nothing, and gets an id that no row has.
-        ids, shards = self._services.key_reads.keys_of_rows(plan.find, context, parameter_rows)
+        list_keys = self._services.key_reads.keys_of_rows
+        ids, shards = await compute_inline_or_in_thread(context, list_keys, plan.find, context, parameter_rows)
         layout = self._services.layout_of(plan)
         candidates = Candidates(definition=layout.definition, ids=ids, shards=shards)
         if isinstance(plan, DeletePlan):

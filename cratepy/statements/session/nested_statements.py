@@ -47,6 +47,7 @@ from cratepy.model.plan.plans import (
     ExecutePlan,
     PreparePlan,
     ScriptPlan,
+    StatementContext,
 )
 from cratepy.sql.analyze.expression.coercion import to_exact_numeric
 from cratepy.statements.session.orphans import check_no_orphans
@@ -106,6 +107,14 @@ async def execute(session: Session, compiled: CompiledStatement, parameters: Seq
     plan = compiled.plan
     assert isinstance(plan, ExecutePlan)
     inner, context = await _compile_prepared(session, plan), session.make_context(compiled, parameters)
+    convert = partial(_convert_arguments, session, plan, inner, context)
+    return await session.execute(inner, await session.convert_parameters(compiled.text, convert))
+
+
+def _convert_arguments(
+    session: Session, plan: ExecutePlan, inner: CompiledStatement, context: StatementContext
+) -> list[Any]:
+    """Evaluate the arguments of EXECUTE, and cast them to the types of the prepared statement's parameters."""
     values = []
     for number, (given, wanted) in enumerate(zip(plan.arguments, inner.parameter_types, strict=True), 1):
         if number - 1 in inner.raw_parameters and number > session.prepared[plan.name].declared_count:
@@ -118,7 +127,7 @@ async def execute(session: Session, compiled: CompiledStatement, parameters: Seq
         if session.settings.is_postgres and innermost(exact.type) == TEXT:
             value = spell_digit_times(value, wanted)
         values.append(convert_in_zone(value, exact.type, wanted, session.settings.zone, is_implicit=True))
-    return await session.execute(inner, values)
+    return values
 
 
 async def run_script(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:

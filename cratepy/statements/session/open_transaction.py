@@ -316,6 +316,7 @@ class OpenTransaction:
         self.expects_statements = False
         self._savepoints.clear()
         self._session.transaction_block = TransactionBlock()
+        self._session.settings.count_savepoints(0)
 
     async def commit_early(self, table_uuids: Collection[str], description: str, *, commits_ddl: bool = False) -> None:
         """Commit the writes so far to some tables and partitions. The rest of the transaction goes on.

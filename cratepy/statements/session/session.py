@@ -376,7 +376,9 @@ class Session:
         self.started_ms = services.clock.wall_ms()
         self.last_statement = ""
         self.last_job_id: str | None = None
-        self.settings = SessionSettings(has_styles=protocol != "http")
+        self.settings = SessionSettings(
+            has_styles=protocol != "http", memory=KeptMemory(services.client_memory, self.login_user)
+        )
         #: ``I`` idle, ``T`` in a transaction block, ``E`` in a failed one.
         self.transaction_status = "I"
         self.cursors: dict[str, Cursor] = {}
@@ -500,6 +502,7 @@ class Session:
             self.transaction.check_cluster()
         if name in TRIGRAM_THRESHOLDS and value is not None and self.settings.has_postgres_profile:
             read_threshold(name, format_value(value))  # Other sessions accept any value, as earlier releases did.
+        self.settings.reserve(name, value, is_local=is_local)
         self.remember_settings()
         if name in (ISOLATION, TRANSACTION_READ_ONLY):
             self.transaction.check_mode(name, None if value is None else format_value(value))
@@ -1238,6 +1241,7 @@ class Session:
         self.end_dump()
         self.prepared_memory.hold(0)
         self.routine_memory.hold(0)
+        self.settings.release_memory()
         await self.close_cursors()
 
     def get_result_columns(self, compiled: CompiledStatement) -> tuple[OutputColumn, ...] | None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -82,7 +83,9 @@ async def _set(session: Session, compiled: CompiledStatement, parameters: Sequen
     for name, expression in plan.values:
         grouped.setdefault(name, []).append(expression)
     for name, expressions in grouped.items():
-        values = [None if e is None else _evaluate_constant(session, e, compiled, parameters) for e in expressions]
+        values = [
+            None if e is None else await _evaluate_constant(session, e, compiled, parameters) for e in expressions
+        ]
         if name.lower() == ROLE and values[0] is None and expressions[0] is not None:
             # A program whose variable is unset must not go on with all its privileges.
             raise SQLParseError("The role cannot be NULL. Use SET ROLE NONE to leave a role")
@@ -92,7 +95,7 @@ async def _set(session: Session, compiled: CompiledStatement, parameters: Sequen
     return Result(rowcount=0, notices=tuple(notices), warnings=warnings)
 
 
-def _evaluate_constant(
+async def _evaluate_constant(
     session: Session, expression: Expression, compiled: CompiledStatement, parameters: Sequence[Any]
 ) -> Any:
     """Evaluate the value expression of a SET statement. A cast of a literal gives the literal's value, uncast."""
@@ -104,7 +107,8 @@ def _evaluate_constant(
         raise UnsupportedFeature("SET takes constants only")
     context = session.make_context(compiled, parameters)
     session.finish()
-    return session.services.constant_values([expression], context)[0]
+    compute = partial(session.services.constant_values, [expression], context)
+    return (await session.convert_parameters(compiled.text, compute))[0]
 
 
 async def _reset(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:

@@ -7,14 +7,14 @@ set. The behaviour follows captured output of CrateDB's SessionSettingRegistry.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
 import msgspec
 
-from cratepy import POSTGRES_VERSION
-from cratepy.errors import SettingUnknown, UnsupportedFeature, suggest_name
+from cratepy import POSTGRES_VERSION, limits
+from cratepy.errors import SettingsTooLarge, SettingUnknown, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, DEFAULT_SEARCH_PATH, PUBLIC_SCHEMA
 from cratepy.model.catalog.schema import SettingValue
@@ -68,10 +68,18 @@ from cratepy.model.settings.session_values import (
     split_search_path,
 )
 from cratepy.protocols.postgres.styles import Styles
+from cratepy.statements.client_memory import KeptMemory
 from cratepy.types.time_zones import UTC, TimeZone, parse_zone_setting, session_zone
+from cratepy.types.value_sizes import OBJECT_BYTES, value_bytes
 
 #: Settings one session keeps, known and unknown ones.
 SESSION_SETTINGS_MAX: Final = 512
+#: Their names and values together, including the values that SET LOCAL hides. Each statement sends them along.
+SESSION_SETTINGS_BYTES_MAX: Final = limits.MIB
+#: The earlier settings that the savepoints of a transaction block keep.
+SAVEPOINT_SETTINGS_BYTES_MAX: Final = 16 * limits.MIB
+#: Settings up to this size are a part of what any session takes. Larger ones count against the user's share.
+_UNCOUNTED_BYTES: Final = 16 * limits.KIB
 #: The characters of a setting's value that a new PostgreSQL session is told. libpq gives up at 30,000 bytes.
 REPORTED_SETTING_CHARS_MAX: Final = 7_000
 #: pg_dump, and the script that it writes, first empty the search path and then set one of these.
@@ -107,14 +115,26 @@ class SettingsSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     #: True if a ROLLBACK also undoes a plain SET or RESET, as in PostgreSQL.
     undoes_all: bool
 
+    def count_bytes_beyond(self, earlier: SettingsSnapshot | None) -> int:
+        """Estimate the memory that this snapshot takes, apart from the values that it shares with an earlier one."""
+        if earlier is self:
+            return 0
+        shared = (
+            set() if earlier is None else {*map(id, earlier.values.values()), *map(id, earlier.overridden.values())}
+        )
+        entries = [*self.values.items(), *self.overridden.items()]
+        return OBJECT_BYTES * len(entries) + _count_bytes(entry for entry in entries if id(entry[1]) not in shared)
+
 
 class SessionSettings:
     """The settings of one session, by lower-case name. Only values that were set are stored."""
 
-    def __init__(self, *, has_styles: bool = False) -> None:
+    def __init__(self, *, has_styles: bool = False, memory: KeptMemory | None = None) -> None:
         """Create default settings. ``has_styles`` is True if the protocol formats times according to DateStyle and
-        IntervalStyle.
+        IntervalStyle. Large settings are counted in ``memory``.
         """
+        self._memory = memory
+        self._savepoint_bytes = 0
         self._has_styles = has_styles
         #: The date and interval styles and the time zone of output, or None for the defaults.
         self.styles: Styles | None = None
@@ -215,6 +235,49 @@ class SessionSettings:
         self._on_change()
         return notice
 
+    def reserve(self, name: str, value: Any, *, is_local: bool) -> None:
+        """Call this before a client changes a setting. Raises SettingsTooLarge or TooManyRequests."""
+        if value is None:
+            return
+        before = self._count_own_bytes()
+        size = before + _count_bytes([(name, format_value(value))])
+        if name in self._values and (not is_local or name in self._overridden):
+            size -= _count_bytes([(name, self._values[name])])
+        if size > max(before, SESSION_SETTINGS_BYTES_MAX):
+            raise SettingsTooLarge(
+                f"The settings of the session would take {size} bytes, more than the limit of "
+                f"{SESSION_SETTINGS_BYTES_MAX} bytes"
+            )
+        self._grow(size + self._savepoint_bytes)
+
+    def count_savepoints(self, size_bytes: int) -> None:
+        """Note how much the snapshots of savepoints keep. If that is more than before, it may raise like `reserve`."""
+        if size_bytes > SAVEPOINT_SETTINGS_BYTES_MAX:
+            raise SettingsTooLarge(
+                f"The savepoints would keep {size_bytes} bytes of earlier settings, more than the limit of "
+                f"{SAVEPOINT_SETTINGS_BYTES_MAX} bytes. Release some."
+            )
+        if size_bytes > self._savepoint_bytes:
+            self._grow(self._count_own_bytes() + size_bytes)
+        self._savepoint_bytes = size_bytes
+        self._recount()
+
+    def release_memory(self) -> None:
+        """Stop counting the settings, because the session has ended."""
+        if self._memory is not None:
+            self._memory.hold(0)
+
+    def _count_own_bytes(self) -> int:
+        return _count_bytes(self._values.items()) + _count_bytes(self._overridden.items())
+
+    def _grow(self, size_bytes: int) -> None:
+        if self._memory is not None and size_bytes > _UNCOUNTED_BYTES:
+            self._memory.grow(size_bytes)
+
+    def _recount(self) -> None:
+        if self._memory is not None and self._memory.size_bytes:
+            self._memory.hold(self._count_own_bytes() + self._savepoint_bytes)
+
     def apply_user_settings(self, stored: Mapping[str, SettingValue]) -> None:
         """Set the stored settings of a user. Invalid ones are ignored, and so are styles if the protocol has none."""
         for name, value in read_user_settings(stored).items():
@@ -254,6 +317,7 @@ class SessionSettings:
         self._has_empty_search_path &= name.lower() != "search_path"  # A dump empties it for the whole session.
         changed = (key for key in before | self._values if before.get(key) != self._values.get(key))
         self._overridden = {key: before.get(key) for key in changed} | hidden
+        self._recount()
         return notice
 
     def end_local(self) -> None:
@@ -468,6 +532,7 @@ class SessionSettings:
     def _on_change(self) -> None:
         """Increase ``version`` and recompute everything that is derived from the settings."""
         self.version += 1
+        self._recount()
         self.has_postgres_profile = self._values.get(PROFILE) == POSTGRES
         given = (POSTGRES_PROFILE if self.has_postgres_profile else {}) | self._values
         self.is_postgres = given.get(COMPATIBILITY) == POSTGRES
@@ -506,6 +571,10 @@ class SessionSettings:
         self.statement_timeout_s = read_timeout_s(given.get("statement_timeout"))
         self.lock_timeout_s = read_timeout_s(given.get(LOCK_TIMEOUT))
         self.idle_block_timeout_s = read_timeout_s(given.get(IDLE_BLOCK_TIMEOUT))
+
+
+def _count_bytes(entries: Iterable[tuple[str, str | None]]) -> int:
+    return sum(value_bytes(name) + value_bytes(text) for name, text in entries)
 
 
 def _parse_search_path(text: str | None) -> tuple[str, ...]:

@@ -44,6 +44,8 @@ class TransactionBlock:
         self.savepoints: list[tuple[str | None, int]] = []
         #: The settings at BEGIN and at each savepoint, by depth. A session that was saved and restored lacks them.
         self.settings: dict[int, SettingsSnapshot] = {}
+        #: The bytes that the savepoints up to each depth keep in those.
+        self.settings_bytes: dict[int, int] = {}
         #: The names of what was changed, each with the number of its last change.
         self._changed: dict[str, int] = {}
         #: The same for failed statements, which may have written some of their rows.

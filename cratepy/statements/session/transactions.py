@@ -200,17 +200,36 @@ def _change_block(session: Session, plan: TransactionPlan, left: Sequence[str] =
         case "savepoint":
             if len(block.savepoints) >= SAVEPOINTS_MAX:
                 raise TooManyRequests(f"A transaction block has at most {SAVEPOINTS_MAX} savepoints")
+            _keep_settings(session)
             session.transaction.set_savepoint(len(block.savepoints))
             block.savepoints.append((plan.name, block.change_count))
             session.roles.save(depth=len(block.savepoints))
-            block.settings[len(block.savepoints)] = session.settings.take_snapshot()
         case "release":
-            del block.savepoints[block.find_savepoint(plan.name) :]
+            _drop_savepoints(session, kept_count=block.find_savepoint(plan.name))
         case "rollback_to":
-            del block.savepoints[block.find_savepoint(plan.name) + 1 :]
+            _drop_savepoints(session, kept_count=block.find_savepoint(plan.name) + 1)
             session.transaction_status = "T"
             return _roll_back(session, depth=len(block.savepoints), since=block.savepoints[-1][1], left=left)
     return None
+
+
+def _keep_settings(session: Session) -> None:
+    """Keep the current settings for the next savepoint. Raises SettingsTooLarge or TooManyRequests."""
+    block, snapshot = session.transaction_block, session.settings.take_snapshot()
+    depth = len(block.savepoints)
+    size_bytes = block.settings_bytes.get(depth, 0) + snapshot.count_bytes_beyond(block.settings.get(depth))
+    session.settings.count_savepoints(size_bytes)
+    block.settings[depth + 1], block.settings_bytes[depth + 1] = snapshot, size_bytes
+
+
+def _drop_savepoints(session: Session, *, kept_count: int) -> None:
+    """Forget the later savepoints and their settings."""
+    block = session.transaction_block
+    for depth in range(kept_count + 1, len(block.savepoints) + 1):
+        block.settings.pop(depth, None)
+        block.settings_bytes.pop(depth, None)
+    del block.savepoints[kept_count:]
+    session.settings.count_savepoints(block.settings_bytes.get(kept_count, 0))
 
 
 def _set_isolation(session: Session, plan: TransactionPlan) -> None:

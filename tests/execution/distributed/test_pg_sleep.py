@@ -31,16 +31,16 @@ def plan(*sleeps: Call) -> QueryPlan:
 def test_constant_sleeps_add_up_wherever_they_occur() -> None:
     context = statement("n1", parameters=(2.5,))
     one = plan(sleep(Literal(1.0, DOUBLE)), sleep(Parameter(0, DOUBLE)), sleep(Literal(None, DOUBLE)))
-    assert count_sleep_seconds(one, context) == 3.5
-    assert count_sleep_seconds(one, statement("n1", parameters=(0.0,))) == 1.0
+    assert trio.run(count_sleep_seconds, one, context) == 3.5
+    assert trio.run(count_sleep_seconds, one, statement("n1", parameters=(0.0,))) == 1.0
     phase = Phase(id=0, nodes=("n1",), relation=Filter(scan(), sleep(Literal(2.0, DOUBLE))), output=None)
-    assert count_sleep_seconds(QueryPlan(phases=(phase,), columns=()), context) == 2.0
+    assert trio.run(count_sleep_seconds, QueryPlan(phases=(phase,), columns=()), context) == 2.0
 
 
 def test_negative_times_and_columns_do_not_wait() -> None:
-    assert count_sleep_seconds(plan(sleep(Literal(-5.0, DOUBLE))), statement("n1")) == 0
-    assert count_sleep_seconds(plan(sleep(Column(1, "a", DOUBLE))), statement("n1")) == 0
-    assert count_sleep_seconds(plan(Call("f", (Literal(1, BIGINT),), BIGINT)), statement("n1")) == 0
+    assert trio.run(count_sleep_seconds, plan(sleep(Literal(-5.0, DOUBLE))), statement("n1")) == 0
+    assert trio.run(count_sleep_seconds, plan(sleep(Column(1, "a", DOUBLE))), statement("n1")) == 0
+    assert trio.run(count_sleep_seconds, plan(Call("f", (Literal(1, BIGINT),), BIGINT)), statement("n1")) == 0
 
 
 def test_a_sleeping_statement_is_listed_and_can_be_killed(tmp_path: Path) -> None:

@@ -23,6 +23,7 @@ from cratepy.execution.rows.arrays.vectors import (
     to_array,
 )
 from cratepy.execution.rows.executor import NeedsEngine
+from cratepy.functions.call_costs import announce_call
 from cratepy.functions.evaluate import row_function
 from cratepy.functions.kernel_utils import PartialResult
 from cratepy.functions.registry import declaration_of
@@ -117,6 +118,7 @@ def find_row_function(expression: Call | Cast) -> ComputeRows:
         leading, takes_null = (context,) if declaration.takes_context else (), declaration.takes_null
         for row in zip(*inputs, strict=False):  # A constant is an endless input.
             end_if_abandoned()
+            announce_call(declaration, row)
             yield compute(*leading, *row) if takes_null or None not in row else None
 
     return compute_rows
