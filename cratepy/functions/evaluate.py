@@ -67,9 +67,9 @@ class KnownConstants:
 
     def has(self, expression: Expression, context: StatementContext) -> bool:
         """Return True if the expression was evaluated for the values that this context has."""
-        own = self.context
-        is_same = own.job_id == context.job_id and own.parameters is context.parameters
-        return is_same and id(expression) in self.outcomes and own.subquery_values == context.subquery_values
+        earlier = self.context
+        is_same = earlier.job_id == context.job_id and earlier.parameters is context.parameters
+        return is_same and id(expression) in self.outcomes and earlier.subquery_values == context.subquery_values
 
     def get_value(self, expression: Expression) -> Any:
         """Return the value of an expression, or raise its error."""
