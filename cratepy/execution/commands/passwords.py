@@ -12,8 +12,8 @@ import trio
 from cratepy import limits
 from cratepy.errors import VersionConflict
 from cratepy.execution.commands.statements import run_command
+from cratepy.execution.inline_work import compute_inline_or_in_thread
 from cratepy.execution.results import Result
-from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.model.catalog.passwords import make_verifier
 from cratepy.model.cluster.commands import AlterRole, CreateRole, CreateToken
 from cratepy.model.plan.expressions import Expression

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy.execution.engine.constants import compute_constants
-from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
+from cratepy.execution.inline_work import compute_inline_or_in_thread
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.plans import QueryPlan, StatementContext

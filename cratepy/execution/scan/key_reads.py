@@ -21,10 +21,10 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, PartitionUnknown, RelationUnknown, StaleRouting, UnsupportedFeature
 from cratepy.execution.column_values import all_exact, evaluate_constants
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.inline_work import compute_inline_or_in_thread
 from cratepy.execution.local_operators import run_operators
 from cratepy.execution.rows.executor import RowInput, try_run_in_python
 from cratepy.execution.scan.row_reader import Row, RowReader
-from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.partitions import all_shard_keys, has_cold_partitions, resolve_shard_key, shard_key_of_id

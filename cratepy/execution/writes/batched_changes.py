@@ -33,6 +33,7 @@ from cratepy import limits
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, StaleRouting, TooManyRequests, VersionConflict
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.inline_work import compute_inline_or_in_thread
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.scan.row_reader import Row
 from cratepy.execution.writes.inserts import execute_one_by_one
@@ -48,7 +49,6 @@ from cratepy.execution.writes.rows.key_change import (
     find_key_change,
 )
 from cratepy.execution.writes.rows.program import update_changes
-from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.single_changes import HAS_OLDER_NODES

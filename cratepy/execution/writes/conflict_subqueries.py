@@ -9,9 +9,9 @@ import pyarrow as pa
 
 from cratepy.errors import ShardUnavailable, StaleRouting
 from cratepy.execution.column_values import to_storage_array
+from cratepy.execution.inline_work import compute_inline_or_in_thread
 from cratepy.execution.results import RunQuery
 from cratepy.execution.writes.rows.program import Changes
-from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.model.plan.plans import StatementContext
 from cratepy.types.arrow import from_arrow
 

@@ -25,6 +25,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError, DuplicateKey, Fault, SequenceExhausted, StaleRouting
 from cratepy.execution.batches import batch_bytes
+from cratepy.execution.inline_work import compute_inline_or_in_thread
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, NEEDS_CONVERSION, UnnestedArrays, as_unnested_arrays
 from cratepy.execution.writes.block_writer import (
@@ -51,7 +52,6 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.rows.program import WriteProgram, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
-from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS, SingleRowChanges, count_unless_refused
 from cratepy.execution.writes.unique_conflicts import DUPLICATE_KEY_MESSAGE, may_upsert_change_keys

@@ -28,6 +28,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.execution.bound_statement import RowWrite
+from cratepy.execution.inline_work import compute_inline_or_in_thread
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import first_error
 from cratepy.execution.writes.followed_rows import FollowedRows
@@ -36,7 +37,6 @@ from cratepy.execution.writes.replaced_tables import restart_if_replaced
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.row_moves import PendingMoves
 from cratepy.execution.writes.rows.column_changes import restart_if_widened
-from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.services import WriteServices
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, QueryPlan, StatementContext
 from cratepy.resources.batch_gate import MergeWait

@@ -35,6 +35,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.column_values import evaluate_constants, to_storage_array
+from cratepy.execution.inline_work import compute_inline_or_in_thread
 from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result
 from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.slow_constants import compute_slow_constants
@@ -60,7 +61,7 @@ from cratepy.execution.writes.rows.column_changes import has_widened
 from cratepy.execution.writes.rows.key_change import find_single_key
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.program import update_changes
-from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, try_returning
+from cratepy.execution.writes.rows.row_expressions import try_returning
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key

@@ -37,6 +37,7 @@ from cratepy import limits
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CircuitBreaking, CrateError, OutcomeUnknown, ShardUnavailable, StaleRouting, VersionConflict
 from cratepy.execution.column_values import column_of_values
+from cratepy.execution.inline_work import compute_inline_or_in_thread
 from cratepy.execution.scan.column_reads import read_local_columns
 from cratepy.execution.scan.row_reader import Row
 from cratepy.execution.sequences import Sequences
@@ -51,7 +52,7 @@ from cratepy.execution.writes.rows.assignments import apply_changes
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
-from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, evaluate
+from cratepy.execution.writes.rows.row_expressions import evaluate
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.services import WriteServices
 from cratepy.execution.writes.unique_conflicts import list_still_conflicting, make_key_error, make_update_rule

@@ -6,8 +6,7 @@ A batch that fails is bisected until the failing rows are isolated, so that each
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 import pyarrow as pa
@@ -25,28 +24,12 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns, replace_subexpressions, subexpressions
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
-from cratepy.runtime.tasks import run_in_thread
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import is_undetermined
 from cratepy.types.memory_checks import reserve
 
 #: The ids of the items that :func:`try_returning` makes, which lie above those of all columns.
 _TRIED_IDS: Final = 3 << 29
-
-
-async def compute_inline_or_in_thread[*Arguments, Result](
-    context: StatementContext, compute: Callable[[*Arguments], Result], *arguments: *Arguments
-) -> Result:
-    """Call ``compute`` on the event loop, or on a thread for user-defined functions and large values.
-
-    With large values it is called a second time, so it must be safe to repeat. If the caller is cancelled, the thread
-    is abandoned, and ends at its next call of a SQL function.
-    """
-    if not context.calls_user_functions:
-        with contextlib.suppress(NeedsWorkerThread):
-            return WorkBudget().run(compute, *arguments)
-    return await run_in_thread(compute, *arguments, abandon_on_cancel=True)
 
 
 def is_deterministic(expression: Expression) -> bool:
