@@ -11,6 +11,7 @@ from cratepy.storage.buffer.buffered_segment import LiveRange
 from cratepy.storage.core.idle_state import IdleState, describe_segment
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.operations import SegmentStats, ShardStats
+from cratepy.storage.read.lookup import ShardState
 
 
 def shard_stats(core: ShardCore) -> ShardStats:
@@ -28,8 +29,11 @@ def shard_stats(core: ShardCore) -> ShardStats:
             segments = (*segments, _describe_buffer(core, state.ranges))
         buffers = [buffer for buffer in (state.active, state.frozen) if buffer is not None]
         buffered_rows = sum(buffer.row_count + buffer.head_row_count for buffer in buffers)
+    docs = sum(segment.rows - segment.deleted for segment in segments)
+    if not isinstance(state, IdleState) and core.has_unrefreshed_changes and not core.layout.may_lag:
+        docs = _count_latest_rows(state)
     return ShardStats(
-        docs=sum(segment.rows - segment.deleted for segment in segments),
+        docs=docs,
         deleted=sum(segment.deleted for segment in segments),
         size_bytes=sum(segment.size_bytes for segment in segments) + log.size_bytes,
         buffered_rows=buffered_rows,
@@ -57,6 +61,15 @@ def shard_stats(core: ShardCore) -> ShardStats:
         failure=core.health.failure,
         last_error=core.health.last_error,
     )
+
+
+def _count_latest_rows(state: ShardState) -> int:
+    """Return the number of live rows that a refresh would show."""
+    rows = sum(live.live_count for live in state.segments) - len(state.active.frozen_deletes)
+    for buffer in (state.active,) if state.frozen is None else (state.active, state.frozen):
+        rows += buffer.row_count + buffer.head_row_count - buffer.dead.union_cardinality(buffer.refreshed_dead)
+        rows -= sum(map(len, list(buffer.segment_deletes.values())))
+    return rows
 
 
 def _describe_buffer(core: ShardCore, ranges: Sequence[LiveRange]) -> SegmentStats:

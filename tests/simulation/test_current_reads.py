@@ -203,6 +203,23 @@ def test_only_a_search_builds_a_text_segment() -> None:
     run_script(script)
 
 
+def test_the_rows_of_a_shard_are_counted_without_a_refresh() -> None:
+    async def script(node) -> None:
+        await node.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT) CLUSTERED INTO 2 SHARDS")
+        for text, count in (
+            ("INSERT INTO t SELECT n, 0 FROM generate_series(1, 9) AS n", 9),
+            ("DELETE FROM t WHERE id = 1", 8),
+            ("OPTIMIZE TABLE t", 8),
+            ("UPDATE t SET n = 1 WHERE id IN (2, 3, 4)", 8),
+            ("DELETE FROM t WHERE id IN (4, 5)", 6),
+            ("DELETE FROM t WHERE n = 1", 4),
+        ):
+            await node.sql(text)
+            assert await fetch(node, "SELECT sum(num_docs) FROM sys.shards WHERE table_name = 't'") == [(count,)], text
+
+    run_script(script)
+
+
 def test_a_table_lags_only_while_it_sets_an_interval() -> None:
     async def script(first, second, _third) -> None:
         await _create_table(first, "WITH (refresh_interval = 600000)")
