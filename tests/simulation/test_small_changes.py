@@ -7,13 +7,13 @@ from typing import Any, Final
 from unittest import mock
 
 import pytest
-import trio
 
 from cratepy.errors import CrateError
 from cratepy.execution.scan.lookups import few_rows
 from cratepy.execution.writes.update_delete import UpdateDeleteExecutor
 from cratepy.execution.writes.updater import Updater
 from cratepy.execution.writes.write_service import WriteService
+from cratepy.shards.lifecycle import refresh
 from cratepy.storage.buffer import publishing
 from cratepy.storage.read import segment_indexes
 from cratepy.storage.shard import Shard
@@ -38,7 +38,6 @@ async def load(node: Process, rows: int) -> None:
     await node.sql("CREATE INDEX ON t (name)")
     await node.sql(_INSERT.format(rows - 1))
     await node.sql("OPTIMIZE TABLE t")
-    await trio.sleep(15)  # A write that meets a flush or a recovery reads its rows once more.
 
 
 @pytest.mark.parametrize(("nodes", "rows"), [(1, 600), (1, 9_000), (3, 600), (3, 9_000)])
@@ -64,6 +63,11 @@ def test_a_change_reads_only_its_rows(nodes: int, rows: int, monkeypatch: pytest
         assert len(await node.sql(f"SELECT n FROM t WHERE owner = {-10 - number}")) == 4
 
     async def script(node: Process, *_others: Process) -> None:
+        # The simulation flushes quiet shards within seconds, and a write that meets a flush reads its rows once more.
+        with mock.patch.object(refresh, "SHARD_INACTIVE_S", 300):
+            await measure(node)
+
+    async def measure(node: Process) -> None:
         await load(node, rows)
         for number in range(3):
             await change(node, number)
