@@ -50,6 +50,8 @@ from cratepy.plan_analysis.volatility import is_foldable
 
 #: A filter with more values of the routing column reads all shards. The values are hashed on the event loop.
 ROUTING_VALUES_MAX: Final = 256
+#: The parameters of a statement exclude no shards if one of them is an array with more elements.
+PRUNING_ELEMENTS_MAX: Final = 65_536
 #: What a phase reads in place of its exchange input: the relation of a merged phase, or the phase with this id.
 _Input = Relation | int
 #: For each table or partition that is still read, by uuid: the numbers of its needed shards, or None for all.
@@ -95,6 +97,8 @@ def prune_phases(
     Without a context, only literals count. With one, the phases must have been pruned by their literals already.
     The outcome is noted in the context, or else in ``paths``.
     """
+    if context is not None and _has_long_array(context):
+        return phases
     analyses = [derive(phase.relation, _analyze) for phase in phases]
     pruned = tuple(
         [
@@ -108,6 +112,11 @@ def prune_phases(
         # There is no node to drop and no phase to merge.
         return pruned
     return _merge_local_phases(_drop_idle_nodes(pruned, analyses), analyses)
+
+
+def _has_long_array(context: StatementContext) -> bool:
+    """Return True if pruning by the elements of a parameter would hold the event loop."""
+    return any(type(value) is list and len(value) > PRUNING_ELEMENTS_MAX for value in context.parameters)
 
 
 def keep_partitions(phases: tuple[Phase, ...], uuids: Container[str]) -> tuple[Phase, ...]:

@@ -27,7 +27,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, ValueConversionError
-from cratepy.resources.work_budget import spend_work
+from cratepy.resources.work_budget import leave_event_loop, spend_work
 from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.types import lazy_compute as pc
 from cratepy.types import parsing
@@ -38,6 +38,8 @@ from cratepy.types.casts import JSON_SCALAR_TYPES, convert, format_for_message, 
 from cratepy.types.data_types import CHARACTER_KINDS, JSON_TEXT_KINDS, REAL, TEXT, DataType, TypeKind, array_of
 from cratepy.types.registry import definition_of
 
+#: A parameter with more elements is converted on a thread.
+INLINE_PARAMETER_ELEMENTS_MAX: Final = 4_096
 #: The types whose function for reading the text of a parameter is kept.
 PARAMETER_READERS_CACHED_MAX: Final = 256
 #: The non-array kinds whose parameters may be JSON arrays or JSON objects.
@@ -63,6 +65,8 @@ def convert_parameter(value: Any, data_type: DataType) -> Any:
     """Convert a value like :func:`convert_raw`, unless it may be a SQL value already. A range is not checked then."""
     if type(value) in definition_of(data_type).value_types:
         return value
+    if type(value) is list and len(value) > INLINE_PARAMETER_ELEMENTS_MAX:
+        leave_event_loop()
     if type(value) is list and data_type.element is not None and has_time_form(data_type):
         return [convert_parameter(item, data_type.element) for item in value]
     return convert_raw(value, data_type)

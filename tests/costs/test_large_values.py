@@ -141,3 +141,22 @@ def test_a_cast_to_an_array_ends_when_its_statement_is_stopped(text):
 def test_the_text_of_an_interval_is_bounded():
     with pytest.raises(CrateError, match="at most 131072 characters"):
         convert("1 day " * 30_000, TEXT, INTERVAL)
+
+
+@pytest.mark.parametrize(
+    ("statement", "rows"),
+    [("SELECT n FROM parts WHERE p = ANY($1::int[])", [["2"]]), ("UPDATE lists SET items = $1 WHERE id = 1", [])],
+)
+def test_a_long_array_is_not_converted_on_the_event_loop(statement, rows):
+    elements = 70_000
+
+    async def script(world):
+        client = await connect(world, 0)
+        for text in (*_SETUP, "CREATE TABLE lists (id INT PRIMARY KEY, items INT[])", "INSERT INTO lists VALUES (1)"):
+            await client.query(text)
+        with count_work(is_loop_only=True) as work:
+            reply = await client.execute(statement, [["{" + ",".join(map(str, range(2, elements))) + "}"]])
+        assert reply.rows == rows
+        assert work.steps < elements
+
+    run_cluster(script, nodes=1)

@@ -70,3 +70,13 @@ def test_many_sessions_of_a_user_leave_memory_to_the_others(account, monkeypatch
         await other.query("SET a.b = repeat('x', 200000)")
 
     run_cluster(script, nodes=1)
+
+
+def test_a_search_path_has_few_enough_schemas_for_the_event_loop():
+    async def script(world):
+        client = await connect(world, 0)
+        await client.query("SELECT set_config('search_path', repeat('a,', 1000) || 'doc', false)")
+        with pytest.raises(Refused, match=r"54000.*at most 1024 schemas"):
+            await client.query("SELECT set_config('search_path', repeat('a,', 450000) || 'doc', false)")
+
+    run_cluster(script, nodes=1)

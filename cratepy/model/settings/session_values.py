@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.errors import BadRequest, CrateError, Fault, SQLParseError, UnsupportedFeature
+from cratepy.errors import BadRequest, CrateError, Fault, SettingsTooLarge, SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH, quoted_name
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
@@ -35,6 +35,8 @@ DATE_ORDERS: Final = {
 INTERVAL_STYLE_NAMES: Final = ("postgres", "postgres_verbose", "sql_standard", "iso_8601")
 #: The values of ``timezone`` that stand for the zone that the session would have without the setting.
 DEFAULT_ZONE_WORDS: Final = ("default", "local")
+#: Each unqualified name of a statement is looked up in these schemas, on the event loop.
+SEARCH_PATH_SCHEMAS_MAX: Final = 1_024
 _INTEGER: Final = re.compile(r"-?\d{1,100}")
 TRUE_WORDS: Final = frozenset({"true", "on", "t", "yes", "y", "1"})
 _FALSE_WORDS: Final = frozenset({"false", "off", "f", "no", "n", "0"})
@@ -104,6 +106,8 @@ def normalize_value(name: str, text: str) -> str:
     if name == CLIENT_ENCODING:
         return encoding.name if (encoding := find_client_encoding(text)) else "UTF8"
     if name == "search_path":
+        if text.count(",") >= SEARCH_PATH_SCHEMAS_MAX:
+            raise SettingsTooLarge(f"A search_path has at most {SEARCH_PATH_SCHEMAS_MAX} schemas")
         return ", ".join(map(_quote_path_item, split_search_path(text))) or DEFAULT_SEARCH_PATH[-1]
     if definition.type == "boolean":
         return normalize_boolean(text)

@@ -52,6 +52,7 @@ from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.styles import Styles, described_oid
 from cratepy.protocols.postgres.transcoding import Converter, value_converter
+from cratepy.resources.work_budget import spend_work
 from cratepy.server.postgres.cut_keys import has_finer_parameters, list_binary_bounds
 from cratepy.server.postgres.parameter_losses import find_parameter_loss
 from cratepy.sql.analyze.expression.coercion import deepen_array
@@ -82,6 +83,8 @@ from cratepy.types.registry import type_oid
 _READ_AS_USED: Final = (OBJECT, BYTEA, array_of(BYTEA))
 #: The kinds whose normal decoders would alter a string by dropping leading zeros, trailing digits, or a time or offset.
 _READ_RAW: Final = NUMERIC_KINDS | TIMESTAMP_KINDS | {TypeKind.DATE, TypeKind.BOOLEAN}
+#: The rough time in nanoseconds for decoding a byte of a parameter.
+_DECODED_BYTE_NS: Final = 32
 
 
 def decode_parameters(decoders: Sequence[Decoder], values: Sequence[bytes | None]) -> list[object]:
@@ -89,6 +92,7 @@ def decode_parameters(decoders: Sequence[Decoder], values: Sequence[bytes | None
 
     NULLs stay None, and decoder errors propagate.
     """
+    spend_work(_DECODED_BYTE_NS * sum(map(len, filter(None, values))))
     return [None if value is None else decode(value) for decode, value in zip(decoders, values, strict=True)]
 
 
