@@ -152,7 +152,11 @@ def test_a_long_array_is_not_converted_on_the_event_loop(statement, rows):
 
     async def script(world):
         client = await connect(world, 0)
-        for text in (*_SETUP, "CREATE TABLE lists (id INT PRIMARY KEY, items INT[])", "INSERT INTO lists VALUES (1)"):
+        for text in (
+            *_SETUP,
+            "CREATE TABLE lists (id INT PRIMARY KEY, items INT[])",
+            "INSERT INTO lists (id) VALUES (1)",
+        ):
             await client.query(text)
         with count_work(is_loop_only=True) as work:
             reply = await client.execute(statement, [["{" + ",".join(map(str, range(2, elements))) + "}"]])
