@@ -120,7 +120,6 @@ TABLE_FALLBACKS = {
     "allocation.max_retries": limits.ALLOCATION_RETRIES_MAX,
     "mapping.total_fields.limit": limits.TABLE_COLUMNS_MAX,
     "merge.scheduler.max_thread_count": limits.MERGE_THREADS_MAX,
-    "refresh_interval": limits.REFRESH_INTERVAL_MS,
     "translog.flush_threshold_size": limits.TRANSLOG_FLUSH_BYTES,
     "translog.sync_interval": limits.TRANSLOG_SYNC_INTERVAL_MS,
     "unassigned.node_left.delayed_timeout": limits.NODE_LEFT_DELAY_MS,

@@ -1,7 +1,5 @@
-"""Tests that a failed refresh does not prevent a query, and that it fails a write."""
+"""Tests that only the tables that may lag are refreshed for a statement, which fails if their refresh does."""
 
-import logging
-from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -9,21 +7,28 @@ import trio
 
 from cratepy.errors import CopiesBehind, DiskFull
 from cratepy.execution.distributed.freshness import Freshness
-
-CLUSTER = SimpleNamespace(has_master=True)
-
-
-async def fail(_plan):
-    raise ExceptionGroup("nodes", [ExceptionGroup("shards", [CopiesBehind("a silent replica"), DiskFull("no room")])])
+from cratepy.model.cluster.state import ClusterState, TableState
+from tests.storage.shards import table
 
 
-def test_errors_of_several_shards_become_a_warning(caplog):
-    with caplog.at_level(logging.INFO, logger="cratepy.execution.distributed.freshness"):
-        warning = trio.run(Freshness(cluster=CLUSTER, refresh=fail).refresh, {"uuid"})
-    assert "a silent replica" in caplog.text
-    assert "a silent replica" in warning
+def make_freshness(settings) -> Freshness:
+    async def fail(_plan):
+        errors = [CopiesBehind("a silent replica"), DiskFull("no room")]
+        raise ExceptionGroup("nodes", [ExceptionGroup("shards", errors)])
+
+    state = ClusterState(tables={"table-1": TableState(table(settings=settings), ())})
+    cluster = SimpleNamespace(state=state, allows_stale_reads=False, require_master=trio.lowlevel.checkpoint)
+    return Freshness(cluster=cluster, refresh=fail)
 
 
-def test_a_required_refresh_raises_the_first_error():
+def test_a_failed_refresh_raises_the_first_error_except_after_a_write():
+    freshness = make_freshness({"refresh_interval": 1000})
     with pytest.raises(CopiesBehind, match=r"would miss the latest writes.*a silent replica"):
-        trio.run(partial(Freshness(cluster=CLUSTER, refresh=fail).refresh, {"uuid"}, is_required=True))
+        trio.run(freshness.refresh, {"table-1"})
+    trio.run(freshness.refresh_after_write, "table-1")
+
+
+def test_a_table_without_an_interval_is_not_refreshed():
+    freshness = make_freshness({})
+    trio.run(freshness.refresh, {"table-1"})
+    assert not freshness.lagging_tables

@@ -42,6 +42,9 @@ class BruteShard:
     def row_count(self) -> int:
         return len(self.rows)
 
+    def list_candidates(self, request: SearchRequest) -> list[pa.RecordBatch]:
+        return self.search(request)
+
     def estimate_hits(self, query: TextQuery) -> int:
         return sum(_hits(query, text) > 0 for _, text in self.rows)
 

@@ -114,7 +114,8 @@ class Model:
         for shard, rows in ((self.shard, self.visible), (snapshot, self.pinned[1])):
             found = scanned(shard, [self.sources[place] for place in places])
             assert sorted(found) == [tuple(rows[row_id][place] for place in places) for row_id in sorted(rows)]
-        assert self.shard.row_count() == self.shard.stats().docs == len(self.visible)
+        assert self.shard.row_count() == len(self.visible)
+        assert self.shard.stats().docs == len(self.now)
         low = self.chance.randrange(50)
         batches = self.shard.scan(["_id"], ranges=[ColumnRange("c3['x']", minimum=low)])
         wanted = {row_id for row_id, row in self.visible.items() if row[6] is not None and row[6] >= low}

@@ -13,6 +13,7 @@ import pytest
 import tantivy
 
 from cratepy.errors import DiskFull, SegmentBuildFailed, ShardFailed
+from cratepy.storage.operations import SearchRequest
 from cratepy.storage.segment.mapped_segments import MappedSegments
 from cratepy.storage.segment.segment import segment_name
 from cratepy.storage.shard import Shard
@@ -89,6 +90,19 @@ def test_a_full_disk_during_an_index_build_raises_disk_full(tmp_path: Path) -> N
             shard.refresh()
     shard.refresh()
     assert found(shard, match("x")) == ["a"]
+
+
+def test_the_candidates_of_a_filter_include_all_buffered_rows_and_need_no_segment(tmp_path: Path) -> None:
+    shard = open_shard(tmp_path / "s", definition=fulltext())
+    shard.write(insert({"a": (1, "x"), "b": (2, "y"), "c": (3, "x")}))
+    shard.refresh()
+    shard.write(insert({"c": (3, "y"), "d": (4, "x")}, kind="index"))
+    shard.sync()
+    shard.refresh_for_query()
+    batches = shard.list_candidates(SearchRequest(queries=(match("x"),), required=1, sources=("_id", "c2"), scored=()))
+    rows = [tuple(row.values()) for batch in batches for row in batch.to_pylist()]
+    assert sorted(rows) == [("a", "x"), ("c", "y"), ("d", "x")]
+    assert shard.segment_count == 1
 
 
 def test_a_search_on_a_full_disk_finds_the_rows_that_have_no_segment(tmp_path: Path) -> None:
